@@ -17,6 +17,12 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DEPENDENCY_TESTS = [f"tests/commands/test_{name}.py" for name in ("run", "kubernetes", "https")]
 """The tests that use the dependencies most."""
 
+CANNOT_START = 77
+"""The exit code of tests/e2e/cluster on a machine that cannot run a cluster."""
+
+CLEAN_UP_SECONDS = 120
+"""How long the removal of a cluster may take after Ctrl-C."""
+
 # With --no-venv, sessions find their tools even if the environment of nox is not activated.
 os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
@@ -25,10 +31,10 @@ nox.options.sessions = ["static"]
 nox.options.error_on_missing_interpreters = False
 
 
-def install_project(session: nox.Session) -> None:
-    """Installs the project as users do, and the developers' tools."""
+def install_project(session: nox.Session, extra: str = "dev") -> None:
+    """Installs the project as users do, with the tools in an extra."""
     if session.venv_backend != "none":
-        session.install(".[dev]")
+        session.install(f".[{extra}]")
 
 
 @nox.session
@@ -97,6 +103,29 @@ def package(session: nox.Session) -> None:
         ["kubectl-couchdiscover"],
     ):
         session.run(*command, "--version")
+
+
+@nox.session(tags=["release"])
+def e2e(session: nox.Session) -> None:
+    """Builds the images, and runs tests/e2e on a throw-away Kubernetes cluster."""
+    _test_on_cluster(session, session.posargs or ["tests/e2e"], success_codes=[0])
+
+
+@nox.session(name="e2e-short")
+def e2e_short(session: nox.Session) -> None:
+    """Runs the short selection of CI. If this machine cannot run a cluster, it only says why."""
+    _test_on_cluster(session, ["tests/e2e/test_short.py"], success_codes=[0, CANNOT_START])
+
+
+def _test_on_cluster(session: nox.Session, arguments: list[str], success_codes: list[int]) -> None:
+    """Runs pytest with these arguments beside a cluster, one test at a time."""
+    install_project(session, "test")
+    pytest = ["pytest", "-m", "", "-n", "0", "--durations=0", "--durations-min=10", *arguments]
+    session.run(
+        *("python", "-m", "tests.e2e.cluster", *pytest),
+        success_codes=success_codes,
+        interrupt_timeout=CLEAN_UP_SECONDS,
+    )
 
 
 @nox.session

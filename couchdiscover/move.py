@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from functools import cached_property
+from math import ceil
 
 from couchdiscover.check import Check
 from couchdiscover.couch.file_client import CLOCK_SECONDS
@@ -151,7 +152,7 @@ class MoveData(Check):
         if seconds > 0 and not self.loop.settings.dry_run:
             self.loop.deadline.restart()
             missing = NotReadyYet(
-                f"Requests that use old shard maps could still run for {seconds:.0f} s."
+                f"Requests that use old shard maps could still run for {ceil(seconds)} s."
             )
             missing.retry_after = min(seconds, 15.0, self.loop.deadline.seconds / 2)
             raise missing

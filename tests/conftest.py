@@ -2,17 +2,24 @@
 
 import functools
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from couchdiscover.sandbox.http import Loop
+from couchdiscover.sandbox.release import MOVES_NEED
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
 from tests.support.processes import PASSWORD, REAL_PASSWORD
-from tests.support.releases import EACH_SIMULATED, SIMULATED, real_homes, release_of
+from tests.support.releases import (
+    REQUIRE_REAL,
+    SIMULATED,
+    RealRelease,
+    real_releases,
+    skip_if_older,
+)
 from tests.support.runs import close
 from tests.support.sandbox import Sandbox
 
@@ -21,6 +28,17 @@ PROOFS = ("bad_days", "benchmarks", "proof")
 
 BY_DEFAULT = "not proof and not e2e"
 """The selection of tests without `-m` (pyproject.toml)."""
+
+TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "proof": 900}
+"""Seconds by mark, after which a test fails with a stack trace. The first mark counts.
+pyproject.toml has the limit of the other tests."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Adds the option that CI uses."""
+    parser.addoption(
+        REQUIRE_REAL, action="store_true", help="fail, not skip, if CouchDB cannot be downloaded"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -48,6 +66,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.relative_to(Path(__file__).parent).parts[0] in PROOFS:
             item.add_marker(pytest.mark.proof)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Gives slow kinds of tests more time, unless they have a limit of their own."""
+    for item in session.items:
+        limits = [limit for mark, limit in TIME_LIMITS.items() if item.get_closest_marker(mark)]
+        if limits and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(limits[0]))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -84,38 +110,57 @@ def make_sandbox() -> Iterator[Make]:
         sandbox.__exit__(None, None, None)
 
 
-NO_RELEASE: list[Path | None] = [None]
-"""A parameter for tests that are skipped because COUCHDB_HOME names no release."""
+Release = str | RealRelease
+"""A simulated version, or a real release."""
+
+NEWEST, *OLDER = SIMULATED
 
 
-def _id(release: str | Path | None) -> str:
-    if release is None:
-        return "real"
+def _cases(usual: Sequence[Release], proofs: Sequence[Release] = ()) -> list[object]:
+    """Returns releases as parameters of a fixture. Slow ones belong to the proofs."""
+    cases: list[object] = []
+    for release in (*usual, *proofs):
+        marks = [pytest.mark.proof] if release in proofs else []
+        if isinstance(release, str):
+            cases.append(pytest.param(release, id=f"simulated-{release}", marks=marks))
+        else:
+            name = f"real-{release.version}"
+            cases.append(pytest.param(release, id=name, marks=[*marks, pytest.mark.real]))
+    return cases
 
-    return f"simulated-{release}" if isinstance(release, str) else f"real-{release_of(release)}"
 
-
-@pytest.fixture(params=[*EACH_SIMULATED, *(real_homes() or NO_RELEASE)], ids=_id)
+@pytest.fixture(params=_cases([NEWEST], proofs=[*OLDER, *real_releases()]))
 def any_sandbox(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
-    """Creates sandboxes, once for each simulated version and each installed release."""
-    return _of_release(make_sandbox, request.param)
+    """Creates sandboxes, once for each simulated version and each real release."""
+    return _of_release(request, make_sandbox)
 
 
-@pytest.fixture(params=real_homes() or NO_RELEASE, ids=_id)
+@pytest.fixture(params=_cases(real_releases()))
 def real_sandbox(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
-    """Creates sandboxes with real nodes, once for each installed release."""
-    return _of_release(make_sandbox, request.param)
+    """Creates sandboxes with real nodes, once for each real release."""
+    return _of_release(request, make_sandbox)
 
 
-@pytest.fixture(params=[SIMULATED[0], *(real_homes() or NO_RELEASE)], ids=_id)
+@pytest.fixture(params=_cases([NEWEST], proofs=real_releases()))
 def newest_or_real(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
-    """Creates sandboxes, once for the newest simulated version and for each installed release."""
-    return _of_release(make_sandbox, request.param)
+    """Creates sandboxes, once for the newest simulated version and for each real release."""
+    return _of_release(request, make_sandbox)
 
 
-def _of_release(make_sandbox: Make, release: str | Path | None) -> Make:
-    if isinstance(release, str):
-        return functools.partial(make_sandbox, version=release)
-    if release is None:
-        pytest.skip("no real nodes: COUCHDB_HOME is not set")
-    return functools.partial(make_sandbox, real=release, password=REAL_PASSWORD)
+@pytest.fixture(params=_cases(real_releases()))
+def real_home(request: pytest.FixtureRequest) -> Path:
+    """The folder of each real release."""
+    return _find_home(request)
+
+
+def _of_release(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
+    if isinstance(request.param, str):
+        return functools.partial(make_sandbox, version=request.param)
+    return functools.partial(make_sandbox, real=_find_home(request), password=REAL_PASSWORD)
+
+
+def _find_home(request: pytest.FixtureRequest) -> Path:
+    release: RealRelease = request.param
+    if request.node.get_closest_marker("moves"):
+        skip_if_older(release.version, MOVES_NEED)
+    return release.find_home(request.config)

@@ -1,6 +1,7 @@
 """``couchdiscover demo``: plays a scenario, or rehearses with the user's own manifests."""
 
 from collections.abc import Mapping
+from importlib.util import find_spec
 from typing import Annotated, Any
 
 import typer
@@ -22,6 +23,9 @@ def demo(
     nodes: Annotated[
         int, typer.Option(min=1, max=200, metavar="N", help="Number of nodes at the start")
     ] = 3,
+    simulated: Annotated[
+        bool, typer.Option("--simulated", help="Simulate the nodes, and download nothing")
+    ] = False,
     manifest: Annotated[
         list[str] | None,
         typer.Option(
@@ -55,28 +59,40 @@ def demo(
 ) -> int:
     """Show on your machine what couchdiscover does.
 
-    The demo starts simulated CouchDB nodes and a simulated Kubernetes API, and runs couchdiscover
-    on them. It needs no root and touches no cluster. With COUCHDB_HOME=/opt/couchdb, it uses real
-    nodes of that CouchDB release. It exits with 0 if everything worked as expected.
+    The demo starts real CouchDB nodes and a simulated Kubernetes API, and runs couchdiscover on
+    them. It needs no root and touches no cluster. It exits with 0 if everything worked as expected.
+
+    It downloads CouchDB from conda-forge once, to ~/.cache/couchdiscover. With
+    COUCHDB_HOME=/opt/couchdb, it uses that release instead. If no suitable CouchDB is available, it
+    says so and simulates the nodes.
 
     With --manifest, it rehearses a deployment before you apply it: it starts simulated nodes from
     your StatefulSet, Services, Secrets and ConfigMaps, and runs run and check on them. At the end,
     it lists what it did not simulate. It prints no value of a Secret. It exits like run or check,
     or with 4 if a pod does not become Ready.
     """
+    if find_spec("couchdiscover.sandbox") is None:
+        raise InvalidConfig(
+            "The container image does not contain the demo. Install couchdiscover with pip, as its "
+            "README says."
+        )
     from couchdiscover.cli.settings import parse_duration
     from couchdiscover.sandbox.demo import play
     from couchdiscover.sandbox.errors import SandboxError
     from couchdiscover.sandbox.rehearsal import DEFAULT_TIMEOUT, rehearse
 
     files = [*(manifest or ()), *(more or ())]
+    if not files and (statefulset or namespace or timeout):
+        raise InvalidConfig(
+            "--statefulset, --namespace and --timeout are only for a rehearsal. Add --manifest."
+        )
     try:
         seconds = parse_duration(timeout) if timeout else DEFAULT_TIMEOUT
     except ValueError as error:
         raise InvalidConfig(f"Invalid --timeout {timeout!r}. {error}") from None
     try:
         if not files:
-            return play(scenario, nodes, typer.echo)
+            return play(scenario, nodes, typer.echo, simulated=simulated)
         return rehearse(
             files,
             typer.echo,

@@ -168,7 +168,8 @@ class Mover(Struct):
             if not self.failed and (state := hash(str(left))) not in self._seen:
                 self._seen.add(state)
                 self.observer.deadline.restart()
-            sleep(min(LEASE_SECONDS / 2, max(PAUSE, (now() - started) / 20)) if left else 0)
+            if left:
+                sleep(min(LEASE_SECONDS / 2, max(PAUSE, (now() - started) / 20)))
 
     # --- steps ---
 

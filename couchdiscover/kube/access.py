@@ -147,7 +147,7 @@ def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
     tls = lenient_context(ssl.CERT_NONE if cluster.insecure_skip_tls_verify else ssl.CERT_REQUIRED)
     if cluster.certificate_authority_data:
         tls.load_verify_locations(cadata=cluster.certificate_authority_data.decode())
-    else:
+    elif not cluster.server.startswith("http://"):  # loading them takes 70 ms
         tls.load_default_certs()
     if user.client_certificate_data:
         # OpenSSL reads a certificate and its key only from a file: on Linux from one in memory, so

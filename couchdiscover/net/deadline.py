@@ -15,6 +15,10 @@ SETTLING = (0.05,) * 8
 """The pauses in seconds after a step: CouchDB's nodes learn of a new member within 0.1 s to 0.4 s.
 Used only if all nodes answer, so that an unavailable node does not get more requests."""
 
+SHORTEST_SLEEP = 0.001
+"""The shortest sleep in seconds. The rest of a wait can be a rounding error, which is too small to
+change the time. A loop that waits for this rest would never end."""
+
 
 def now() -> float:
     """Returns the time of the program's clock in seconds. It never goes back."""
@@ -22,8 +26,8 @@ def now() -> float:
 
 
 def sleep(seconds: float) -> None:
-    """Waits on the program's clock."""
-    clock.sleep(seconds)
+    """Waits on the program's clock, which advances by at least ``SHORTEST_SLEEP``."""
+    clock.sleep(max(seconds, SHORTEST_SLEEP))
 
 
 class Deadline:
@@ -44,11 +48,7 @@ class Deadline:
         return now() - self.started
 
     def restart(self) -> None:
-        """Starts the countdown again. Has no effect if ``seconds`` is 0.
-
-        It stores the end and not the start, because a sleep of ``left`` seconds could otherwise
-        stop a rounding error before the deadline.
-        """
+        """Starts the countdown again. Has no effect if ``seconds`` is 0."""
         self.end = now() + self.seconds
 
     @property

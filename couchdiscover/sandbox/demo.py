@@ -1,5 +1,6 @@
 """The scenarios of ``couchdiscover demo``: each prepares a sandbox and runs the real command."""
 
+import json
 import os
 import subprocess
 import threading
@@ -9,8 +10,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from couchdiscover.sandbox import command
+from couchdiscover.sandbox import command, release
+from couchdiscover.sandbox.conda import UnavailableError
 from couchdiscover.sandbox.errors import SandboxError
+from couchdiscover.sandbox.real import program
 from couchdiscover.sandbox.testbed import Sandbox
 
 USER = "admin"
@@ -23,6 +26,10 @@ DATABASE, DOCUMENTS = "orders", 12
 
 SMALL = 3
 """The number of nodes after the scale-down of the scenario ``rebalance``."""
+
+MOST_REAL_NODES = 10
+"""With more nodes, the demo simulates them unless COUCHDB_HOME is set. A real node needs about
+100 MB of memory."""
 
 Echo = Callable[[str], None]
 """Prints a line."""
@@ -40,7 +47,8 @@ class Call:
 class Scenario:
     """``prepare`` sets up and explains the situation. Then the ``calls`` are made.
 
-    ``verify`` prints the result, and returns whether it is correct.
+    ``verify`` prints the result, and returns whether it is correct. ``needs`` is the oldest version
+    of CouchDB with which the scenario works.
     """
 
     prepare: Callable[["Demo"], None]
@@ -48,6 +56,7 @@ class Scenario:
     verify: Callable[["Demo"], bool] | None = None
     running: bool = True
     environment: Mapping[str, str] = field(default_factory=dict)
+    needs: str = "3.3.0"
 
 
 @dataclass(slots=True)
@@ -106,6 +115,21 @@ def _fresh(demo: Demo) -> None:
         "Each node is new and runs on its own. `run` joins them into one cluster.\n"
         "A second `run` verifies the cluster and changes nothing."
     )
+
+
+def _verify_one_cluster(demo: Demo) -> bool:
+    """Writes a document through the first node, and reads it through the other nodes."""
+    first, *others = demo.sandbox.pods
+    text = f"Hello from {first}"
+    demo.sandbox.ask(first, "PUT", "/greetings")
+    written = demo.sandbox.ask(first, "PUT", "/greetings/hello", {"text": text})
+    demo.echo("A document that is written through one node can be read through all nodes:")
+    demo.echo(f"  {first}  PUT /greetings/hello  {json.dumps(written)}")
+    documents = {pod: demo.sandbox.ask(pod, "GET", "/greetings/hello") for pod in others or [first]}
+    for pod, document in documents.items():
+        demo.echo(f"  {pod}  GET /greetings/hello  {json.dumps(document)}")
+    demo.echo("")
+    return all(document and document.get("text") == text for document in documents.values())
 
 
 def _slow_boot(demo: Demo) -> None:
@@ -247,15 +271,18 @@ def _verify_clone(demo: Demo) -> bool:
 
 
 SCENARIOS = {
-    "fresh": Scenario(_fresh, (Call(), Call())),
-    "slow-boot": Scenario(_slow_boot, running=False),
-    "complete": Scenario(_complete),
-    "scale-up": Scenario(_scale_up),
+    "fresh": Scenario(_fresh, (Call(), Call()), _verify_one_cluster),
+    "slow-boot": Scenario(_slow_boot, verify=_verify_one_cluster, running=False),
+    "complete": Scenario(_complete, verify=_verify_one_cluster),
+    "scale-up": Scenario(_scale_up, verify=_verify_one_cluster),
     "rebalance": Scenario(
-        _rebalance, (Call("rebalance"), Call(f"drain --replicas={SMALL}")), _verify_rebalance
+        _rebalance,
+        (Call("rebalance"), Call(f"drain --replicas={SMALL}")),
+        _verify_rebalance,
+        needs=release.MOVES_NEED,
     ),
-    "lost-volume": Scenario(_lost_volume),
-    "restarted": Scenario(_restarted),
+    "lost-volume": Scenario(_lost_volume, verify=_verify_one_cluster),
+    "restarted": Scenario(_restarted, verify=_verify_one_cluster),
     "restore": Scenario(_restore, (Call(exit_code=6), Call("adopt"), Call()), _verify_restore),
     "clone": Scenario(_clone, (Call("adopt"), Call()), _verify_clone),
     "wrong-password": Scenario(
@@ -267,12 +294,12 @@ SCENARIOS = {
 }
 
 
-def play(name: str, nodes: int, echo: Echo, *, pace: float = 1.0) -> int:
+def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: float = 1.0) -> int:
     """Plays a scenario. Returns 0 if the command did what the scenario expects, else 1. Raises
     SandboxError.
 
-    ``pace`` multiplies the simulated delays of CouchDB. With COUCHDB_HOME in the environment, the
-    nodes are real.
+    The nodes are real, unless ``simulated`` is true or no suitable CouchDB is available. ``pace``
+    multiplies the delays of simulated nodes.
     """
     if name not in SCENARIOS:
         raise SandboxError(
@@ -281,10 +308,9 @@ def play(name: str, nodes: int, echo: Echo, *, pace: float = 1.0) -> int:
     if name == "finished-twice" and nodes < 2:
         raise SandboxError("This scenario needs at least two nodes.")
     scenario = SCENARIOS[name]
-    home = os.environ.get("COUCHDB_HOME", "").split(os.pathsep)[0]
-    kind = f"real CouchDB nodes from {home}" if home else "simulated CouchDB nodes"
-    echo(f"Starting {nodes} {kind} and a simulated Kubernetes API on this machine:")
-    with _open(scenario, nodes, Path(home) if home else None, echo, pace) as demo:
+    home = None if simulated else _find_release(scenario, nodes, echo)
+    echo(f"Starting {_describe_nodes(nodes, home)} and a simulated Kubernetes API on this machine:")
+    with _open(scenario, nodes, home, echo, pace) as demo:
         for pod in demo.sandbox.pods:
             host, port = demo.sandbox.address(pod)
             echo(f"  {pod}  http://{host}:{port}")
@@ -298,6 +324,38 @@ def play(name: str, nodes: int, echo: Echo, *, pace: float = 1.0) -> int:
         "Try your own manifests: `couchdiscover demo --manifest FILE`."
     )
     return 0 if correct else 1
+
+
+def _find_release(scenario: Scenario, nodes: int, echo: Echo) -> Path | None:
+    """Returns the folder of a CouchDB release for the scenario. If there is none, it says why in
+    one line and returns None. Raises NoReleaseError if COUCHDB_HOME is wrong."""
+    home = next(iter(release.chosen_homes()), None)
+    if home is not None:
+        program(home)
+    version = release.COUCHDB.version if home is None else release.version_of(home)
+    if release.is_older(version, scenario.needs):
+        echo(
+            f"Using simulated nodes: this scenario needs CouchDB {scenario.needs} or newer, not "
+            f"{version}. For real nodes, set COUCHDB_HOME to a newer release."
+        )
+        return None
+    if home is not None:
+        return home
+    if nodes > MOST_REAL_NODES:
+        echo(f"Using simulated nodes: more than {MOST_REAL_NODES} real ones need too much memory.")
+        return None
+    try:
+        return release.download_couchdb(echo)
+    except UnavailableError as error:
+        echo(f"Using simulated nodes, because CouchDB is not available: {error}.")
+        return None
+
+
+def _describe_nodes(count: int, home: Path | None) -> str:
+    nodes = "node" if count == 1 else "nodes"
+    if home is None:
+        return f"{count} simulated CouchDB {nodes}"
+    return f"{count} real {nodes} of CouchDB {release.version_of(home) or f'from {home}'}"
 
 
 def _call(demo: Demo, call: Call) -> bool:

@@ -270,8 +270,8 @@ def _read(file: BinaryIO) -> Request | None:
     first = file.readline(MAX_LINE)
     if not first.strip():
         return None
-    method, target, _version = first.decode("latin-1").split(" ", 2)
-    headers = {}
+    method, target, version = first.decode("latin-1").split(" ", 2)
+    headers = {"connection": "close"} if version.strip() == "HTTP/1.0" else {}  # RFC 9112, 9.3
     while line := file.readline(MAX_LINE).decode("latin-1").strip():
         name, _, value = line.partition(":")
         headers[name.strip().lower()] = value.strip()

@@ -268,9 +268,9 @@ class RealNode:
     # --- files ---
 
     def _ini_files(self) -> list[Path]:
-        # CouchDB writes changes to the last file.
-        etc = self.home / "etc"
-        return [etc / "default.ini", self.folder / "node.ini", self.folder / "local.ini"]
+        # CouchDB writes changes to the last file. It splits the list at spaces, which the path of a
+        # user's cache may contain. So the first path is relative: bin/couchdb changes to its home.
+        return [Path("etc/default.ini"), self.folder / "node.ini", self.folder / "local.ini"]
 
     def _write_fixed_files(self) -> None:
         fixed = {

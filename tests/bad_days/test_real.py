@@ -1,4 +1,4 @@
-"""The most important scenarios on real CouchDB nodes. Skipped without COUCHDB_HOME."""
+"""Races, kills, disconnected pods, restores and upgrades on real CouchDB nodes."""
 
 import signal
 import time
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from couchdiscover.sandbox.real import RealNode
+from couchdiscover.sandbox.release import chosen_homes
 from tests.support.nodes import (
     Make,
     ask,
@@ -16,7 +17,6 @@ from tests.support.nodes import (
     send_request,
 )
 from tests.support.processes import REAL_PASSWORD
-from tests.support.releases import real_homes
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
@@ -25,29 +25,6 @@ from tests.support.waiting import wait_until
 def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
     ended = run(sandbox, pod=pod)
     assert ended.code == 0, ended.err
-
-
-def test_the_life_of_a_cluster(real_sandbox: Make) -> None:
-    """Form a cluster, restart pod by pod, lose a volume, scale up."""
-    sandbox = form_cluster(real_sandbox(3))
-    assert_ready(sandbox)
-    create_documents(sandbox, "couchdb-0", "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"))
-    for pod in reversed(sandbox.pods):
-        sandbox.restart(pod)
-        run_to_success(sandbox, pod)
-        assert (
-            ask(sandbox, pod, "/orders")["doc_count"]
-            == ask(sandbox, "couchdb-0", "/orders")["doc_count"]
-        )
-    sandbox.lose_volume("couchdb-1")
-    run_to_success(sandbox)
-    assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
-    sandbox.scale(4)
-    run_to_success(sandbox, "couchdb-3")
-    assert run(sandbox).json["steps"] == []
-    assert_ready(sandbox)
-    assert run(sandbox, "check").code == 0
 
 
 def test_simultaneous_runs(real_sandbox: Make) -> None:
@@ -135,9 +112,10 @@ def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
     run_to_success(sandbox)
 
 
+@pytest.mark.real
 def test_an_upgrade_pod_by_pod(make_sandbox: Make) -> None:
     """If COUCHDB_HOME names two releases, upgrades from the first to the second."""
-    if len(homes := real_homes()) < 2:
+    if len(homes := chosen_homes()) < 2:
         pytest.skip("COUCHDB_HOME does not name two releases")
     sandbox = form_cluster(make_sandbox(3, real=homes[0], password=REAL_PASSWORD))
     create_documents(sandbox, "couchdb-0", "orders")

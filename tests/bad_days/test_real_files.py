@@ -1,4 +1,4 @@
-"""Shard maps and files that do not fit together, on real nodes. Skipped without COUCHDB_HOME."""
+"""Shard maps and files that do not fit together, on real nodes."""
 
 import itertools
 import re
@@ -7,6 +7,8 @@ import signal
 import time
 from collections.abc import Callable
 from urllib.parse import quote
+
+import pytest
 
 from couchdiscover.sandbox.real import RealNode
 from tests.support.nodes import (
@@ -89,6 +91,7 @@ def lose_maps(sandbox: Sandbox) -> None:
         sandbox.start(pod)
 
 
+@pytest.mark.moves
 def test_a_database_that_one_node_has_split(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -117,6 +120,7 @@ def test_a_database_that_one_node_has_split(real_sandbox: Make) -> None:
     succeed(sandbox, "check")
 
 
+@pytest.mark.moves
 def test_a_killed_drain_that_cannot_move_one_database(real_sandbox: Make) -> None:
     """Only the drained node has split it. ``drain`` moves the others, and names this one."""
     sandbox = form_cluster(real_sandbox(3))
@@ -178,7 +182,6 @@ def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
 
 def test_shard_maps_that_were_edited_by_hand(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
-    create_documents(sandbox, "couchdb-0", "orders")
     only, other = (sandbox.nodes[pod].name for pod in ("couchdb-1", "couchdb-2"))
     database = create_database_on(sandbox, {only})
     for number in range(20):
@@ -203,6 +206,12 @@ def test_shard_maps_that_were_edited_by_hand(real_sandbox: Make) -> None:
             ask(sandbox, "couchdb-0", f"/{database}/_bulk_docs", "POST", body)
     assert counts(sandbox, database) == [21] * 3
     assert "no other copy has" not in succeed(sandbox, "check").err
+
+
+@pytest.mark.moves
+def test_a_shard_map_that_names_a_dead_node(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
     edit_map(sandbox, "orders", lambda names: [*names, DEAD])
     succeed_after_kills(sandbox, "rebalance")
     assert DEAD not in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
+from couchdiscover.sandbox.release import chosen_homes
 from tests.benchmarks import clusters, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
-from tests.support.releases import real_homes
 
 HERE = Path(__file__).parent
 SIZES = (1, 3, 10, 100, 1000)
@@ -35,7 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help=json_help)
     options = parser.parse_args(arguments)
     runs = options.runs
-    homes = [None, *real_homes()]
+    homes = [None, *chosen_homes()]
 
     def requests() -> list[Row]:
         rows, counts = clusters.counts([size for size in SIZES if size <= options.nodes])
@@ -48,11 +48,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     def adopt() -> list[Row]:
         databases = options.databases
-        real = [r for home in real_homes() for r in clusters.time_to_adopt(runs, databases, home)]
+        real = [r for home in chosen_homes() for r in clusters.time_to_adopt(runs, databases, home)]
         return clusters.adoption(databases) + real
 
     def moving() -> list[Row]:
-        real = [r for home in real_homes() for r in clusters.moving(runs, options.documents, home)]
+        real = [
+            r for home in chosen_homes() for r in clusters.moving(runs, options.documents, home)
+        ]
         return clusters.planning(10 * options.databases) + real
 
     def against() -> list[Row]:

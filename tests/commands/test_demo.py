@@ -1,13 +1,16 @@
 """``demo`` with all scenarios, and ``demo --manifest`` with other people's manifests."""
 
 import json
+import signal
 from pathlib import Path
 
 import pytest
 
 from couchdiscover.sandbox.demo import SCENARIOS
+from couchdiscover.sandbox.release import MOVES_NEED, version_of
 from tests.support.processes import Result
 from tests.support.runs import fork_server
+from tests.support.waiting import wait_until
 
 FIELD = Path(__file__).parents[1] / "field"
 MANIFEST = (FIELD / "01-envfrom-other-names.yaml").read_text()
@@ -57,18 +60,60 @@ RESULTS = {
 }
 
 
-def demo(*words: str, stdin: str | bytes = "", **environment: str) -> Result:
-    """Runs the demo to its end. The nodes are simulated unless you pass ``COUCHDB_HOME``."""
+def demo(*words: str, stdin: str | bytes = "", real: bool = False, **environment: str) -> Result:
+    """Runs the demo to its end. Set ``real`` if its nodes will be real."""
     text = stdin.encode() if isinstance(stdin, str) else stdin
     variables = {"PATH": "/usr/bin:/bin", "COLUMNS": "200", **environment}
-    return fork_server().fork(["demo", *words], variables, stdin=text).wait()
+    return fork_server().fork(["demo", *words], variables, stdin=text, real=real).wait()
 
 
 @pytest.mark.proof
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_a_scenario(scenario: str) -> None:
-    ended = demo("--scenario", scenario)
+    ended = demo("--scenario", scenario, "--simulated", COUCHDB_HOME="/not/used")
     assert ended.code == 0, ended.out + ended.err
+    assert ended.out.startswith("Starting 3 simulated CouchDB nodes")
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        pytest.param(name, marks=[pytest.mark.moves] if scenario.needs == MOVES_NEED else [])
+        for name, scenario in SCENARIOS.items()
+    ],
+)
+def test_a_scenario_on_real_nodes(scenario: str, real_home: Path) -> None:
+    ended = demo("--scenario", scenario, real=True, COUCHDB_HOME=str(real_home))
+    assert ended.code == 0, ended.out + ended.err
+    assert ended.out.startswith(f"Starting 3 real nodes of CouchDB {version_of(real_home)}")
+
+
+def test_without_couchdb_the_nodes_are_simulated(tmp_path: Path) -> None:
+    """The proxy refuses connections, as if there were no network."""
+    ended = demo(XDG_CACHE_HOME=str(tmp_path), HTTPS_PROXY="http://127.0.0.1:9")
+    assert ended.code == 0, ended.out + ended.err
+    reason, start, *rest = ended.out.splitlines()
+    assert reason.startswith("Using simulated nodes, because CouchDB is not available: ")
+    assert start.startswith("Starting 3 simulated CouchDB nodes")
+    reads = [line.split()[0] for line in rest if "GET" in line and "Hello from couchdb-0" in line]
+    assert reads == ["couchdb-1", "couchdb-2"]
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [(["--scenario=rebalance"], "needs CouchDB 3.5.1"), (["--nodes=11"], "memory")],
+)
+def test_what_the_downloaded_release_cannot_show(
+    tmp_path: Path, words: list[str], reason: str
+) -> None:
+    running = fork_server().fork(["demo", *words], {"XDG_CACHE_HOME": str(tmp_path)})
+    wait_until(lambda: "Starting" in running.read("out") or running.poll() is not None)
+    running.send_signal(signal.SIGTERM)
+    first, second, *_ = running.wait().out.splitlines()
+    assert reason in first
+    assert "simulated CouchDB nodes" in second
+    assert not [*tmp_path.iterdir()], "nothing was downloaded"
 
 
 def test_a_folder_without_a_release(tmp_path: Path) -> None:
@@ -212,7 +257,9 @@ def test_a_folder_and_standard_input(tmp_path: Path) -> None:
     (tmp_path / "secret.yaml").write_text(secret)
     (tmp_path / "notes.txt").write_text("{ no manifest")
     variables = {"POD_NAME": "other-3", "KUBECONFIG": "/nowhere", "COUCHDB_PASSWORD": "another"}
-    ended = demo("--manifest", str(tmp_path), "-", "--timeout", "2m", stdin=rest, **variables)
+    ended = demo(
+        "--manifest", str(tmp_path), "-", "--timeout", "2m", stdin=rest, real=False, **variables
+    )
     assert ended.code == 0, ended.out + ended.err
 
 
@@ -230,6 +277,7 @@ def test_a_folder_and_standard_input(tmp_path: Path) -> None:
         (["--manifest", "/nowhere.yaml"], ""),
         (["--manifest", "-", "--namespace", "No One"], MANIFEST),
         (["--scenario", "nothing"], ""),
+        (["--statefulset", "couchdb"], ""),
     ],
 )
 def test_invalid_input(words: list[str], stdin: str | bytes) -> None:

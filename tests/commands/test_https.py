@@ -38,6 +38,7 @@ def test_a_cluster_with_https(make_sandbox: Make, authority: trustme.CA, tmp_pat
     assert run(sandbox, "check", **trusting).code == 0
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("names", [NAMES, [NAMES[1]]], ids=["no ca", "another pod's"])
 def test_invalid_certificates(
     make_sandbox: Make, authority: trustme.CA, tmp_path: Path, names: list[str]
@@ -52,6 +53,7 @@ def test_invalid_certificates(
     assert run(sandbox, "--insecure-skip-tls-verify").code == 0
 
 
+@pytest.mark.proof
 def test_each_node_with_its_own_certificate(
     real_sandbox: Make, authority: trustme.CA, tmp_path: Path
 ) -> None:

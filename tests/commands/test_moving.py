@@ -30,6 +30,8 @@ from tests.support.sandbox import Sandbox
 MAP = "/_node/_local/_dbs/orders"
 THREE = {"couchdb-0", "couchdb-1", "couchdb-2"}
 
+pytestmark = pytest.mark.proof  # each takes seconds. test_clock.py has a drain for the usual tests
+
 
 @pytest.fixture(params=[moving.FEW, -1], ids=["small", "large"], autouse=True)
 def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:

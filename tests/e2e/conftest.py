@@ -42,6 +42,7 @@ def _create_namespace(images: dict[str, str], tmp_path: Path) -> Iterator[Namesp
     try:
         yield namespace
     finally:
+        print(namespace.describe())  # pytest shows it if the test has failed
         namespace.kubectl("delete", "namespace", namespace.name, "--wait=false")
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from couchdiscover.sandbox.release import MOVES_NEED
 from tests.support.examples import EXAMPLES
 from tests.support.kubectl import (
     IMAGES,
@@ -22,6 +23,7 @@ from tests.support.kubectl import (
     patch,
     statefulset_patch,
 )
+from tests.support.releases import skip_if_older
 
 NAMED = {"apiVersion": "any", "metadata": {"name": "any"}}
 """Fields that kustomize demands of a patch. Its target matters instead."""
@@ -71,6 +73,7 @@ def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
 def test_data_is_moved_when_the_statefulset_is_resized(namespace: Namespace) -> None:
     namespace.create_credentials()
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
+    skip_if_older(namespace.ask("couchdb-0", "/")["version"], MOVES_NEED)
     assert namespace.ask("couchdb-0", "/orders?q=4", "PUT")["ok"]
     assert namespace.run_job(statefulset_patch("Parallel", 5)).succeeded
 

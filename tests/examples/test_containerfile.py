@@ -4,6 +4,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -27,18 +28,21 @@ def test_the_program_is_installed(tmp_path: Path) -> None:
             copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
             (tmp_path / "src").mkdir(exist_ok=True)
             copy(ROOT / name, tmp_path / target)
-    script = stage[1].partition("RUN python3 ")[2].replace("\\\n", "")
-    script = re.sub(r" (/opt|/src)\b", rf" {tmp_path}\1", f"{sys.executable} {script}")
+    script = stage[1].rpartition("RUN ")[2].replace("\\\n", "")
+    script = re.sub(r" (/opt|/src)\b", rf" {tmp_path}\1", script)
+    script = script.replace(" python3 ", f" {sys.executable} ")
     subprocess.run(["sh", "-euc", script], check=True)
     program = tmp_path / "opt" / "couchdiscover" / "bin" / "couchdiscover"
     ended = subprocess.run([program, "--version"], capture_output=True, text=True, check=True)
     assert ended.stdout == f"couchdiscover {__version__}\n"
+    demo = subprocess.run([program, "demo"], capture_output=True, text=True, check=False)
+    assert (demo.returncode, "does not contain the demo" in demo.stderr) == (2, True)
 
 
 def test_dependencies_are_pinned_and_have_a_licence() -> None:
     pinned = set(re.findall(r"^([\w-]+)==", (ROOT / "requirements.txt").read_text(), re.MULTILINE))
-    project = (ROOT / "pyproject.toml").read_text()
-    direct = re.findall(r'^    "([\w-]+)>=', project.partition("dev = [")[0], re.MULTILINE)
-    assert set(direct) <= pinned
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert {requirement.partition(">")[0] for requirement in project["dependencies"]} <= pinned
+    assert "py-rattler" not in pinned, "only the demo needs it"
     licences = rows((ROOT / "docs" / "licences.md").read_text(), "| package |")
     assert {row[0].split()[0] for row in licences} == pinned

@@ -14,7 +14,6 @@ from couchdiscover.cli.app import app
 from couchdiscover.decide.problems import PROBLEMS, Effect
 from couchdiscover.decide.stages import StepKind
 from tests.bad_days.situations import SITUATIONS
-from tests.support import architecture
 from tests.support.examples import ROOT, find_matches, texts
 from tests.support.markdown import anchors, code, rows
 from tests.support.nodes import Make
@@ -137,6 +136,9 @@ def test_links_and_files(path: Path) -> None:
         assert (ROOT / name).exists(), name
 
 
+@pytest.mark.proof
 def test_the_picture_of_the_imports_is_up_to_date() -> None:
+    from tests.support import architecture  # it needs the extra ``dev``
+
     (picture,) = architecture.BLOCK.findall(page("how-it-works.md"))
     assert picture == architecture.draw(), "update it with: nox -s picture"

@@ -1,12 +1,13 @@
 """Whether the manifests in ``examples/`` are valid, secure, and name the same releases."""
 
 import functools
+import importlib
 import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from types import ModuleType
 
-import kubernetes_validate
 import pytest
 import yaml
 
@@ -23,22 +24,27 @@ from tests.support.examples import (
     find_matches,
 )
 
-# Without a cache, the package reads megabytes of schemas for each object.
-for _name in ("all_versions", "schema_contents"):
-    _cached = functools.cache(getattr(kubernetes_validate.utils, _name))
-    setattr(kubernetes_validate.utils, _name, _cached)
-
 (OLDEST,) = re.findall(r"Kubernetes 1\.(\d+) or newer", (EXAMPLES / "README.md").read_text())
-VERSIONS = kubernetes_validate.utils.all_versions()
-MINORS = sorted({int(version.split(".")[1]) for version in VERSIONS})
 PODS = [document for document in documents() if document.pod]
 
 
+@functools.cache
+def validator() -> ModuleType:
+    """Imports kubernetes_validate, which only the extra ``dev`` has."""
+    module = importlib.import_module("kubernetes_validate")
+    # Without a cache, the package reads megabytes of schemas for each object.
+    for name in ("all_versions", "schema_contents"):
+        setattr(module.utils, name, functools.cache(getattr(module.utils, name)))
+    return module
+
+
+@pytest.mark.proof
 @pytest.mark.parametrize("document", documents(), ids=str)
 def test_manifests_are_valid_for_all_supported_versions(document: Document) -> None:
+    minors = sorted({int(version.split(".")[1]) for version in validator().utils.all_versions()})
     if "snapshot.storage" not in document.content["apiVersion"]:  # not part of Kubernetes
-        for minor in MINORS[MINORS.index(int(OLDEST)) :]:
-            kubernetes_validate.validate(document.content, f"1.{minor}", strict=True)
+        for minor in minors[minors.index(int(OLDEST)) :]:
+            validator().validate(document.content, f"1.{minor}", strict=True)
 
 
 def test_names_are_valid() -> None:

@@ -133,6 +133,8 @@ def test_pods_become_ready_when_they_have_joined(newest_or_real: Make, tmp_path:
     assert [is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods] == [True, False]
 
 
+@pytest.mark.moves
+@pytest.mark.proof
 def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(
     newest_or_real: Make, tmp_path: Path
 ) -> None:

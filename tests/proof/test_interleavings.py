@@ -292,6 +292,7 @@ def find_wrong(database: Database, expected: Expected) -> list[str]:
     return wrong
 
 
+@pytest.mark.moves
 @pytest.mark.parametrize("disrupt", [without_disruption, kill_command, freeze_command, kill_nodes])
 def test_every_action_in_every_phase(
     real_sandbox: Make, disrupt: Callable[[Sandbox, Callable[[int], None]], None]

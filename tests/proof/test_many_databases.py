@@ -45,7 +45,7 @@ class Readers:
             thread.join()
 
 
-@pytest.mark.timeout(3000)
+@pytest.mark.moves
 def test_clients_can_read_meanwhile(real_sandbox: Make) -> None:
     ini = {"couchdb": {"max_dbs_open": str(OPEN)}}
     sandbox = form_cluster(real_sandbox(3, ini=ini))

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
+import pytest
 import requests
 
 from tests.proof.guard import DRAWS, random_for
@@ -184,6 +185,7 @@ def assert_copies_on(sandbox: Sandbox, pods: set[str]) -> None:
         assert files <= {path for path in databases if "shards/" in path}  # old files stay
 
 
+@pytest.mark.moves
 def test_data_is_moved_without_errors_or_losses(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
     docs = [{"_id": f"d{number}", "text": "x" * 500} for number in range(BULK)]

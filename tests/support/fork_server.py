@@ -4,9 +4,10 @@ It imports the program once, and then forks for each start. This saves the third
 interpreter and its imports take.
 
 It reads orders from standard input, one JSON object per line: ``{"id", "arguments", "environment",
-"outputs", "folder"}``, and optionally ``"stdin"``, the path of a file. It writes ``{"id", "pid"}``
-for each start, and ``{"id", "status"}`` for each end, negative for a signal. The process runs in
-``folder``. Its stdout and stderr are the files ``out`` and ``err`` in ``outputs``.
+"outputs", "folder", "real"}``, and optionally ``"stdin"``, the path of a file. ``real`` says
+whether the nodes are real. It writes ``{"id", "pid"}`` for each start, and ``{"id", "status"}`` for
+each end, negative for a signal. The process runs in ``folder``. Its stdout and stderr are the files
+``out`` and ``err`` in ``outputs``.
 """
 
 import gc
@@ -39,8 +40,8 @@ POLL_INTERVAL = 0.01
 PACE = 0.1
 """The factor for CouchDB's simulated delays in the demo, as in the fixture ``make_sandbox``."""
 
-PAUSES = 1.0 if os.environ.get("COUCHDB_HOME") else 0.3
-"""The factor for the command's pauses. Real nodes need the full time."""
+PAUSES = 0.3
+"""The factor for the command's pauses with simulated nodes. Real nodes need the full time."""
 
 WORK = 0.1
 """The part of the command's working time that counts towards its ``--timeout``.
@@ -77,27 +78,28 @@ def execute(order: dict[str, Any]) -> NoReturn:
     os.environ.clear()
     os.environ.update(order["environment"])
     os.chdir(order["folder"])
+    pauses = 1.0 if order["real"] else PAUSES
     if order["arguments"][:1] == ["demo"]:
-        accelerate_demo()
+        accelerate_demo(pauses)
     else:
-        accelerate()
+        accelerate(pauses)
     run_command(order["arguments"])
 
 
-def accelerate() -> None:
-    """Shortens the pauses of this process, and adjusts its clocks so that it does not notice."""
+def accelerate(pauses: float) -> None:
+    """Multiplies the pauses of this process, and adjusts its clocks so that it does not notice."""
     sleep, monotonic = time.sleep, time.monotonic
     paused = 0.0
 
     def pause(seconds: float) -> None:
         nonlocal paused
-        sleep(seconds * PAUSES)
+        sleep(seconds * pauses)
         paused += seconds
 
     time.sleep = pause  # type: ignore[assignment]
-    time.monotonic = lambda: monotonic() + paused * (1 - PAUSES)
+    time.monotonic = lambda: monotonic() + paused * (1 - pauses)
     os.environ.setdefault("COUCHDISCOVER_REQUEST_TIMEOUT", REQUEST_TIMEOUT)
-    extend_deadline(pause, lambda: monotonic() * WORK + paused * (1 - PAUSES * WORK))
+    extend_deadline(pause, lambda: monotonic() * WORK + paused * (1 - pauses * WORK))
 
 
 def extend_deadline(pause: Callable[[float], None], clock: Callable[[], float]) -> None:
@@ -158,7 +160,7 @@ class ForkedProcess:
             os.kill(self._pid, signal.SIGKILL)
 
 
-def accelerate_demo() -> None:
+def accelerate_demo(pauses: float) -> None:
     """Makes the demo fork the command instead of starting it, and shortens CouchDB's delays.
 
     A second process does the forking, because it must not have threads.
@@ -172,7 +174,7 @@ def accelerate_demo() -> None:
     orders, ours = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if os.fork() == 0:
         ours.close()
-        serve(orders)
+        serve(orders, pauses)
     orders.close()
 
     def start(
@@ -192,7 +194,7 @@ def accelerate_demo() -> None:
     demo_command.start = start  # type: ignore[assignment]
 
 
-def serve(orders: socket.socket) -> NoReturn:
+def serve(orders: socket.socket, pauses: float) -> NoReturn:
     """Forks the command for each order, until the demo ends."""
     while True:
         order, descriptors, _, _ = socket.recv_fds(orders, 1 << 17, 3)
@@ -200,7 +202,7 @@ def serve(orders: socket.socket) -> NoReturn:
             os._exit(0)
         if os.fork() == 0:
             orders.close()
-            supervise(order, *descriptors)
+            supervise(order, pauses, *descriptors)
         for number in descriptors:
             os.close(number)
         with suppress(ChildProcessError):
@@ -208,7 +210,7 @@ def serve(orders: socket.socket) -> NoReturn:
                 pass
 
 
-def supervise(order: bytes, out: int, err: int, status: int) -> NoReturn:
+def supervise(order: bytes, pauses: float, out: int, err: int, status: int) -> NoReturn:
     """Forks the command, and writes its process id and its exit code to ``status``, a line each."""
     arguments, environment = json.loads(order)
     pid = os.fork()
@@ -218,7 +220,7 @@ def supervise(order: bytes, out: int, err: int, status: int) -> NoReturn:
         os.closerange(3, status + 1)
         os.environ.clear()
         os.environ.update(environment)
-        accelerate()
+        accelerate(pauses)
         run_command(arguments)
     os.write(status, f"{pid}\n".encode())
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

@@ -27,6 +27,8 @@ from tests.support.sandbox import Sandbox
 STARTING = 0.4
 """Seconds that a real process needs until it sends its first request."""
 
+_getaddrinfo = socket.getaddrinfo
+
 folder = tempfile.TemporaryDirectory(prefix="couchdiscover-test-")
 """The command's HOME. It also contains the termination message."""
 
@@ -55,7 +57,7 @@ def run_here(sandbox: Sandbox, words: Sequence[str], environment: Mapping[str, s
 @contextmanager
 def _simulated(sandbox: Sandbox) -> Iterator[None]:
     """Makes the program use the sandbox's clock, and call its servers directly."""
-    with sandbox.network.simulated():
+    with sandbox.network.simulated(), patch("socket.getaddrinfo", _resolve):
         deadline.clock, clock = sandbox.network, deadline.clock
         http.transport, workers.instead = (
             partial(_exchange, sandbox),
@@ -65,6 +67,13 @@ def _simulated(sandbox: Sandbox) -> Iterator[None]:
             yield
         finally:
             deadline.clock, http.transport, workers.instead = clock, None, None
+
+
+def _resolve(host: str, *arguments: Any, **options: Any) -> Any:
+    """Like ``getaddrinfo``, but without the machine's DNS server, which can take seconds."""
+    if host.endswith((".svc", ".local")):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+    return _getaddrinfo(host, *arguments, **options)
 
 
 def _concurrently(

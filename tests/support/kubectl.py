@@ -24,7 +24,8 @@ REQUEST = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
 login=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
 printf '%s %s HTTP/1.0\r\nHost: localhost\r\nAccept: application/json\r\n' "$2" "$1" >&3
-printf 'Authorization: Basic %s\r\nConnection: close\r\n\r\n' "$login" >&3
+printf 'Content-Type: application/json\r\nContent-Length: %s\r\n' "${#3}" >&3
+printf 'Authorization: Basic %s\r\nConnection: close\r\n\r\n%s' "$login" "$3" >&3
 cat <&3
 """
 """An HTTP request for bash, since CouchDB's container has no HTTP client. No command line contains
@@ -181,6 +182,18 @@ class Namespace:
         self.kubectl("delete", "pod", pod)
         self.wait_for_rollout()
 
+    def describe(self) -> str:
+        """Returns the pods, the events and the ends of the logs, to explain a failure."""
+        logs = "logs --selector=!none --all-containers --prefix --tail=30 --ignore-errors"
+        commands = ["get pods,jobs --output=wide", "get events --sort-by=.lastTimestamp", logs]
+        outputs = []
+        for command in commands:
+            try:
+                outputs.append(self.kubectl(*command.split()))
+            except AssertionError as failure:
+                outputs.append(str(failure))
+        return "\n".join(outputs)
+
     # --- Jobs ---
 
     def run_job(
@@ -222,11 +235,10 @@ class Namespace:
         pods = self.get("pods", "--selector=app.kubernetes.io/name=couchdb")["items"]
         return sorted(pod["metadata"]["name"] for pod in pods)
 
-    def ask(self, pod: str, path: str, method: str = "GET") -> Any:
+    def ask(self, pod: str, path: str, method: str = "GET", body: object = None) -> Any:
         """Sends a request to a node as an administrator, and returns the JSON body."""
-        answer = self.kubectl(
-            "exec", pod, "--container=couchdb", "--", "bash", "-c", REQUEST, "bash", path, method
-        )
+        request = [REQUEST, "bash", path, method, "" if body is None else json.dumps(body)]
+        answer = self.kubectl("exec", pod, "--container=couchdb", "--", "bash", "-c", *request)
         return json.loads(answer.replace("\r\n", "\n").partition("\n\n")[2])
 
     def count_copies(self, pod: str) -> int:

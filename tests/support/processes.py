@@ -177,8 +177,10 @@ class ForkServer:
         environment: Mapping[str, str],
         folder: Path | None = None,
         stdin: bytes = b"",
+        real: bool = False,
     ) -> Running:
-        """Starts the command with exactly this environment, and does not wait."""
+        """Starts the command with exactly this environment, and does not wait. Its pauses are
+        shorter, unless the nodes are ``real``."""
         with self._lock:
             number = len(self._processes)
             outputs = Path(self._folder.name, str(number))
@@ -190,6 +192,7 @@ class ForkServer:
             "environment": dict(environment),
             "outputs": str(outputs),
             "folder": str(folder or outputs),
+            "real": real,
         }
         if stdin:
             order["stdin"] = str(outputs / "in")
@@ -201,7 +204,11 @@ class ForkServer:
         return running
 
     def start(
-        self, *arguments: str, environment: Mapping[str, str], verbose: bool = True
+        self,
+        *arguments: str,
+        environment: Mapping[str, str],
+        verbose: bool = True,
+        real: bool = False,
     ) -> Running:
         """Starts the command in a new folder. With ``verbose`` it logs at DEBUG and writes JSON."""
         variables = {
@@ -211,7 +218,7 @@ class ForkServer:
         }
         if verbose:
             variables |= {"COUCHDISCOVER_LOG_LEVEL": "DEBUG", "COUCHDISCOVER_OUTPUT": "json"}
-        return self.fork(arguments, {**variables, **environment})
+        return self.fork(arguments, {**variables, **environment}, real=real)
 
     def __call__(
         self, *arguments: str, environment: Mapping[str, str], seconds: float = MAX_SECONDS

@@ -1,26 +1,62 @@
-"""The CouchDB releases that tests use: simulated, and installed ones."""
+"""The CouchDB releases that tests use: simulated ones, and real ones."""
 
-import os
+import functools
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
+from couchdiscover.sandbox.conda import NoBuildError, UnavailableError
+from couchdiscover.sandbox.release import (
+    COUCHDB,
+    chosen_homes,
+    download_couchdb,
+    is_older,
+    version_of,
+)
+
 SIMULATED = ("3.5.2", "3.4.3", "3.3.3")
 """The supported versions, newest first. All were recorded."""
 
-EACH_SIMULATED = (
-    SIMULATED[0],
-    *(pytest.param(older, marks=pytest.mark.proof) for older in SIMULATED[1:]),
-)
-"""The same as test parameters. Tests with older versions are proofs."""
+REQUIRE_REAL = "--require-real-nodes"
+"""The option of pytest with which a failed download fails tests instead of skipping them."""
 
 
-def real_homes() -> list[Path]:
-    """Returns the folders in COUCHDB_HOME, which are separated by ``:``."""
-    return [Path(home) for home in os.environ.get("COUCHDB_HOME", "").split(os.pathsep) if home]
+@dataclass(frozen=True)
+class RealRelease:
+    """A release in COUCHDB_HOME, or that of conda-forge if ``chosen_home`` is None."""
+
+    version: str
+    chosen_home: Path | None = None
+
+    def find_home(self, config: pytest.Config) -> Path:
+        """Returns the release's folder, and downloads it if necessary. Otherwise it skips the test,
+        or fails it with ``REQUIRE_REAL``. A platform without packages always skips."""
+        home = self.chosen_home or _download()
+        if isinstance(home, Path):
+            return home
+        reason = f"no real nodes: {home}"
+        if config.getoption(REQUIRE_REAL) and not isinstance(home, NoBuildError):
+            pytest.fail(reason, pytrace=False)
+        pytest.skip(reason)
 
 
-def release_of(home: Path) -> str:
-    """Returns the version of the release in a folder, or the folder's name if it is unknown."""
-    applications = sorted((home / "lib").glob("couch-[0-9]*"))
-    return applications[-1].name.removeprefix("couch-") if applications else home.name
+def real_releases() -> list[RealRelease]:
+    """Returns the releases in COUCHDB_HOME, or else that of conda-forge. Downloads nothing."""
+    chosen = [RealRelease(version_of(home), home) for home in chosen_homes()]
+    return chosen or [RealRelease(COUCHDB.version)]
+
+
+def skip_if_older(version: str, needed: str) -> None:
+    """Skips the test if a version of CouchDB is older than the needed one."""
+    if is_older(version, needed):
+        pytest.skip(f"needs CouchDB {needed} or newer, not {version}")
+
+
+@functools.cache
+def _download() -> Path | UnavailableError:
+    """Tries only once, so that tests without a network do not wait one after the other."""
+    try:
+        return download_couchdb(print)
+    except UnavailableError as error:
+        return error

@@ -31,7 +31,8 @@ def run(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: st
 
 def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: str) -> Running:
     """Starts the command in a separate process, and does not wait."""
-    return fork_server().start(*words, environment=sandbox.environment(pod) | environment)
+    variables = sandbox.environment(pod) | environment
+    return fork_server().start(*words, environment=variables, real=sandbox.is_real)
 
 
 def form_cluster(sandbox: Sandbox) -> Sandbox:

@@ -85,6 +85,16 @@ def test_a_request_takes_no_longer_than_the_run() -> None:
     assert 0 < Deadline(2.0).cap(5.0) <= 2
 
 
+@pytest.mark.parametrize("start", [0.0, 6.7, 100.1, 1e5 / 3, 1e9])
+@pytest.mark.parametrize("seconds", [-1.0, 0.0, 1e-15])
+def test_each_wait_advances(monkeypatch: pytest.MonkeyPatch, start: float, seconds: float) -> None:
+    clock = Clock(0)
+    clock.moment = start
+    monkeypatch.setattr(deadline, "clock", clock)
+    Deadline(3.0).sleep(seconds)
+    assert deadline.now() > start
+
+
 def test_a_deadline_is_reached_by_sleeping_until_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """From 6.7 s, 15 pauses of 0.2 s and the remaining time end a rounding error before 9.7 s."""
     clock = Clock(0)

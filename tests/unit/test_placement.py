@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from itertools import combinations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -113,6 +114,7 @@ def test_a_copy_stays_in_its_zone() -> None:
     assert [(move.source, move.target) for move in found] == [("b1", "b2")]
 
 
+@pytest.mark.proof
 def test_ten_thousand_databases() -> None:
     """From three nodes to five."""
     maps, sizes = many(10_000)

@@ -8,7 +8,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-_EPOCH = time.time() - time.monotonic()
+START = 0.0
+"""The time of a new clock in seconds. It is fixed, so that no simulation depends on the machine's
+uptime."""
 
 
 class Clock:
@@ -26,7 +28,8 @@ class Clock:
         """The time while it is simulated. It advances only when the program waits."""
         self.until = math.inf
         """A deadline in simulated time. Waiting beyond it raises TimeoutError."""
-        self._ahead = 0.0
+        self._ahead = START - time.monotonic()
+        self._epoch = time.time() - START
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._event_time: float | None = None
@@ -40,7 +43,7 @@ class Clock:
 
     def wall(self) -> float:
         """Returns the seconds since 1970."""
-        return self.now() + _EPOCH
+        return self.now() + self._epoch
 
     def sleep(self, seconds: float) -> None:
         """Waits, or advances the simulated time. Raises TimeoutError at ``until``."""

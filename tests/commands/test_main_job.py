@@ -1,0 +1,68 @@
+"""What couchdiscover exists for, on real CouchDB nodes: form a cluster, and keep it whole."""
+
+from tests.support.nodes import (
+    MANY_DOCUMENTS,
+    Make,
+    ask,
+    assert_ready,
+    create_documents,
+    has_equal_copies,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+
+def form_cluster_with_documents(make: Make) -> Sandbox:
+    sandbox = form_cluster(make(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    return sandbox
+
+
+def assert_whole(sandbox: Sandbox) -> None:
+    """Asserts that each node is a member and reads all documents, and that no step is left."""
+    assert_ready(sandbox)
+    assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {MANY_DOCUMENTS}
+    again = run(sandbox)
+    assert (again.code, again.steps) == (0, []), again.err
+
+
+def test_forming(real_sandbox: Make) -> None:
+    sandbox = real_sandbox(3)
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert ended.steps == ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
+    create_documents(sandbox, "couchdb-2", "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    assert_whole(sandbox)
+    assert run(sandbox, "check").code == 0
+
+
+def test_a_scale_up(real_sandbox: Make) -> None:
+    sandbox = form_cluster_with_documents(real_sandbox)
+    sandbox.scale(4)
+    ended = run(sandbox, pod="couchdb-3")
+    assert (ended.code, "add_node couchdb-3" in ended.steps) == (0, True), ended.err
+    assert_whole(sandbox)
+
+
+def test_a_rolling_restart(real_sandbox: Make) -> None:
+    """A restarted container has another password hash and UUID."""
+    sandbox = form_cluster_with_documents(real_sandbox)
+    uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
+    for pod in reversed(sandbox.pods):
+        sandbox.restart(pod)
+        ended = run(sandbox, pod=pod)
+        assert (ended.code, ended.steps) == (0, [f"sync_settings {pod}"]), ended.err
+    assert ask(sandbox, "couchdb-0", "/")["uuid"] == uuid
+    assert_whole(sandbox)
+
+
+def test_a_lost_volume(real_sandbox: Make) -> None:
+    sandbox = form_cluster_with_documents(real_sandbox)
+    sandbox.lose_volume("couchdb-1")
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
+    assert_whole(sandbox)

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# kind.sh COMMAND...: builds the images, runs the command beside a cluster of kind, and removes both.
+#   ENGINE             docker or podman
+#   WORK               an empty folder with a unique name
+#   E2E_COUCHDB_IMAGE  CouchDB's image (default: the one in the Containerfile)
+#   E2E_NODE_IMAGE     kind's image, which decides the version of Kubernetes (default: kind's own)
+set -euo pipefail
+name=e2e-$$
+export KIND_EXPERIMENTAL_PROVIDER=$ENGINE KUBECONFIG=$WORK/kubeconfig
+export E2E_IMAGE=localhost/couchdiscover:$name E2E_POSTSTART_IMAGE=localhost/couchdb-couchdiscover:$name
+export E2E_COUCHDB_IMAGE=${E2E_COUCHDB_IMAGE:-$(sed -n 's/^ARG COUCHDB=//p' Containerfile)}
+
+clean_up() {
+    kind delete cluster --name "$name" || true
+    "$ENGINE" image rm "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE" >/dev/null || true
+}
+trap clean_up EXIT
+
+"$ENGINE" build --file Containerfile --tag "$E2E_IMAGE" .
+"$ENGINE" build --file Containerfile --target couchdb --build-arg COUCHDB="$E2E_COUCHDB_IMAGE" --tag "$E2E_POSTSTART_IMAGE" .
+"$ENGINE" image ls | grep -E "SIZE|$name" || true
+kind create cluster --name "$name" --wait 180s ${E2E_NODE_IMAGE:+--image "$E2E_NODE_IMAGE"}
+for image in "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE"; do # the node pulls CouchDB's image itself
+    "$ENGINE" save --output "$WORK/image.tar" "$image"
+    kind load image-archive --name "$name" "$WORK/image.tar"
+    rm "$WORK/image.tar"
+done
+"$@"

@@ -1,0 +1,53 @@
+"""The programs of a throw-away cluster, from conda-forge. They need no library but the system's.
+
+``couchdiscover/sandbox/release.py`` says how to update such a list.
+"""
+
+from couchdiscover.sandbox.conda import Package, PackageSet
+
+KUBECTL = Package(
+    "linux-64/kubernetes-client-1.34.3-h6950dcc_0.conda",
+    26_335_888,
+    "1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e",
+)
+
+KIND = PackageSet(
+    "kind",
+    "0.31.0",
+    (
+        KUBECTL,
+        Package(
+            "linux-64/kubernetes-kind-0.31.0-ha770c72_0.conda",
+            3_794_130,
+            "141b8dc353e84caa5e2d5bcf7ab82f72b984c0f2cd71cb7ba153376843b9a914",
+        ),
+    ),
+)
+
+KUBERNETES = PackageSet(
+    "Kubernetes",
+    "1.34.3",
+    (
+        KUBECTL,
+        Package(
+            "linux-64/kubernetes-server-1.34.3-h6950dcc_0.conda",
+            62_080_794,
+            "631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907",
+        ),
+        Package(
+            "linux-64/kubernetes-node-1.34.3-h6950dcc_0.conda",
+            41_702_021,
+            "d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16",
+        ),
+        Package(
+            "linux-64/etcd-3.4.16-ha8f183a_0.tar.bz2",
+            23_939_076,
+            "0ecaf7feef2caa0eb0d9f7fb5054c40a54d269167020ec870f8697617361e8a4",
+        ),
+        Package(
+            "linux-64/coredns-1.8.4-ha8f183a_0.tar.bz2",
+            13_820_267,
+            "c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e",
+        ),
+    ),
+)
