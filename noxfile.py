@@ -14,7 +14,11 @@ import nox
 
 ROOT = Path(__file__).parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-DEPENDENCY_TESTS = [f"tests/commands/test_{name}.py" for name in ("run", "kubernetes", "https")]
+DEPENDENCY_TESTS = [
+    "tests/bootstrap/test_run.py",
+    "tests/kube/test_kubernetes.py",
+    "tests/couch/test_https.py",
+]
 """The tests that use the dependencies most."""
 
 CANNOT_START = 77
@@ -105,10 +109,10 @@ def package(session: nox.Session) -> None:
         session.run(*command, "--version")
 
 
-@nox.session(tags=["release"])
+@nox.session
 def e2e(session: nox.Session) -> None:
     """Builds the images, and runs tests/e2e on a throw-away Kubernetes cluster."""
-    _test_on_cluster(session, session.posargs or ["tests/e2e"], success_codes=[0])
+    _test_on_cluster(session, ["-o", "testpaths=tests/e2e", *session.posargs], success_codes=[0])
 
 
 @nox.session(name="e2e-short")

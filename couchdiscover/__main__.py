@@ -15,7 +15,7 @@ def main() -> None:
     # Imported modules stay until the end. Searching them for garbage took a fifth of the time of a
     # run that finds everything done.
     gc.disable()
-    from couchdiscover.cli.app import begin
+    from couchdiscover.cli.main import begin
 
     code = begin()
     for stream in (sys.stdout, sys.stderr):

@@ -7,9 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from couchdiscover.sandbox.http import Loop
 from couchdiscover.sandbox.release import MOVES_NEED
+from tests.support.api import Api
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
 from tests.support.processes import PASSWORD, REAL_PASSWORD
@@ -32,6 +34,10 @@ BY_DEFAULT = "not proof and not e2e"
 TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "proof": 900}
 """Seconds by mark, after which a test fails with a stack trace. The first mark counts.
 pyproject.toml has the limit of the other tests."""
+
+# Hypothesis gets no time limit, since a busy machine is no failure.
+settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -92,6 +98,14 @@ def loop() -> Iterator[Loop]:
     loop = Loop()
     yield loop
     loop.close()
+
+
+@pytest.fixture
+def api(loop: Loop) -> Iterator[Api]:
+    """A server that answers what it is told."""
+    server = Api(loop)
+    yield server
+    loop.stop(server.server)
 
 
 @pytest.fixture

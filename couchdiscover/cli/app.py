@@ -1,26 +1,27 @@
-"""The commands. Their functions import what they need, which keeps the start short."""
+"""The commands and their options. A new option is a parameter here, and a field of ``Settings``."""
 
-import functools
-import sys
-from collections.abc import Callable, Sequence
-from dataclasses import replace
-from typing import Annotated, Any
+from collections.abc import Callable
+from typing import Annotated
 
 import typer
-import typer.main
+from msgspec.structs import replace
+from typer import Option
 
 from couchdiscover import __version__
+from couchdiscover.cli import parsers
+from couchdiscover.cli.common import CONNECTION, Common, with_common_options
 from couchdiscover.cli.demo import demo
-from couchdiscover.cli.options import Options, read_leniently, takes_options
-from couchdiscover.cli.process import catch_signals, protect
-from couchdiscover.errors import Interrupted, InvalidConfig
-
-DEFAULT_COMMAND = "run"
-_GENERAL = {"-h", "--help", "--version", "--install-completion", "--show-completion"}
-
-_BadCommandLine: Any = typer.BadParameter.__mro__[1]
-"""click's UsageError, the base class of all errors of the command line. Some versions of typer have
-their own copy of click, so it cannot be imported from there."""
+from couchdiscover.settings import (
+    MAX_SIZE,
+    TIMEOUT,
+    TOLERANCE,
+    ClusterState,
+    CommandName,
+    ReplicationChoice,
+    Scope,
+    Settings,
+    Via,
+)
 
 EPILOG = (
     "Exit codes: 0 success, 1 bug, 2 invalid configuration, 3 changes or a manual fix needed, "
@@ -29,43 +30,105 @@ EPILOG = (
 
 app = typer.Typer(
     name="couchdiscover",
-    rich_markup_mode=None,
+    rich_markup_mode="markdown",
     pretty_exceptions_enable=False,
     epilog=EPILOG,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 
 
-def begin() -> int:
-    """Runs the command line of this process, and returns the exit code."""
-    protect()
-    return exit_code(sys.argv[1:], catch_signals)
+FORMING, SHARED, LOST = "Forming the cluster", "Shared settings", "After a volume was lost"
+"""Panels of the help."""
 
+# --- options of several commands ---
 
-def exit_code(words: Sequence[str], prepare: Callable[[], None] = lambda: None) -> int:
-    """Runs a command, by default ``run``, and returns the exit code. Reports errors in the command
-    line like those of the command."""
-    arguments = list(words)
-    if not arguments or (arguments[0].startswith("-") and arguments[0] not in _GENERAL):
-        arguments = [DEFAULT_COMMAND, *arguments]
-    try:
-        prepare()  # inside of ``try``, because a signal may now arrive at any moment
-        return program()(args=arguments, prog_name=app.info.name, standalone_mode=False) or 0
-    except _BadCommandLine as error:
-        path = error.ctx.command_path if error.ctx else app.info.name
-        failure: BaseException = InvalidConfig(
-            f"{error.format_message().rstrip('.')}. Run `{path} --help` for the valid options."
-        )
-    except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug has its own exit code
-        failure = error
-    command = arguments[0] if arguments[0] in program().commands else ""
-    return _run_command(command, read_leniently(program(), arguments), failure)
-
-
-@functools.cache
-def program() -> Any:
-    """Returns typer's command group with the functions below."""
-    return typer.main.get_command(app)
+Timeout = Annotated[
+    float,
+    Option(
+        "--timeout",
+        envvar="COUCHDISCOVER_TIMEOUT",
+        parser=parsers.duration,
+        metavar="DURATION",
+        show_default="5m",
+        help="Give up after this time without progress",
+    ),
+]
+DryRun = Annotated[bool, Option("--dry-run", help="Print the planned steps and change nothing")]
+EnsureDb = Annotated[
+    list[str] | None,
+    Option(
+        "--ensure-db",
+        envvar="COUCHDISCOVER_ENSURE_DB",
+        callback=parsers.databases,
+        metavar="NAME",
+        help="Database that must exist, besides _users and _replicator. `run` creates it. "
+        "Repeatable",
+    ),
+]
+ScopeOption = Annotated[
+    Scope,
+    Option(
+        "--scope",
+        envvar="COUCHDISCOVER_SCOPE",
+        case_sensitive=False,
+        metavar="SCOPE",
+        rich_help_panel=FORMING,
+        help="`pod` adds only this pod's node, and `statefulset` all nodes. `auto` means `pod` in "
+        "a pod of the StatefulSet",
+    ),
+]
+State = Annotated[
+    ClusterState,
+    Option(
+        "--cluster-state",
+        envvar="COUCHDISCOVER_CLUSTER_STATE",
+        case_sensitive=False,
+        metavar="STATE",
+        rich_help_panel=FORMING,
+        help="`existing` only adds nodes to an existing cluster. `auto` also forms a new one",
+    ),
+]
+AllowOneCopy = Annotated[
+    bool,
+    Option(
+        "--allow-one-copy",
+        envvar="COUCHDISCOVER_ALLOW_ONE_COPY",
+        rich_help_panel=FORMING,
+        help="Accept a cluster that keeps only one copy of each database",
+    ),
+]
+SyncSettingsFlag = Annotated[
+    bool,
+    Option(
+        "--sync-settings/--no-sync-settings",
+        envvar="COUCHDISCOVER_SYNC_SETTINGS",
+        rich_help_panel=SHARED,
+        help="Copy administrators' password hashes, UUID and session secret to nodes where "
+        "they differ",
+    ),
+]
+SyncSettingsFrom = Annotated[
+    str | None,
+    Option(
+        "--sync-settings-from",
+        envvar="COUCHDISCOVER_SYNC_SETTINGS_FROM",
+        parser=parsers.name,
+        metavar="POD",
+        show_default="a pod with the majority's values",
+        rich_help_panel=SHARED,
+        help="Pod from which to copy these settings",
+    ),
+]
+ViaOption = Annotated[
+    Via,
+    Option(
+        "--via",
+        envvar="COUCHDISCOVER_VIA",
+        case_sensitive=False,
+        rich_help_panel=CONNECTION,
+        help="How to connect to the nodes. Use api-proxy outside the cluster",
+    ),
+]
 
 
 def _show_version(value: bool) -> None:
@@ -88,81 +151,267 @@ def _general(
     """
 
 
-def _command(work: Callable[[Options], int]) -> Callable[..., int]:
-    return app.command(epilog=EPILOG)(takes_options(work))
+def _command(function: Callable[..., int]) -> Callable[..., int]:
+    return app.command(epilog=EPILOG)(with_common_options(function))
 
 
-def _run_command(command: str, options: Options, failure: BaseException | None = None) -> int:
-    from couchdiscover.cli.command import run_command
+def _execute(name: CommandName, common: Common, settings: Settings) -> int:
+    from couchdiscover.cli.command import run_command  # `--help` does not need it
 
-    return run_command(command, options, failure)
+    return run_command(name, settings, common.outputs, common.runtime)
 
 
 @_command
-def run(options: Options) -> int:
+def run(
+    common: Common,
+    timeout: Timeout = TIMEOUT,
+    dry_run: DryRun = False,
+    ensure_db: EnsureDb = None,
+    scope: ScopeOption = Scope.AUTO,
+    cluster_state: State = ClusterState.AUTO,
+    allow_one_copy: AllowOneCopy = False,
+    sync_settings: SyncSettingsFlag = True,
+    sync_settings_from: SyncSettingsFrom = None,
+    wait_for_copies: Annotated[
+        bool,
+        Option(
+            "--wait-for-copies/--no-wait-for-copies",
+            envvar="COUCHDISCOVER_WAIT_FOR_COPIES",
+            rich_help_panel=LOST,
+            help="Wait until CouchDB has copied the data to the new volume",
+        ),
+    ] = True,
+    accept_data_loss: Annotated[
+        bool,
+        Option(
+            "--accept-data-loss",
+            rich_help_panel=LOST,
+            help="Accept that documents were lost with a volume, and stop the warning about it",
+        ),
+    ] = False,
+) -> int:
     """Form the cluster, or add new nodes to it, and verify it.
 
     This is the default command. You can stop it at any time and run it again: it continues from the
     state that it finds.
     """
-    return _run_command("run", options)
+    settings = replace(
+        common.settings,
+        timeout=timeout,
+        dry_run=dry_run,
+        extra_databases=tuple(ensure_db or ()),
+        scope=scope,
+        cluster_state=cluster_state,
+        allow_one_copy=allow_one_copy,
+        sync_settings=sync_settings,
+        sync_settings_from=sync_settings_from,
+        wait_for_copies=wait_for_copies,
+        accept_data_loss=accept_data_loss,
+    )
+    return _execute(CommandName.RUN, common, settings)
 
 
 @_command
-def plan(options: Options) -> int:
+def plan(
+    common: Common,
+    ensure_db: EnsureDb = None,
+    scope: ScopeOption = Scope.AUTO,
+    cluster_state: State = ClusterState.AUTO,
+    allow_one_copy: AllowOneCopy = False,
+    sync_settings: SyncSettingsFlag = True,
+    sync_settings_from: SyncSettingsFrom = None,
+    via: ViaOption = Via.DIRECT,
+) -> int:
     """Print the steps that `run` would do now, and change nothing.
 
     Exits with 0 if no step is needed, and with 3 if steps are planned.
     """
-    return _run_command("plan", replace(options, dry_run=True))
+    settings = replace(
+        common.settings,
+        dry_run=True,
+        extra_databases=tuple(ensure_db or ()),
+        scope=scope,
+        cluster_state=cluster_state,
+        allow_one_copy=allow_one_copy,
+        sync_settings=sync_settings,
+        sync_settings_from=sync_settings_from,
+        via=via,
+    )
+    return _execute(CommandName.PLAN, common, settings)
 
 
 @_command
-def check(options: Options) -> int:
+def check(
+    common: Common,
+    wait: Annotated[
+        bool, Option("--wait", help="Wait until the cluster is ready, or until the timeout")
+    ] = False,
+    write_test: Annotated[
+        bool,
+        Option(
+            "--write-test",
+            help="Also write a document through each node, read it through another, and delete it",
+        ),
+    ] = False,
+    timeout: Timeout = TIMEOUT,
+    ensure_db: EnsureDb = None,
+    allow_one_copy: AllowOneCopy = False,
+    via: ViaOption = Via.DIRECT,
+) -> int:
     """Check the cluster and list its problems.
 
     Exits with 0 if the cluster is ready. Otherwise the exit code depends on the problem. Nothing is
-    changed.
+    written, except by --write-test.
     """
-    return _run_command("check", replace(options, scope="statefulset", sync_settings=False))
+    settings = replace(
+        common.settings,
+        scope=Scope.STATEFULSET,
+        sync_settings=False,
+        wait=wait,
+        write_test=write_test,
+        timeout=timeout,
+        extra_databases=tuple(ensure_db or ()),
+        allow_one_copy=allow_one_copy,
+        via=via,
+    )
+    return _execute(CommandName.CHECK, common, settings)
 
 
 @_command
-def adopt(options: Options) -> int:
+def adopt(
+    common: Common,
+    timeout: Timeout = TIMEOUT,
+    dry_run: DryRun = False,
+    replications: Annotated[
+        ReplicationChoice | None,
+        Option(
+            "--replications",
+            envvar="COUCHDISCOVER_REPLICATIONS",
+            case_sensitive=False,
+            help="Start the replications in adopted _replicator databases, or hold them back",
+        ),
+    ] = None,
+    former_name: Annotated[
+        list[str] | None,
+        Option(
+            "--former-name",
+            envvar="COUCHDISCOVER_FORMER_NAME",
+            metavar="OLD=POD",
+            show_default="detected from the volumes",
+            help="Old node name, and the pod that has this node's volume now. Repeatable",
+        ),
+    ] = None,
+    undelete: Annotated[
+        list[str] | None,
+        Option(
+            "--undelete",
+            metavar="NAME",
+            help="Deleted database to make readable again, after its files were restored. "
+            "Repeatable",
+        ),
+    ] = None,
+    sync_settings: SyncSettingsFlag = True,
+    sync_settings_from: SyncSettingsFrom = None,
+) -> int:
     """Make databases on restored or renamed volumes readable.
 
     CouchDB cannot find the data of a volume if its node has a new name. This command replaces the
     old node names in the shard maps.
     """
-    return _run_command("adopt", replace(options, scope="statefulset"))
+    settings = replace(
+        common.settings,
+        scope=Scope.STATEFULSET,
+        timeout=timeout,
+        dry_run=dry_run,
+        replications=replications,
+        pods_by_former_name=parsers.former_names(former_name),
+        undelete=tuple(parsers.comma_separated(undelete)),
+        sync_settings=sync_settings,
+        sync_settings_from=sync_settings_from,
+    )
+    return _execute(CommandName.ADOPT, common, settings)
 
 
 @_command
-def rebalance(options: Options) -> int:
+def rebalance(
+    common: Common,
+    timeout: Timeout = TIMEOUT,
+    dry_run: DryRun = False,
+    tolerance: Annotated[
+        float | None,
+        Option(
+            "--tolerance",
+            envvar="COUCHDISCOVER_TOLERANCE",
+            parser=parsers.percentage,
+            metavar="PERCENT",
+            show_default="10%",
+            help="Accepted difference between a node's amount of data and the average",
+        ),
+    ] = None,
+) -> int:
     """Move data until all nodes have about the same amount.
 
     Use it after a scale-up. It also adds missing shard copies. Applications can read and write all
     the time.
     """
-    return _move("rebalance", options)
+    settings = replace(
+        common.settings,
+        scope=Scope.STATEFULSET,
+        sync_settings=False,
+        timeout=timeout,
+        dry_run=dry_run,
+        tolerance=tolerance or TOLERANCE,
+    )
+    return _execute(CommandName.REBALANCE, common, settings)
 
 
 @_command
-def drain(options: Options) -> int:
+def drain(
+    common: Common,
+    replicas: Annotated[
+        int | None,
+        Option(
+            "--replicas",
+            min=1,
+            max=MAX_SIZE,
+            metavar="N",
+            help="Move the data off the pods that Kubernetes deletes when you scale the "
+            "StatefulSet to N",
+        ),
+    ] = None,
+    pod: Annotated[
+        list[str] | None,
+        Option("--pod", metavar="POD", help="Move the data off this pod. Repeatable"),
+    ] = None,
+    cancel: Annotated[
+        bool,
+        Option(
+            "--cancel",
+            help="Stop draining: allow new databases on the pods again, and move no data",
+        ),
+    ] = False,
+    timeout: Timeout = TIMEOUT,
+    dry_run: DryRun = False,
+) -> int:
     """Move all data off pods before you scale down the StatefulSet.
 
-    Requests can fail when a drained pod restarts: repeat them. After success, scale down, and use
-    `couchdiscover run` to remove the old members.
+    It restarts CouchDB on these pods. Requests can fail then: repeat them. After success, scale
+    down, and use `couchdiscover run` to remove the old members.
     """
-    if not (options.replicas or options.pods or options.cancel):
+    pods = tuple(parsers.comma_separated(pod))
+    if not (replicas or pods or cancel):
         raise typer.BadParameter("No pods to drain. Set --replicas or --pod.")
-    return _move("drain", options)
-
-
-def _move(command: str, options: Options) -> int:
-    return _run_command(
-        command, replace(options, scope="statefulset", sync_settings=False, wait=True)
+    settings = replace(
+        common.settings,
+        scope=Scope.STATEFULSET,
+        sync_settings=False,
+        replicas=replicas,
+        pods=pods,
+        cancel=cancel,
+        timeout=timeout,
+        dry_run=dry_run,
     )
+    return _execute(CommandName.DRAIN, common, settings)
 
 
 app.command()(demo)

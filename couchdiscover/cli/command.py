@@ -1,79 +1,80 @@
-"""Runs one command, from its options to its exit code."""
+"""Runs one command, from its settings to its exit code."""
 
 import gc
 import os
+from collections.abc import Callable
+from contextlib import closing
 from typing import TYPE_CHECKING
 
-from couchdiscover.cli.exit import end, failed
-from couchdiscover.cli.options import Options
+from couchdiscover.cli.common import Format, LogLevel, Outputs
+from couchdiscover.cli.exit import end
 from couchdiscover.cli.process import interruption
-from couchdiscover.cli.settings import build_log_settings, build_settings
-from couchdiscover.decide.history import History
+from couchdiscover.cli.report import Ending
+from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
-from couchdiscover.net.deadline import Deadline
+from couchdiscover.net.runtime import Runtime
 from couchdiscover.output.log import set_up
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.output.report import Report
+from couchdiscover.settings import CommandName, Settings
 
 if TYPE_CHECKING:
-    from couchdiscover.loop import Command
+    from couchdiscover.engine.session import Session
 
 
-def run_command(name: str, options: Options, failure: BaseException | None = None) -> int:
-    """Runs a command and returns its exit code. A ``failure`` that came before the command could
-    begin is reported in the same way."""
+def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime: Runtime) -> int:
+    """Runs a command, reports its result, and returns its exit code."""
     history = History(name)
-    redactor = Redactor(history.public_names)
-    redactor.hide_environment(os.environ)
-    set_up(*build_log_settings(options), redactor)
-    deadline = Deadline(0)
+    redactor = _start_log(history, outputs)
+    started = runtime.clock.now()
     try:
-        _raise(failure)
-        settings = build_settings(options, os.environ)
-        from couchdiscover.loop import Loop
+        from couchdiscover.engine.session import Session
 
-        command = load_command(name)
-        _raise(interruption())  # an import could have hidden it
+        command = _load(name)
+        if signal := interruption():  # an import could have hidden it
+            raise signal  # noqa: TRY301
         gc.freeze()  # see __main__; from here on the run can take long and leave garbage
         gc.enable()
-        once = settings.dry_run or (name == "check" and not settings.wait)
-        deadline = Deadline(0 if once else settings.timeout)
-        loop = Loop(
-            settings,
-            deadline,
-            history,
-            on_secret=lambda user, password: redactor.hide(password, f"{user}:{password}"),
-            thorough=name in ("check", "rebalance", "drain"),
-            once=once,
-        )
-        message = loop.run(command(loop))
-        report = Report(history, "done", 0, message, deadline.elapsed)
+        session = Session(settings, runtime, history, redactor)
+        with closing(session.progress):
+            ending = Ending.of_success(command(session), history.warnings)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too
-        report = failed(history, error, deadline.elapsed)
-    return end(report, options, redactor)
+        ending = Ending.of_failure(error)
+    return end(history, ending, runtime.clock.now() - started, outputs, redactor)
 
 
-def _raise(error: BaseException | None) -> None:
-    if error is not None:
-        raise error
+def report_early_failure(command: str | None, outputs: Outputs, error: BaseException) -> int:
+    """Reports an error that came before a command could begin. Returns the exit code."""
+    history = History(command)
+    redactor = _start_log(history, outputs)
+    return end(history, Ending.of_failure(error), 0.0, outputs, redactor)
 
 
-def load_command(name: str) -> "type[Command]":
+def _start_log(history: History, outputs: Outputs) -> Redactor:
+    """Sets up the log. LOG_LEVEL counts as in 0.2.4, but may be intended for another program."""
+    redactor = Redactor(history.public_names)
+    redactor.hide_environment(os.environ)
+    inherited = LogLevel.__members__.get(os.getenv("LOG_LEVEL", "").upper())
+    level = outputs.log_level or inherited or LogLevel.INFO
+    set_up(str(level), redactor, as_json=outputs.log_format is Format.JSON)
+    return redactor
+
+
+def _load(name: CommandName) -> "Callable[[Session], str]":
     """Imports only what this command needs."""
     match name:
-        case "check":
-            from couchdiscover.check import Check
+        case CommandName.RUN | CommandName.PLAN:
+            from couchdiscover.bootstrap.command import run
 
-            return Check
-        case "adopt":
-            from couchdiscover.adopt import Adopt
+            return run
+        case CommandName.CHECK:
+            from couchdiscover.check.command import check
 
-            return Adopt
-        case "rebalance" | "drain":
-            from couchdiscover.move import MoveData
+            return check
+        case CommandName.ADOPT:
+            from couchdiscover.adopt.command import adopt
 
-            return MoveData
-        case _:
-            from couchdiscover.run import Run
+            return adopt
+        case CommandName.REBALANCE | CommandName.DRAIN:
+            from couchdiscover.move.command import drain, rebalance
 
-            return Run
+            return drain if name is CommandName.DRAIN else rebalance

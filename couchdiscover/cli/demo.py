@@ -2,10 +2,11 @@
 
 from collections.abc import Mapping
 from importlib.util import find_spec
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
+from couchdiscover.cli import parsers
 from couchdiscover.errors import InvalidConfig
 
 
@@ -49,12 +50,18 @@ def demo(
             "--namespace",
             "-n",
             metavar="NAME",
-            help="With --manifest: the namespace of objects without one [default: default]",
+            show_default="default",
+            help="With --manifest: the namespace of objects without one",
         ),
     ] = None,
     timeout: Annotated[
-        str | None,
-        typer.Option(metavar="DURATION", help="With --manifest: timeout of run [default: 60s]"),
+        float | None,
+        typer.Option(
+            parser=parsers.duration,
+            metavar="DURATION",
+            show_default="60s",
+            help="With --manifest: timeout of run",
+        ),
     ] = None,
 ) -> int:
     """Show on your machine what couchdiscover does.
@@ -76,20 +83,15 @@ def demo(
             "The container image does not contain the demo. Install couchdiscover with pip, as its "
             "README says."
         )
-    from couchdiscover.cli.settings import parse_duration
     from couchdiscover.sandbox.demo import play
     from couchdiscover.sandbox.errors import SandboxError
     from couchdiscover.sandbox.rehearsal import DEFAULT_TIMEOUT, rehearse
 
     files = [*(manifest or ()), *(more or ())]
-    if not files and (statefulset or namespace or timeout):
+    if not files and (statefulset or namespace or timeout is not None):
         raise InvalidConfig(
             "--statefulset, --namespace and --timeout are only for a rehearsal. Add --manifest."
         )
-    try:
-        seconds = parse_duration(timeout) if timeout else DEFAULT_TIMEOUT
-    except ValueError as error:
-        raise InvalidConfig(f"Invalid --timeout {timeout!r}. {error}") from None
     try:
         if not files:
             return play(scenario, nodes, typer.echo, simulated=simulated)
@@ -98,14 +100,16 @@ def demo(
             typer.echo,
             statefulset,
             namespace,
-            timeout=seconds,
+            timeout=DEFAULT_TIMEOUT if timeout is None else timeout,
             find_obstacle=_find_obstacle,
         )
     except SandboxError as error:
         raise InvalidConfig(str(error)) from None
 
 
-def _find_obstacle(statefulset: Mapping[str, Any], name: str, variables: Mapping[str, str]) -> str:
+def _find_obstacle(
+    statefulset: Mapping[str, object], name: str, variables: Mapping[str, str]
+) -> str:
     """Returns why no pod can start, in the words that ``run`` uses for a real StatefulSet.
 
     ``name`` and ``variables`` are those of CouchDB's container.

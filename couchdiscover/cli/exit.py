@@ -1,36 +1,30 @@
-"""The end of a run: reports the result, and returns the exit code of every command."""
+"""The end of a run: prints the result, and returns the exit code of every command."""
 
 import logging
 import os
+import stat
 import sys
 from pathlib import Path
 
 import typer
 from msgspec.structs import replace
 
-from couchdiscover.cli.options import Options
-from couchdiscover.cli.process import interruption
-from couchdiscover.decide.history import History
-from couchdiscover.errors import CouchdiscoverError, Interrupted
+from couchdiscover.cli.common import Format, Outputs
+from couchdiscover.cli.report import Ending, make_report
+from couchdiscover.engine.history import History
+from couchdiscover.errors import Interrupted
+from couchdiscover.output.listing import LONGEST
 from couchdiscover.output.log import LOGGER, conclude
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.output.report import Report
-from couchdiscover.state.listing import LONGEST
+from couchdiscover.output.text import as_text
+from couchdiscover.settings import CommandName
 
 DEFAULT_TERMINATION_LOG = Path("/dev/termination-log")
 
 
-def failed(history: History, error: BaseException, elapsed_seconds: float) -> Report:
-    """Returns the report of a run that ended with an error. An unexpected exception is a bug."""
-    error = interruption() or error
-    if not isinstance(error, CouchdiscoverError | Interrupted):
-        text = "Internal error: this is a bug in couchdiscover. Please report it with this log."
-        LOGGER.error(text, exc_info=error)
-        error = CouchdiscoverError(text)
-    return Report(history, error.result, error.exit_code, str(error), elapsed_seconds, error.reason)
-
-
-def end(report: Report, options: Options, redactor: Redactor) -> int:
+def end(
+    history: History, ending: Ending, elapsed_seconds: float, outputs: Outputs, redactor: Redactor
+) -> int:
     """Writes the result to stdout, and its message to the termination log and the log. Returns the
     exit code.
 
@@ -38,27 +32,46 @@ def end(report: Report, options: Options, redactor: Redactor) -> int:
     once: the program that reads stdout could have stopped reading.
     """
     try:
-        if len(report.message) > LONGEST:
-            LOGGER.info(report.message)
-            report = replace(report, message=f"{report.message[: LONGEST - 4]} ...")
-        if options.wants_json:
-            from couchdiscover.output.json import as_json as format_report
+        if len(ending.message) > LONGEST:
+            LOGGER.info(ending.message)
+            ending = replace(ending, message=f"{ending.message[: LONGEST - 4]} ...")
+        as_json = outputs.result_format is Format.JSON
+        with_conditions = as_json or history.command == CommandName.CHECK
+        report = make_report(
+            history, ending, elapsed_seconds, redactor.clean, with_conditions=with_conditions
+        )
+        level = logging.INFO if ending.exit_code == 0 else logging.ERROR
+        if as_json:
+            typer.echo(report.as_json())
         else:
-            from couchdiscover.output.text import as_text as format_report
-        typer.echo(format_report(report, redactor.clean))
-        _write_termination_message(redactor.clean(report.message), options.termination_log)
-        level = logging.INFO if report.exit_code == 0 else logging.ERROR
-        if not options.wants_json and sys.stdout.isatty() and sys.stderr.isatty():
-            level = logging.DEBUG  # the terminal already shows it
-        conclude(level, report.message)
+            # The message appears once: a terminal shows the result, and a container's log, which
+            # merges both streams, ends with the log's line.
+            on_terminal = sys.stdout.isatty() and sys.stderr.isatty()
+            with_message = on_terminal or _stdout_is_separate() or not LOGGER.isEnabledFor(level)
+            if text := as_text(report, is_plan=bool(history.planned), with_message=with_message):
+                typer.echo(text)
+            level = logging.DEBUG if on_terminal else level
+        _write_termination_message(report.message, outputs.termination_log)
+        conclude(level, ending.message)
     except Interrupted as error:
         return error.exit_code
-    return report.exit_code
+    return ending.exit_code
 
 
-def _write_termination_message(message: str, path: str | None) -> None:
+def _stdout_is_separate() -> bool:
+    """Whether stdout is certainly read without the log: only one of the two goes to a terminal, or
+    stdout goes to a file of its own."""
+    try:
+        out, err = os.fstat(sys.stdout.fileno()), os.fstat(sys.stderr.fileno())
+    except (OSError, ValueError):
+        return True
+    is_own_file = stat.S_ISREG(out.st_mode) and not os.path.samestat(out, err)
+    return is_own_file or sys.stdout.isatty() != sys.stderr.isatty()
+
+
+def _write_termination_message(message: str, path: Path | None) -> None:
     """Writes the message to the given file, or to the file from which Kubernetes reads it."""
-    file = Path(path) if path else DEFAULT_TERMINATION_LOG
+    file = path or DEFAULT_TERMINATION_LOG
     if path or (file.exists() and os.access(file, os.W_OK)):
         try:
             file.write_text(message, encoding="utf-8")

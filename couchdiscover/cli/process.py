@@ -6,9 +6,12 @@ import signal
 import sys
 from pathlib import Path
 from types import FrameType
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, TextIO
 
 from couchdiscover.errors import Interrupted
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _caught: list[Interrupted] = []
@@ -69,7 +72,7 @@ def _protected(stream: TextIO) -> TextIO:
 class _Discarding(io.FileIO):
     """A file that discards data that it cannot write."""
 
-    def write(self, data: Any) -> int:
+    def write(self, data: "ReadableBuffer") -> int:
         """Writes data. If that fails, it returns as if the data was written."""
         try:
             return super().write(data) or 0

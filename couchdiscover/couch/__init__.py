@@ -1,1 +1,1 @@
-"""Everything that talks to CouchDB: client, observation, execution, inspection."""
+"""CouchDB's HTTP API, without decisions. ``reader.py`` reads, and only ``writer.py`` writes."""

@@ -1,27 +1,30 @@
 """Validates and converts CouchDB's answers. Every failure is a ``CouchFailure``."""
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from enum import StrEnum
 from functools import cache, lru_cache
 from sys import intern
 from typing import Any
 
-from msgspec import Struct, ValidationError, convert, field
+from msgspec import Struct, ValidationError, convert, field, to_builtins
 
-from couchdiscover.state.nodes import SetupState
-from couchdiscover.state.volumes import (
+from couchdiscover.couch.shards import (
     GHOST,
-    MOVING,
     Checkpoint,
-    Notes,
+    NewCopies,
+    NewCopy,
     ShardFile,
     ShardMap,
     Trace,
     VolumeMarker,
 )
 
-SYNC_DOCUMENTS = ("_local/shard-sync-", "_local/purge-mem3-")
-"""The prefixes of the checkpoints of CouchDB's internal replication, for changes and for purges
-(CouchDB's source, src/mem3/src/mem3_rep.erl)."""
+CHANGES_CHECKPOINT, PURGES_CHECKPOINT = "_local/shard-sync-", "_local/purge-mem3-"
+SYNC_DOCUMENTS = (CHANGES_CHECKPOINT, PURGES_CHECKPOINT)
+"""The prefixes of the checkpoints of CouchDB's internal replication (CouchDB's source,
+src/mem3/src/mem3_rep.erl)."""
 
 Document = dict[str, Any]
 """The content of a document."""
@@ -31,6 +34,10 @@ Revisions = dict[str, list[str]]
 
 MARKER_FORMAT = 1
 """The format of the volume marker's document."""
+
+MOVING, MOVING_VERSION = "couchdiscover", 1
+"""The key for notes on moves in a shard map's document, and the version of their format. CouchDB
+keeps unknown keys."""
 
 
 class CouchFailure(Exception):
@@ -42,11 +49,12 @@ class NoAnswer(CouchFailure):
 
 
 class ErrorAnswer(CouchFailure):
-    """CouchDB returned an error. ``reason`` is CouchDB's own description."""
+    """CouchDB returned an error. ``error`` and ``reason`` are CouchDB's own words."""
 
     def __init__(self, request: str, status: int, error: str, reason: str) -> None:
         super().__init__(f"{request} returned {status} {error}: {reason}")
         self.status = status
+        self.error = error
         self.reason = reason
 
 
@@ -59,17 +67,46 @@ class Named(Struct):
     name: str
 
 
+class SetupState(StrEnum):
+    """The answers to ``GET /_cluster_setup`` (CouchDB's source, src/setup/src/setup.erl)."""
+
+    DISABLED = "cluster_disabled"
+    ENABLED = "cluster_enabled"
+    FINISHED = "cluster_finished"
+    SINGLE_DISABLED = "single_node_disabled"
+    SINGLE_ENABLED = "single_node_enabled"
+
+    @property
+    def finished(self) -> bool:
+        """Whether the setup is finished, as a single node or as a member."""
+        return self in (SetupState.FINISHED, SetupState.SINGLE_ENABLED)
+
+    @property
+    def in_words(self) -> str:
+        """The state for people."""
+        if self in (SetupState.DISABLED, SetupState.SINGLE_DISABLED):
+            return "not enabled"
+        return "setup finished" if self.finished else "setup not finished"
+
+    @property
+    def single(self) -> bool:
+        """Whether the node is configured to run as a single node."""
+        return self in (SetupState.SINGLE_DISABLED, SetupState.SINGLE_ENABLED)
+
+
 class SetUp(Struct):
     """``/_cluster_setup``."""
 
     state: SetupState
 
 
-class Members(Struct):
-    """``/_membership``."""
+class Membership(
+    Struct, frozen=True, rename={"connected": "all_nodes", "members": "cluster_nodes"}
+):
+    """``/_membership``: node names."""
 
-    all_nodes: list[str]
-    cluster_nodes: list[str]
+    connected: frozenset[str]
+    members: frozenset[str]
 
 
 class System(Struct):
@@ -145,13 +182,56 @@ class SplitJobs(Struct):
     jobs: list[SplitJob]
 
 
-class Missing(Struct):
+class ActiveTask(Struct):
+    """A row of ``/_active_tasks``. Only tasks that build an index have a shard file as their
+    ``database``. Times are in seconds."""
+
+    type: str
+    node: str = ""
+    pid: str = ""
+    database: str | None = None
+    """None for a replication that ``POST /_replicate`` has started."""
+    changes_done: int = 0
+    total_changes: int = 0
+    started_on: int = 0
+    updated_on: int = 0
+
+
+class Shards(Struct):
+    """``/{db}/_shards``: node names by range."""
+
+    shards: dict[str, list[str]]
+
+
+class RevisionHistory(Struct):
+    """``_revisions`` of a document: the number of its revision, and all digests, newest first."""
+
+    start: int
+    ids: list[str]
+
+
+class DocumentWithHistory(Struct, rename={"history": "_revisions", "deleted": "_deleted"}):
+    """A revision of a document, read with ``revs=true``."""
+
+    history: RevisionHistory
+    deleted: bool = False
+
+
+class MoveNote(Struct, frozen=True):
+    """The local document that says when a shard map last named fewer copies on a node: the node's
+    uptime then, and the Unix time of the run that wrote it. Both are in seconds."""
+
+    uptime: float
+    time: float
+
+
+class MissingRevisions(Struct):
     """The answer of ``_revs_diff`` for a document."""
 
     missing: list[str]
 
 
-def names(values: Iterable[str], path: str) -> frozenset[str]:
+def valid_names(values: Iterable[str], path: str) -> frozenset[str]:
     """Returns names. Raises NoAnswer if one has a control character: a line break could forge a
     line of the log."""
     result = frozenset(map(intern, values))
@@ -199,10 +279,16 @@ def traces_of(document: Document) -> list[Trace]:
     """Returns which ``_dbs`` belonged to which node, according to a checkpoint."""
     return [
         trace
-        for e in _entries(document)
+        for entry in _entries(document)
         for trace in (
-            Trace(e.source_node, e.source_uuid, e.timestamp, e.target_uuid, e.source_seq),
-            Trace(e.target_node, e.target_uuid, e.timestamp),
+            Trace(
+                entry.source_node,
+                entry.source_uuid,
+                entry.timestamp,
+                entry.target_uuid,
+                entry.source_seq,
+            ),
+            Trace(entry.target_node, entry.target_uuid, entry.timestamp),
         )
     ]
 
@@ -211,7 +297,7 @@ def checkpoint_of(name: str, document: Document | None) -> Checkpoint | None:
     """Parses a checkpoint for changes or purges. Returns None for any other document."""
     if not document or not name.startswith(SYNC_DOCUMENTS):
         return None
-    seq = document.get("purge_seq" if name.startswith(SYNC_DOCUMENTS[1]) else "seq")
+    seq = document.get("purge_seq" if name.startswith(PURGES_CHECKPOINT) else "seq")
     if not isinstance(seq, int):
         return None
     reached = max((entry.target_seq for entry in _entries(document)), default=0)
@@ -244,13 +330,42 @@ def shard_map_of(document: Document) -> ShardMap:
     )
 
 
-def _notes(value: Any) -> Notes | None:
-    """Returns the notes on copies that are being moved, None if there are none. Invalid notes
-    become empty ones: some copies are being moved, but it is unknown which."""
-    try:
-        return None if value is None else convert(value, Notes)
-    except ValidationError:
-        return {}
+class _StoredMoves(Struct):
+    version: int
+    moves: dict[str, NewCopy]
+
+
+def _notes(value: object) -> NewCopies | None:
+    """Returns the notes on copies that are being moved, None if there are none. Notes in an unknown
+    format become empty ones: some copies are being moved, but it is unknown which."""
+    if value is None:
+        return None
+    with suppress(ValidationError):
+        stored = convert(value, _StoredMoves)
+        if stored.version == MOVING_VERSION:
+            return stored.moves
+    with suppress(ValidationError):  # before the format had a version, each note was a list
+        lists = convert(value, dict[str, tuple[str, str, bool, int]])
+        return {range_: NewCopy(*fields) for range_, fields in lists.items()}
+    return {}
+
+
+def update_document(
+    document: Document, ranges: Mapping[str, Sequence[str]], moving: NewCopies | None = None
+) -> Document | None:
+    """Returns a shard map's document with other nodes, and with notes on what is being moved. None
+    if the document has these already. Unknown keys are kept."""
+    by_range = {range_: list(names) for range_, names in ranges.items()}
+    notes = None if moving is None else to_builtins(_StoredMoves(MOVING_VERSION, {**moving}))
+    if by_range == document.get("by_range") and notes == document.get(MOVING):
+        return None
+    by_node: dict[str, list[str]] = {}
+    for range_, names in by_range.items():
+        for name in names:
+            by_node.setdefault(name, []).append(range_)
+    kept = {key: value for key, value in document.items() if key not in ("_conflicts", MOVING)}
+    noted = {} if notes is None else {MOVING: notes}
+    return {**kept, "by_node": by_node, "by_range": by_range, **noted}
 
 
 @lru_cache(1024)
@@ -263,7 +378,7 @@ def _by_range(copies: tuple[tuple[str, tuple[str, ...]], ...]) -> Mapping[str, t
     }
 
 
-def _suffix(points: Any) -> str:
+def _suffix(points: object) -> str:
     """Decodes the suffix of a database's file names, which is stored as a list of code points."""
     try:
         return plain(bytes(points if isinstance(points, list) else []).decode(), 64)
@@ -277,3 +392,13 @@ def plain(text: object, limit: int) -> str:
     if words.isprintable():
         return words
     return "".join(character if character.isprintable() else "?" for character in words)
+
+
+_STACK_FRAME = re.compile(r"[,\s]*\[?\{\w+,\s*[^{},]+,\s*(\d+|\[.*?\]),\s*\[(\{file,|\])")
+"""The first frame of an Erlang stack trace: ``{module, function, arity, [{file, …``."""
+
+
+def without_stack_trace(text: str) -> str:
+    """Returns CouchDB's description of an error up to the Erlang stack trace, if it has one."""
+    frame = _STACK_FRAME.search(text)
+    return text if frame is None else f"{text[: frame.start()]} ...".strip()

@@ -9,8 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from functools import partial
-from http.cookiejar import DefaultCookiePolicy
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 import requests
@@ -18,13 +17,20 @@ from msgspec import Struct
 from requests.auth import HTTPBasicAuth
 
 from couchdiscover import __version__
-from couchdiscover.couch.answers import ErrorAnswer, NoAnswer, plain
+from couchdiscover.couch.answers import ErrorAnswer, NoAnswer, plain, without_stack_trace
 from couchdiscover.errors import Denied
+from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Deadline
-from couchdiscover.net.http import BoundedAdapter, OpenProxy, explain, new_session, tls_context
+from couchdiscover.net.http import (
+    BoundedAdapter,
+    OpenProxy,
+    Transport,
+    explain,
+    new_session,
+    tls_context,
+)
 from couchdiscover.output.log import LOGGER
-from couchdiscover.output.redaction import Redactor
-from couchdiscover.state.topology import Address, Confidential, Credentials, Pod
+from couchdiscover.output.redaction import Confidential, Redactor
 
 CONFLICT_TRIES = 4
 """How often a request for a node's local files is sent if the answer is 409.
@@ -40,7 +46,7 @@ SESSION = "/_session"
 Kind = TypeVar("Kind")
 
 
-class Access(Struct, frozen=True):
+class CouchAccess(Struct, frozen=True):
     """How to reach CouchDB.
 
     ``verify`` is a CA file, or whether to check certificates. ``request_timeout`` is in seconds.
@@ -64,12 +70,27 @@ class Access(Struct, frozen=True):
         return self.open_proxy is not None
 
 
+class Server(Struct, frozen=True):
+    """One address of a pod's node. ``host_name`` is the name in its TLS certificate."""
+
+    pod: str
+    host_name: str
+    address: Address
+
+
+class Reply(Struct, frozen=True):
+    """A successful answer: its HTTP status, and its JSON."""
+
+    status: int
+    content: object
+
+
 class Request(Confidential, Struct, frozen=True):
     """A request to a node. With ``patient``, the answer may take 10 seconds."""
 
     method: str
     path: str
-    body: Any = None
+    body: object = None
     patient: bool = False
     headers: Mapping[str, str] = {}
 
@@ -88,8 +109,14 @@ class Connection:
     for the first session.
     """
 
-    def __init__(self, pod: Pod, address: Address, access: Access, deadline: Deadline) -> None:
-        self.address = address
+    def __init__(
+        self,
+        server: Server,
+        access: CouchAccess,
+        deadline: Deadline,
+        transport: Transport | None = None,
+    ) -> None:
+        address = self.address = server.address
         self.version: str | None = None
         self.server_time = time.time()
         self._access = access
@@ -98,28 +125,33 @@ class Connection:
         self._redactor = Redactor()  # CouchDB's errors may repeat the request
         user, password = access.credentials.user, access.credentials.password
         self._redactor.hide(password, f"{user}:{password}")
+        self._headers = {
+            "Accept": "application/json",  # with text/html, CouchDB redirects instead of 401
+            "Accept-Encoding": "identity",
+            "User-Agent": f"couchdiscover/{__version__}",
+        }
         if access.open_proxy is not None:
-            gateway = access.open_proxy(pod.name, address.port)
+            gateway = access.open_proxy(server.pod, address.port)
             self._base, self._login, self._session = gateway.url, None, gateway.session
         else:
             self._base = f"{access.scheme}://{address}"
-            self._login = HTTPBasicAuth(
-                user.encode(), password.encode()
-            )  # requests encodes str as latin-1
+            # Bytes, because requests would encode a str as Latin-1.
+            self._login = HTTPBasicAuth(user.encode(), password.encode())
             self._session = new_session()
-            adapter = BoundedAdapter(partial(tls_context, access.verify), tls_name=pod.host_name)
+            adapter = BoundedAdapter(
+                partial(tls_context, access.verify), tls_name=server.host_name, transport=transport
+            )
             self._session.mount(f"{access.scheme}://", adapter)
-            self._session.headers["Host"] = f"{pod.host_name}:{address.port}"
-        self._session.headers.update(
-            {
-                "Accept": "application/json",  # with text/html, CouchDB redirects instead of 401
-                "Accept-Encoding": "identity",
-                "User-Agent": f"couchdiscover/{__version__}",
-            }
-        )
-        self._session.cookies.set_policy(
-            DefaultCookiePolicy(allowed_domains=[])
-        )  # ``_once`` sends them
+            self._headers["Host"] = f"{server.host_name}:{address.port}"
+
+    @property
+    def user(self) -> str:
+        """The name of the administrator."""
+        return self._access.credentials.user
+
+    def hide(self, secret: str) -> None:
+        """Masks a value that is about to be sent, since CouchDB's errors may repeat it."""
+        self._redactor.hide(secret)
 
     def join_session(self, other: "Connection") -> None:
         """Uses the session of another node, or user and password if it has none. If this node
@@ -133,42 +165,31 @@ class Connection:
         if self._cookie:
             return
         credentials = self._access.credentials
-        self._send("POST", SESSION, {"name": credentials.user, "password": credentials.password})
+        login = {"name": credentials.user, "password": credentials.password}
+        self.send(Request("POST", SESSION, login))
         if not self._cookie:
             # Without a session, the next answer would be 401 and look like a wrong password.
             raise NoAnswer(f"POST {SESSION} returned no session cookie")
 
-    def _read(
-        self, path: str, kind: type[Kind], body: Any = None, *, patient: bool = False
-    ) -> Kind:
-        """Returns the answer to a GET, or with a ``body`` to a POST. Raises NoAnswer if the answer
-        does not have the form ``kind``."""
-        request = Request("GET" if body is None else "POST", path, body, patient)
-        answer = self._exchange(request)[1]
+    def fetch(self, request: Request, kind: type[Kind]) -> Kind:
+        """Sends a request, and returns the JSON of the answer. Raises NoAnswer if it does not have
+        the form ``kind``."""
         try:
-            return msgspec.convert(answer, kind)
+            return msgspec.convert(self.send(request).content, kind)
         except msgspec.ValidationError as error:
             raise NoAnswer(
                 f"{request.what} returned an invalid answer: {plain(error, 200)}"
             ) from None
 
-    def _send(self, method: str, path: str, body: Any = None, **options: Any) -> int:
-        """Sends a change and returns the status. Only the next observation shows its effect.
-
-        ``options`` are those of ``Request``.
-        """
-        return self._exchange(Request(method, path, body, **options))[0]
-
-    def _exchange(self, request: Request) -> tuple[int, Any]:
-        """Returns the status and the JSON of the answer. Sends the request again after a conflict,
-        or if the session has expired."""
+    def send(self, request: Request) -> Reply:
+        """Sends a request. Sends it again after a conflict, or if the session has expired."""
         tries = CONFLICT_TRIES if request.path.startswith("/_node/") else 1
         session = self._cookie
         while True:
             if self._access.proxied and request.path != SESSION:
                 self.open_session()
             try:
-                return self._once(request)
+                return self._send_once(request)
             except ErrorAnswer as failure:
                 if "Cookie" in request.headers:
                     raise
@@ -179,24 +200,27 @@ class Connection:
                 else:
                     raise
 
-    def _once(self, request: Request) -> tuple[int, Any]:
+    def _send_once(self, request: Request) -> Reply:
         # If a member is not connected, finish_cluster needs 5.0 s to answer.
         seconds = max(self._access.request_timeout, 10.0 if request.patient else 0.0)
-        headers = dict(request.headers)
+        headers = {**self._headers, **request.headers}
         if self._cookie and "Cookie" not in headers:
             headers["Cookie"] = f"AuthSession={self._cookie}"
         if "/_changes" in request.path:
             # CouchDB keeps a shard file open until the connection ends, and can open only 500.
             headers["Connection"] = "close"
         try:
-            response = self._session.request(
+            # Not ``Session.request``, which would add cookies of its own, and is much slower.
+            prepared = requests.Request(
                 request.method,
                 self._base + request.path,
                 json=request.body,
                 headers=headers,
                 auth=None if "Cookie" in headers else self._login,
-                timeout=self._deadline.cap(seconds),
-                allow_redirects=False,
+            ).prepare()
+            timeout = self._deadline.cap(seconds)
+            response = self._session.send(
+                prepared, timeout=timeout, allow_redirects=False, proxies={}
             )
         except (requests.RequestException, OSError, ValueError) as error:
             reason = explain(error)
@@ -214,9 +238,9 @@ class Connection:
             match = re.search(r"AuthSession=([^;]+)", response.headers.get("Set-Cookie", ""))
             self._cookie = match[1] if match else ""
             self._redactor.hide(self._cookie)
-        return response.status_code, self._checked(request, response)
+        return Reply(response.status_code, self._checked(request, response))
 
-    def _checked(self, request: Request, response: requests.Response) -> Any:
+    def _checked(self, request: Request, response: requests.Response) -> object:
         """Returns the JSON of an answer. Raises CouchFailure or Denied if it is an error."""
         try:
             answer = msgspec.json.decode(response.content)
@@ -244,4 +268,4 @@ class Connection:
         return answer
 
     def _clean(self, text: object, limit: int) -> str:
-        return plain(self._redactor.clean(str(text)), limit)
+        return without_stack_trace(plain(self._redactor.clean(str(text)), 2000))[:limit]

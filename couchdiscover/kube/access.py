@@ -1,37 +1,36 @@
 """Finds the API server and the credentials for it: the pod's service account, or a kubeconfig.
 
-A kubeconfig's user may have a token, a client certificate or a credential plugin (``exec``, as EKS,
-GKE and AKS have).
+pykube reads both. Comments give the reason for each part that is done by hand, and
+``tests/kube/test_pykube.py`` shows pykube's behaviour.
 """
 
 import os
 import ssl
-import subprocess
-import sys
-from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from tempfile import NamedTemporaryFile
+from typing import Literal
 
 import msgspec
+import pykube
 import yaml
 from msgspec import Struct
+from pykube.config import BytesOrFile
 
-from couchdiscover.errors import CouchdiscoverError, Denied, InvalidConfig
+from couchdiscover.errors import CouchdiscoverError, InvalidConfig
 from couchdiscover.kube.objects import Json, without_nulls
-from couchdiscover.net.http import lenient_context
-from couchdiscover.state.settings import Settings
-from couchdiscover.state.topology import Address, Confidential
+from couchdiscover.kube.plugin import Login, Plugin
+from couchdiscover.kube.proxy import find_proxy
+from couchdiscover.net.http import Proxy, lenient_context, load_authorities
+from couchdiscover.output.redaction import Confidential
+from couchdiscover.settings import Settings
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 DEFAULT_FILE = "~/.kube/config"
 MEMORY = "/dev/shm"  # noqa: S108 - only this user can read the file
 
-PLUGIN_SECONDS = 120.0
-"""The longest time for a credential plugin, in seconds. A person may have to log in."""
-
 _YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""The parser in C takes a tenth of the time, if PyYAML was built with it."""
+"""The parser in C, if PyYAML was built with it. pykube's parser takes ten times as long."""
 
 
 class Access(Confidential, Struct, frozen=True):
@@ -45,31 +44,32 @@ class Access(Confidential, Struct, frozen=True):
     token: str
     tls: ssl.SSLContext
     tls_name: str = ""
+    proxy: Proxy | None = None
 
 
-class _Cluster(Struct, rename="kebab"):
+class _Context(Struct):
+    cluster: str
+    user: str = ""
+    namespace: str | None = None
+
+
+class _Cluster(Confidential, Struct, rename="kebab"):
     server: str
     certificate_authority_data: bytes = b""
     insecure_skip_tls_verify: bool = False
     tls_server_name: str = ""
+    proxy_url: str = ""
 
 
 class _User(Confidential, Struct, forbid_unknown_fields=True, rename="kebab"):
+    """Unknown fields are errors. pykube ignores ``as``, and would act with more rights."""
+
     token: str = ""
+    token_file: str = msgspec.field(default="", name="tokenFile")
     client_certificate_data: bytes = b""
     client_key_data: bytes = b""
-    exec: Json | None = None
+    exec: Plugin | None = None
     extensions: object = None
-
-
-class _PluginStatus(Confidential, Struct, rename="camel"):
-    token: str = ""
-    client_certificate_data: str = ""
-    client_key_data: str = ""
-
-
-class _PluginAnswer(Confidential, Struct):
-    status: _PluginStatus
 
 
 def read_access(settings: Settings) -> Access:
@@ -80,7 +80,7 @@ def read_access(settings: Settings) -> Access:
     """
     is_chosen = settings.kubeconfig or settings.context
     if "KUBERNETES_SERVICE_HOST" in settings.environment and not is_chosen:
-        return _read_service_account(settings.environment)
+        return _read_service_account(settings)
     names = settings.kubeconfig or DEFAULT_FILE
     paths = [path for name in names.split(":") if (path := Path(name).expanduser()).is_file()]
     if not paths:
@@ -92,115 +92,149 @@ def read_access(settings: Settings) -> Access:
     except CouchdiscoverError:
         raise
     except Exception as error:  # noqa: BLE001 - the file may be wrong in any way
-        # The text of a ValidationError contains no value. Others may contain a secret.
-        reason = error if isinstance(error, msgspec.ValidationError) else type(error).__name__
+        # The texts of these two errors contain no secret. Other texts may contain one.
+        is_safe = isinstance(error, msgspec.ValidationError | pykube.PyKubeError)
         raise InvalidConfig(
-            f"Cannot use kubeconfig {names}: {reason}. Use a context with a token, a client "
-            "certificate or a credential plugin (exec)."
+            f"Cannot use kubeconfig {names}: {error if is_safe else type(error).__name__}. Use a "
+            "context with a token, a client certificate or a credential plugin (exec)."
         ) from None
 
 
-def _read_service_account(environment: Mapping[str, str]) -> Access:
-    host, port = (environment.get(f"KUBERNETES_SERVICE_{key}", "") for key in ("HOST", "PORT"))
+def _read_service_account(settings: Settings) -> Access:
+    """Never uses a proxy: a variable that is injected into all pods must not cut them off."""
     try:
-        token = (SERVICE_ACCOUNT / "token").read_text().strip()
-        namespace = (SERVICE_ACCOUNT / "namespace").read_text().strip()
-        tls = lenient_context(ssl.CERT_REQUIRED)
-        tls.load_verify_locations(SERVICE_ACCOUNT / "ca.crt")
-    except (OSError, ValueError) as error:
+        config = pykube.KubeConfig.from_service_account(SERVICE_ACCOUNT)
+        if settings.ca_bundle and not (SERVICE_ACCOUNT / "ca.crt").exists():
+            del config.doc["clusters"][0]["cluster"]["certificate-authority"]
+        cluster = msgspec.convert(_with_contents(config.cluster), _Cluster)
+        tls = _tls_context(cluster, settings)
+    except (OSError, ValueError, KeyError, pykube.PyKubeError) as error:
         raise InvalidConfig(
             f"Cannot read the service account's token in {SERVICE_ACCOUNT}: "
             f"{type(error).__name__}. Set automountServiceAccountToken: true in the pod template "
             "or the ServiceAccount."
         ) from None
-    return Access(f"https://{Address(host, int(port))}", namespace, token, tls)
+    # pykube keeps a final line break, which is invalid in a header.
+    return Access(cluster.server, config.namespace.strip(), config.user["token"].strip(), tls)
 
 
 # --- kubeconfig ---
 
 
-def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
-    """Reads a context. If several files have an entry, the first one counts, as for kubectl."""
-    texts = [path.read_text(encoding="utf-8") for path in paths]
-    configs = [without_nulls(yaml.load(text, _YAML)) for text in texts]  # noqa: S506 - a safe one
+class _Entry(Confidential, Struct, frozen=True):
+    """A cluster, user or context, and the folder of its kubeconfig."""
 
-    def entry(kind: str, name: str | None) -> Json:
-        for path, config in zip(paths, configs, strict=True):
-            for candidate in config.get(f"{kind}s", ()):
-                if candidate["name"] == name:
-                    return _with_files(path.parent, candidate.get(kind, {}))
-        raise InvalidConfig(
-            f"Kubeconfig {paths[0]} has no {kind} {name!r}. Run `kubectl config view` to see it."
-        )
-
-    current = next(filter(None, (config.get("current-context") for config in configs)), None)
-    chosen = entry("context", settings.context or current)
-    cluster_entry = entry("cluster", chosen["cluster"])
-    cluster = msgspec.convert(cluster_entry, _Cluster)
-    user = msgspec.convert(entry("user", chosen["user"]) if chosen.get("user") else {}, _User)
-    if user.exec is not None:
-        status = _run_plugin(user.exec, cluster_entry)
-        user.token = status.token
-        user.client_certificate_data = status.client_certificate_data.encode()
-        user.client_key_data = status.client_key_data.encode()
-
-    tls = lenient_context(ssl.CERT_NONE if cluster.insecure_skip_tls_verify else ssl.CERT_REQUIRED)
-    if cluster.certificate_authority_data:
-        tls.load_verify_locations(cadata=cluster.certificate_authority_data.decode())
-    elif not cluster.server.startswith("http://"):  # loading them takes 70 ms
-        tls.load_default_certs()
-    if user.client_certificate_data:
-        # OpenSSL reads a certificate and its key only from a file: on Linux from one in memory, so
-        # that no key is written to a disk.
-        with NamedTemporaryFile(dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as file:
-            file.write(user.client_certificate_data + b"\n" + user.client_key_data)
-            file.flush()
-            tls.load_cert_chain(file.name, password="")  # does not ask for a password
-    return Access(
-        cluster.server,
-        chosen.get("namespace"),
-        user.token.strip(),
-        tls,
-        tls_name=cluster.tls_server_name,
-    )
+    values: Json
+    folder: Path
 
 
-def _with_files(folder: Path, entry: Json) -> Json:
-    """Returns an entry with the content of files instead of their paths, which may be relative to
-    the folder of the kubeconfig."""
-    result = {**entry}
-    if path := result.pop("tokenFile", ""):
-        result["token"] = (folder / path).read_text()
-    for key in ("certificate-authority", "client-certificate", "client-key"):
-        path = result.pop(key, "")
-        if path and not result.get(f"{key}-data"):
-            result[f"{key}-data"] = b64encode((folder / path).read_bytes()).decode()
-    if "/" in (command := result.get("exec", {}).get("command", "")):
-        result["exec"] |= {"command": str(folder / command)}
-    return result
+class _Kubeconfigs:
+    """The files in KUBECONFIG. pykube cannot merge them.
 
-
-def _run_plugin(plugin: Json, cluster: Json) -> _PluginStatus:
-    """Runs a credential plugin as client-go does. Its stderr is that of this process.
-
-    Source: Kubernetes documentation, "Authenticating", "client-go credential plugins". Raises
-    Denied if the plugin returns no credentials.
+    If several files have an entry, the first file counts, as for kubectl.
     """
-    spec = {"interactive": sys.stdin.isatty(), "cluster": cluster}
-    info = {"apiVersion": plugin["apiVersion"], "kind": "ExecCredential", "spec": spec}
-    variables = {variable["name"]: variable["value"] for variable in plugin.get("env", ())}
-    variables["KUBERNETES_EXEC_INFO"] = msgspec.json.encode(info).decode()
-    try:
-        answer = subprocess.run(  # noqa: S603 - of the user's own kubeconfig
-            [plugin["command"], *plugin.get("args", ())],
-            env=os.environ | variables,
-            stdout=subprocess.PIPE,
-            timeout=PLUGIN_SECONDS,
-            check=True,
+
+    def __init__(self, paths: Sequence[Path]) -> None:
+        self._documents: dict[Path, Json] = {
+            path: without_nulls(yaml.load(path.read_bytes(), _YAML))  # noqa: S506 - a safe loader
+            for path in paths
+        }
+
+    @property
+    def current_context(self) -> str | None:
+        """The name of the current context, None if no file has one."""
+        names = (document.get("current-context") for document in self._documents.values())
+        return next(filter(None, names), None)
+
+    def entry(self, kind: Literal["cluster", "user", "context"], name: str | None) -> _Entry:
+        """Returns an entry. Raises InvalidConfig if no file has it."""
+        for path, document in self._documents.items():
+            for candidate in document.get(f"{kind}s", ()):
+                if candidate["name"] == name:
+                    return _read_entry(path, kind, candidate.get(kind, {}))
+        raise InvalidConfig(
+            f"Kubeconfig {next(iter(self._documents))} has no {kind} {name!r}. Run `kubectl config "
+            "view` to see it."
         )
-        return msgspec.json.decode(answer.stdout, type=_PluginAnswer).status
-    except (OSError, subprocess.SubprocessError, msgspec.MsgspecError) as error:
-        raise Denied(
-            f"Cannot log in to Kubernetes: credential plugin {plugin['command']} failed "
-            f"({type(error).__name__}). Install it or log in again, until `kubectl get pods` works."
-        ) from None
+
+
+def _read_entry(path: Path, kind: str, values: Json) -> _Entry:
+    """Lets pykube decode the data of one entry, and find its files.
+
+    pykube gets no other entry, because it fails if a file of any entry is missing. It gets no empty
+    value, because it would take that value for a path.
+    """
+    values = {key: value for key, value in values.items() if value != ""}
+    if kind == "cluster" and "server" not in values:  # pykube would send the token to localhost
+        raise InvalidConfig(f"A cluster in kubeconfig {path} has no server. Add its URL.")
+    config = pykube.KubeConfig({f"{kind}s": [{"name": "chosen", kind: values}]})
+    config.filepath = path
+    return _Entry(_with_contents(getattr(config, f"{kind}s")["chosen"]), path.parent)
+
+
+def _with_contents(entry: Json) -> Json:
+    """Returns an entry of pykube with the content of each certificate and key, as ``NAME-data``."""
+    files = {key: value for key, value in entry.items() if isinstance(value, BytesOrFile)}
+    others = {key: value for key, value in entry.items() if key not in files}
+    return others | {f"{key}-data": file.bytes() for key, file in files.items()}
+
+
+def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
+    files = _Kubeconfigs(paths)
+    context_entry = files.entry("context", settings.context or files.current_context)
+    context = msgspec.convert(context_entry.values, _Context)
+    cluster_entry = files.entry("cluster", context.cluster)
+    cluster = msgspec.convert(cluster_entry.values, _Cluster)
+    proxy = find_proxy(cluster.server, cluster.proxy_url, settings.environment)
+    login = _log_in(files.entry("user", context.user), cluster_entry) if context.user else Login()
+    tls = _tls_context(cluster, settings)
+    if login.client_certificate_data:
+        _load_client_certificate(tls, login)
+    token = login.token.strip()
+    return Access(cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy)
+
+
+def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> Login:
+    """Returns the credentials of a user, or those from the user's plugin."""
+    user = msgspec.convert(user_entry.values, _User)
+    if user.exec is not None:
+        return user.exec.run(user_entry.folder, cluster_entry.values)
+    # pykube ignores tokenFile.
+    token = (user_entry.folder / user.token_file).read_text() if user.token_file else user.token
+    return Login(token, _pem(user.client_certificate_data), _pem(user.client_key_data))
+
+
+# --- TLS ---
+
+
+def _pem(data: bytes) -> str:
+    """Returns PEM data as the ASCII text that ``ssl`` needs. Only comments lose characters."""
+    return data.decode("ascii", errors="ignore")
+
+
+def _tls_context(cluster: _Cluster, settings: Settings) -> ssl.SSLContext:
+    """Returns a context that trusts the cluster's own CA. Only if the cluster has none, it trusts
+    the CAs from the environment, or else those of the system."""
+    if cluster.insecure_skip_tls_verify:
+        return lenient_context(ssl.CERT_NONE)
+    tls = lenient_context(ssl.CERT_REQUIRED)
+    if cluster.certificate_authority_data:
+        tls.load_verify_locations(cadata=_pem(cluster.certificate_authority_data))
+    elif cluster.server.startswith("http://"):
+        pass  # needs no CA, and loading those of the system takes 70 ms
+    elif settings.ca_bundle:
+        load_authorities(tls, settings.ca_bundle)
+    else:
+        tls.load_default_certs()
+    return tls
+
+
+def _load_client_certificate(tls: ssl.SSLContext, login: Login) -> None:
+    """OpenSSL reads a key only from a file. On Linux this file is in memory.
+
+    pykube would leave the key in the temporary folder, where all users can read it.
+    """
+    with NamedTemporaryFile("w", dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as file:
+        file.write(f"{login.client_certificate_data}\n{login.client_key_data}")
+        file.flush()
+        tls.load_cert_chain(file.name, password="")  # does not ask for a password

@@ -1,30 +1,35 @@
-"""The client for the Kubernetes API, and the only module that uses pykube.
+"""The client for the Kubernetes API. pykube makes the queries.
 
 Every exception of pykube, requests or the standard library is raised as one of this program's
 errors, which names the object, the verb and the fix.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
+import msgspec
 import pykube
 import requests
+from msgspec import Struct
+from pykube.objects import NamespacedAPIObject
 
 from couchdiscover.errors import CouchdiscoverError, Denied, NotReadyYet
 from couchdiscover.kube import objects
 from couchdiscover.kube.access import read_access
-from couchdiscover.kube.objects import Json, Parsed, parse
-from couchdiscover.net.deadline import Deadline, now
+from couchdiscover.kube.objects import DataKind, Json, parse
+from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.http import BoundedAdapter, Gateway, explain, new_session
+from couchdiscover.net.runtime import Runtime
 from couchdiscover.output.log import LOGGER
-from couchdiscover.state.settings import Settings
+from couchdiscover.settings import Settings
 
 DENIAL_SECONDS = 10.0
 """Seconds for which a request is repeated after a 401 or 403: a new API server, a rotated token or
 a new RoleBinding may cause one for a moment."""
 
 
-class EndpointSlice:
+class _EndpointSlice(NamespacedAPIObject):  # type: ignore[misc]
     """The EndpointSlice of discovery.k8s.io/v1, for which pykube has no class."""
 
     version = "discovery.k8s.io/v1"
@@ -34,6 +39,13 @@ class EndpointSlice:
 
 class Missing(NotReadyYet):
     """The object or its API group does not exist. It is requested again after a second."""
+
+    retry_after = 1.0
+
+
+class InvalidAnswer(NotReadyYet):
+    """The API server has an error, or another server answers. The request is repeated after a
+    second."""
 
     retry_after = 1.0
 
@@ -51,6 +63,43 @@ class DeniedForNow(NotReadyYet):
         return Forbidden(str(self))
 
 
+class _Request(Struct, frozen=True):
+    """What is requested. Without ``patient``, the first denial is final."""
+
+    verb: str
+    subject: str
+    kind: str
+    patient: bool
+
+    def __str__(self) -> str:
+        return f"{self.verb} {self.subject}"
+
+
+class _Unexpected(Exception):
+    """The answer is not the requested object."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(status)
+        self.status = status
+
+
+class _AnyObject(Struct):
+    kind: str
+
+
+def _require_object(answer: requests.Response, **_options: object) -> None:
+    """Raises _Unexpected unless the answer is a Kubernetes object. A hook for requests.
+
+    pykube would follow a redirect with the token, and raise KeyError for an odd error body.
+    """
+    if answer.status_code != 200:
+        raise _Unexpected(answer.status_code)
+    try:
+        msgspec.json.decode(answer.content, type=_AnyObject)
+    except (msgspec.MsgspecError, UnicodeError):
+        raise _Unexpected(answer.status_code) from None
+
+
 class Kube:
     """Reads objects from the Kubernetes API.
 
@@ -58,28 +107,42 @@ class Kube:
     denied. The constructor raises InvalidConfig or Denied if there are no usable credentials.
     """
 
-    def __init__(self, deadline: Deadline, settings: Settings) -> None:
+    def __init__(self, deadline: Deadline, settings: Settings, runtime: Runtime) -> None:
+        self.runtime = runtime
         self._deadline = deadline
         self._settings = settings
-        self._denied_since: dict[str, float] = {}
+        self._denied_since: dict[_Request, float] = {}
         self.access = read_access(settings)
         self._client = pykube.HTTPClient(pykube.KubeConfig.from_url(self.access.server))
         self._client.session = self._session()
+        self._client.session.hooks["response"].append(_require_object)
 
-    def get(
-        self, kind: str, form: type[Parsed], namespace: str, name: str, *, patient: bool = True
-    ) -> Parsed:
-        """Returns an object in the given form. ``kind`` is the name of pykube's class. Without
-        ``patient``, the first denial is final."""
-        return parse(
-            self._read(getattr(pykube, kind), namespace, f"/{name}", patient=patient), form
-        )
+    def statefulset(self, namespace: str, name: str) -> StatefulSet:
+        """Returns a StatefulSet."""
+        return parse(self._get(pykube.StatefulSet, namespace, name, patient=True), StatefulSet)
+
+    def data(self, kind: DataKind, namespace: str, name: str) -> objects.Data:
+        """Returns a Secret or a ConfigMap."""
+        resource = pykube.Secret if kind is DataKind.SECRET else pykube.ConfigMap
+        return parse(self._get(resource, namespace, name, patient=True), objects.Data)
+
+    def service(self, namespace: str, name: str) -> objects.Service:
+        """Returns a Service. The first denial is final."""
+        return parse(self._get(pykube.Service, namespace, name, patient=False), objects.Service)
+
+    def endpoints(self, namespace: str, service: str) -> objects.Endpoints:
+        """Returns the v1 Endpoints of a Service. The first denial is final."""
+        content = self._get(pykube.Endpoint, namespace, service, patient=False)
+        return parse(content, objects.Endpoints)
 
     def endpoint_slices(self, namespace: str, service: str) -> list[objects.EndpointSlice]:
-        """Returns the EndpointSlices with the label of a Service, whoever created them."""
-        query = f"?labelSelector=kubernetes.io/service-name={service}"
-        slices = self._read(EndpointSlice, namespace, query, patient=False)
-        return parse(slices, objects.EndpointSliceList).items
+        """Returns the EndpointSlices with the label of a Service, whoever created them. The first
+        denial is final."""
+        query = _EndpointSlice.objects(self._client, namespace=namespace)
+        query = query.filter(selector={"kubernetes.io/service-name": service})
+        subject = f"endpointslices of Service {service} in namespace {namespace}"
+        request = _Request("list", subject, "EndpointSliceList", patient=False)
+        return parse(self._read(request, lambda: query.response), objects.EndpointSliceList).items
 
     def pod_gateway(self, namespace: str, scheme: str, pod: str, port: int) -> Gateway:
         """Returns the gateway to a pod's port through the API server's proxy. It needs permission
@@ -91,68 +154,77 @@ class Kube:
         )
 
     def _session(self) -> requests.Session:
+        """Returns a session in place of that of pykube, which has no limit on the time or the size
+        of an answer, and reads ``~/.netrc``."""
         session = new_session()
         session.mount(self.access.server, _Adapter(self))
         return session
 
-    def _read(self, kind: Any, namespace: str, path: str, *, patient: bool) -> Json:
-        """Returns an object or a list. ``path`` is what follows the kind in the URL."""
-        url = f"{kind.endpoint}{path}"
-        action = f"get {url} in namespace {namespace}"
-        answer: requests.Response | None = None
+    def _get(
+        self, resource: type[NamespacedAPIObject], namespace: str, name: str, *, patient: bool
+    ) -> Json:
+        query = resource.objects(self._client, namespace=namespace)
+        subject = f"{resource.endpoint}/{name} in namespace {namespace}"
+        kind = "Endpoints" if resource is pykube.Endpoint else resource.kind  # pykube misspells it
+        request = _Request("get", subject, kind, patient)
+        return self._read(request, lambda: query.get_by_name(name).obj)
+
+    def _read(self, request: _Request, query: Callable[[], Json]) -> Json:
+        """Runs a query of pykube, and returns the object or the list."""
+        self._client.timeout = self._deadline.cap(self._settings.request_timeout)
         try:
-            answer = self._client.get(
-                version=kind.version,
-                namespace=namespace,
-                url=url,
-                timeout=self._deadline.cap(self._settings.request_timeout),
-                allow_redirects=False,  # the token must not be sent to another server
-            )
-            content: Json = answer.json()
-            if not (answer.ok and content["kind"].startswith(kind.kind)):
-                raise ValueError("another kind")  # noqa: TRY301
+            content = query()
+            if content["kind"] != request.kind:
+                raise _Unexpected(200)  # noqa: TRY301
         except Exception as error:  # noqa: BLE001 - an answer may be wrong in any way
-            LOGGER.debug(f"Kubernetes: failed to {action}: {type(error).__name__}")
-            failure = self._failure(error, answer, action, patient=patient)
+            cause = f"status {error.status}" if isinstance(error, _Unexpected) else explain(error)
+            LOGGER.debug(f"Kubernetes: failed to {request}: {cause}")
+            failure = self._failure(error, request)
             if not isinstance(failure, Denied | DeniedForNow):
-                self._denied_since.pop(action, None)  # only consecutive denials count
+                self._denied_since.pop(request, None)  # only consecutive denials count
             raise failure from None  # the error's text may contain the token
-        LOGGER.debug(f"Kubernetes: {action}")
-        self._denied_since.pop(action, None)
+        LOGGER.debug(f"Kubernetes: {request}")
+        self._denied_since.pop(request, None)
         return content
 
-    def _failure(
-        self, error: Exception, answer: requests.Response | None, action: str, *, patient: bool
-    ) -> CouchdiscoverError:
-        if answer is None:
-            return NotReadyYet(
-                f"Cannot reach the Kubernetes API to {action}: {explain(error)}. Check the network "
-                "and the server's address."
-            )
-        if answer.status_code == 404:
-            return Missing(
-                f"Cannot find {action.partition(' ')[2]}. Create it, or correct its name."
-            )
-        if answer.status_code not in (401, 403):
-            status = "no Kubernetes object" if answer.ok else f"status {answer.status_code}"
-            failure = NotReadyYet(
-                f"Failed to {action}: the Kubernetes API returned {status}. Check the API server."
-            )
-            failure.retry_after = 1.0
-            return failure
-        text = f"Forbidden: cannot {action}. Grant this permission to the service account."
-        if answer.status_code == 401:
-            patient = True
-            text = (
-                f"Unauthorized: cannot {action}, because the Kubernetes API rejects the token. "
-                "Mount the service account's token, or renew the token of the kubeconfig."
-            )
-            with suppress(CouchdiscoverError):  # the file may be half-written
-                self.access = read_access(self._settings)
-        lasts = now() - self._denied_since.setdefault(action, now()) >= DENIAL_SECONDS
-        if lasts or self._deadline.seconds == 0 or not patient:
-            return Forbidden(text)
-        return DeniedForNow(text)
+    def _failure(self, error: Exception, request: _Request) -> CouchdiscoverError:
+        proxy = self.access.proxy
+        api = f"the Kubernetes API through {proxy.description}" if proxy else "the Kubernetes API"
+        match error:
+            case _Unexpected(status=404):
+                return Missing(f"Cannot find {request.subject}. Create it, or correct its name.")
+            case _Unexpected(status=401):
+                return self._unauthorized(request)
+            case _Unexpected(status=403):
+                text = f"Forbidden: cannot {request}. Grant this permission to the service account."
+                return self._denial(request, text) if request.patient else Forbidden(text)
+            case _Unexpected(status=status):
+                answer = "no Kubernetes object" if status == 200 else f"status {status}"
+                return InvalidAnswer(
+                    f"Failed to {request}: {api} returned {answer}. Check the API server."
+                )
+        return NotReadyYet(
+            f"Cannot reach {api} to {request}: {explain(error)}. Check the "
+            f"{'proxy' if proxy else 'network'} and the server's address."
+        )
+
+    def _unauthorized(self, request: _Request) -> CouchdiscoverError:
+        """Reads the credentials again for the next request. pykube reads a token only once."""
+        with suppress(CouchdiscoverError):  # the file may be half-written
+            self.access = read_access(self._settings)
+        return self._denial(
+            request,
+            f"Unauthorized: cannot {request}, because the Kubernetes API rejects the token. "
+            "Mount the service account's token, or renew the token of the kubeconfig.",
+        )
+
+    def _denial(self, request: _Request, text: str) -> CouchdiscoverError:
+        """Returns Forbidden if the denial has lasted, or if there is no time to wait."""
+        now = self.runtime.clock.now()
+        lasts = now - self._denied_since.setdefault(request, now) >= DENIAL_SECONDS
+        return (
+            DeniedForNow(text) if self._deadline.allows_waiting and not lasts else Forbidden(text)
+        )
 
 
 class _Adapter(BoundedAdapter):
@@ -160,12 +232,18 @@ class _Adapter(BoundedAdapter):
 
     def __init__(self, kube: Kube) -> None:
         self._kube = kube
-        super().__init__(lambda: kube.access.tls, tls_name=kube.access.tls_name)
+        access = kube.access
+        super().__init__(
+            lambda: kube.access.tls,
+            tls_name=access.tls_name,
+            proxy=access.proxy,
+            transport=kube.runtime.transport,
+        )
 
     def send(  # type: ignore[override]
-        self, request: requests.PreparedRequest, **options: Any
+        self, request: requests.PreparedRequest, timeout: float = 10.0, **options: object
     ) -> requests.Response:
         """Sends a request with the token. Raises the exceptions of requests."""
         if token := self._kube.access.token:
             request.headers["Authorization"] = f"Bearer {token}"
-        return super().send(request, **options)
+        return super().send(request, timeout, **options)

@@ -3,15 +3,26 @@ container."""
 
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
+
+from msgspec import Struct
 
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.environment import ContainerEnvironment, Value
-from couchdiscover.state.topology import Credentials
+from couchdiscover.net.address import Credentials
 
-PAIRS = (
-    ("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS"),  # of couchdiscover, since 0.2
-    ("COUCHDB_USER", "COUCHDB_PASSWORD"),  # of the official image
+
+class _Pair(Struct, frozen=True):
+    """The names of the variables for an administrator."""
+
+    user: str
+    password: str
+
+
+_PAIRS = (
+    _Pair("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS"),  # of couchdiscover, since 0.2
+    _Pair("COUCHDB_USER", "COUCHDB_PASSWORD"),  # of the official image
 )
 
 FIX = "Set COUCHDB_USER and COUCHDB_PASSWORD for couchdiscover itself."
@@ -26,37 +37,66 @@ src/config/src/config.erl). The official image writes user and password to such 
 _NOT_UTF8 = re.compile("[\ud800-\udfff]")
 """The characters by which Python replaces invalid UTF-8 in the environment."""
 
+_PLACEHOLDER = re.compile(
+    r"""
+      .* ( \$\{.+\} | \{\{.+\}\} ) .*         # contains a template: ${NAME}, {{ .Values.x }}
+    | (\$|[A-Z]{3,}) ( \(.+\) | \[.+\] )      # is a call: $(NAME), ENC[…]
+    | <.+>                                    # is a gap: <password>, <path:…>
+    | vault:.+ | [a-z][a-z0-9+-]+:\S*/\S*     # is a place: vault:…, ref+awssecrets://…
+    """,
+    re.VERBOSE,
+)
+"""A value that another program should have filled in or decrypted. A real password can have this
+form, too."""
 
-def own_credentials(environment: Mapping[str, str]) -> Credentials | None:
+
+class Administrator(Struct, frozen=True):
+    """The credentials, and where they come from. ``placeholder`` names the variable whose value
+    looks like a placeholder, None if there is none."""
+
+    credentials: Credentials
+    placeholder: str | None = None
+
+
+def placeholder_message(source: str) -> str:
+    """Returns what to say about a variable that looks like a placeholder."""
+    return (
+        f"The value of {source} looks like a placeholder that was not filled in or decrypted. Use "
+        "the real value. If a webhook fills it in, set the credentials for couchdiscover itself."
+    )
+
+
+def own_administrator(environment: Mapping[str, str]) -> Administrator | None:
     """Returns the administrator from couchdiscover's own environment, None if it has none.
 
     Raises InvalidConfig if a value is invalid.
     """
-
-    def get(key: str) -> Value:
-        source, path = f"couchdiscover's {key}", environment.get(f"{key}_FILE")
-        text = environment.get(key)
-        if text is None and path:
-            source = f"{path} (from {key}_FILE)"
-            try:
-                text = Path(path).read_text(encoding="utf-8")
-            except (OSError, UnicodeDecodeError) as error:
-                raise InvalidConfig(
-                    f"Cannot read {source}: {type(error).__name__}. Correct the path or the file."
-                ) from None
-        return Value(text or "", source)
-
-    return _find_administrator(get)
+    return _find_administrator(partial(_own_value, environment))
 
 
-def container_credentials(environment: ContainerEnvironment) -> Credentials:
+def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
+    if name in environment:
+        return Value(environment[name], f"couchdiscover's {name}")
+    path = environment.get(f"{name}_FILE")
+    if not path:
+        return None
+    source = f"{path} (from {name}_FILE)"
+    try:
+        return Value(Path(path).read_text(encoding="utf-8"), source)
+    except (OSError, UnicodeDecodeError) as error:
+        raise InvalidConfig(
+            f"Cannot read {source}: {type(error).__name__}. Correct the path or the file."
+        ) from None
+
+
+def container_administrator(environment: ContainerEnvironment) -> Administrator:
     """Returns the administrator from the environment of CouchDB's container.
 
     Raises InvalidConfig if there is no administrator, NotReadyYet or Denied if a Kubernetes object
     cannot be read.
     """
-    if credentials := _find_administrator(environment.get):
-        return credentials
+    if administrator := _find_administrator(environment.get):
+        return administrator
     raise InvalidConfig(
         "No CouchDB credentials: neither couchdiscover nor container "
         f"{environment.container.name} has COUCHDB_USER and COUCHDB_PASSWORD, or one of them is "
@@ -64,25 +104,39 @@ def container_credentials(environment: ContainerEnvironment) -> Credentials:
     )
 
 
-def _find_administrator(get: Callable[[str], Value | None]) -> Credentials | None:
+def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | None:
     """Returns the administrator from the first complete pair of variables. Raises InvalidConfig if
     it is not possible to log in with these values."""
-    for pair in PAIRS:
-        user, password = [get(key) or Value("", "") for key in pair]
-        name, secret, source = _stored_text(user.text), _stored_text(password.text), password.source
-        if not (name and secret):
+    for pair in _PAIRS:
+        user, password = _stored_value(get(pair.user)), _stored_value(get(pair.password))
+        if user is None or password is None:
             continue
-        if ":" in name or _NOT_UTF8.search(name + secret):
-            raise InvalidConfig(
-                f"Invalid user name, or invalid password in {source}: HTTP allows no colon in the "
-                "name, and both must be UTF-8. Change them."
-            )
-        if _HASH.match(secret):
-            raise InvalidConfig(f"Cannot log in: {source} is a hash, not a password. {FIX}")
-        return Credentials(name, secret, source)
+        _validate(user, password)
+        for variable, value in {pair.password: password, pair.user: user}.items():
+            if _PLACEHOLDER.fullmatch(value.text):
+                # The message about a refused login repeats the source.
+                source = f"{password.source} (likely cause: {variable} looks like a placeholder)"
+                return Administrator(Credentials(user.text, password.text, source), value.source)
+        return Administrator(Credentials(user.text, password.text, password.source))
     return None
 
 
-def _stored_text(text: str) -> str:
-    """Returns the part of a value that CouchDB reads from its ini file."""
-    return _END_IN_INI.split(text)[0].strip()
+def _validate(user: Value, password: Value) -> None:
+    """Raises InvalidConfig if no login with these values can work."""
+    if ":" in user.text and _PLACEHOLDER.fullmatch(user.text):
+        raise InvalidConfig(placeholder_message(user.source))
+    if ":" in user.text or _NOT_UTF8.search(user.text + password.text):
+        raise InvalidConfig(
+            f"Invalid user name, or invalid password in {password.source}: HTTP allows no colon in "
+            "the name, and both must be UTF-8. Change them."
+        )
+    if _HASH.match(password.text):
+        raise InvalidConfig(f"Cannot log in: {password.source} is a hash, not a password. {FIX}")
+
+
+def _stored_value(value: Value | None) -> Value | None:
+    """Returns the part of a value that CouchDB reads from its ini file, None if it is empty."""
+    if value is None:
+        return None
+    text = _END_IN_INI.split(value.text)[0].strip()
+    return Value(text, value.source) if text else None

@@ -1,52 +1,74 @@
 """Reads the StatefulSet, its endpoints and the credentials from Kubernetes, and returns a
 Topology."""
 
-import re
 import socket
 from base64 import b64decode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec import Struct, field
 
-from couchdiscover.errors import InvalidConfig
+from couchdiscover.errors import CouchdiscoverError, InvalidConfig
 from couchdiscover.kube import endpoints
 from couchdiscover.kube.client import DeniedForNow, Forbidden, Kube, Missing
-from couchdiscover.kube.credentials import container_credentials, own_credentials
+from couchdiscover.kube.credentials import (
+    Administrator,
+    container_administrator,
+    own_administrator,
+    placeholder_message,
+)
 from couchdiscover.kube.environment import ContainerEnvironment, Value
 from couchdiscover.kube.names import is_subdomain, parse_pod_name
-from couchdiscover.kube.objects import Container, Data, EndpointSlice, Port
-from couchdiscover.kube.statefulset import StatefulSet, lacks_cookie
+from couchdiscover.kube.objects import Container, DataKind, Port, Reference
+from couchdiscover.kube.service import ServiceProblem, check_service
+from couchdiscover.kube.statefulset import StatefulSet, cookie_warning, lacks_cookie
 from couchdiscover.kube.target import NO_DEPLOYMENTS, Target
-from couchdiscover.state.settings import MAX_SIZE, Settings, parse_number
-from couchdiscover.state.topology import Address, Confidential, Credentials, Pod, Topology
+from couchdiscover.kube.topology import Pod, Topology
+from couchdiscover.net.address import Address, Credentials
+from couchdiscover.output.redaction import Confidential
+from couchdiscover.settings import MAX_SIZE, Settings, parse_number
 
 SECRET_VARIABLE = "COUCHDB_SECRET"  # noqa: S105 - the name of a variable
 SIZE_VARIABLE = "COUCHDB_CLUSTER_SIZE"
 
-MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
-CONTROLLERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
-"""The controllers of Kubernetes itself. Tools that share Services between clusters add slices with
-the pods of another cluster, which may have the same names."""
+REHEARSAL_VARIABLE = "COUCHDISCOVER_REHEARSAL"
+"""``demo --manifest`` sets it. Credentials that look like placeholders are then an error, because
+the simulated nodes would accept them. On a real cluster they could be right."""
 
-NO_COOKIE = (
-    "The pod template sets no Erlang cookie, or sets -setcookie twice. Nodes cannot connect, at "
-    "the latest after a restart. Set COUCHDB_ERLANG_COOKIE for all pods, from one Secret."
-)
+
+class _Ordinals(Struct, frozen=True):
+    """The ordinals of the expected pods, and of the StatefulSet's other pods."""
+
+    expected: Sequence[int]
+    excess: Sequence[int]
+
+
+class _ServiceState(Struct, frozen=True):
+    """What is known about the headless Service.
+
+    ``addresses`` are by pod name, None if they cannot be read. If ``may_omit_pods``, a pod without
+    an address may still run. ``hides_unready`` is true if only Ready pods have DNS names.
+    """
+
+    name: str
+    addresses: Mapping[str, Sequence[Address]] | None
+    problem: ServiceProblem | None
+    may_omit_pods: bool
+    hides_unready: bool
 
 
 class Discovery(Confidential, Struct):
     """Reads the topology. Secrets and ConfigMaps are read once, other objects at each call.
 
-    ``_data`` is the data of Secrets and ConfigMaps by kind and name. ``_hidden`` are variables that
+    ``_data`` is the data of Secrets and ConfigMaps by ``kind/name``. ``_hidden`` are variables that
     couchdiscover may not read. ``_service_works`` is true once the Service has no known problem.
     """
 
     kube: Kube
     settings: Settings
     target: Target
-    _data: dict[tuple[str, str], Mapping[str, str]] = field(default_factory=dict)
-    _warnings: dict[str, None] = field(default_factory=dict)
+    _data: dict[str, Mapping[str, str]] = field(default_factory=dict)
+    _warnings: list[str] = field(default_factory=list)
     _hidden: set[str] = field(default_factory=set)
     _last_read: StatefulSet | None = None
     _service_works: bool = False
@@ -54,84 +76,54 @@ class Discovery(Confidential, Struct):
     def topology(self) -> Topology:
         """Returns the present StatefulSet. Raises InvalidConfig, NotReadyYet or Denied."""
         self._last_read = None
-        target, statefulset, container = self.target, self._statefulset, self._container
-        environment = self.settings.environment
-        if target.own_pod and (init := statefulset.runs_before(container)):
-            raise InvalidConfig(
-                f"initContainer {init} would wait forever: it runs couchdiscover before container "
-                f"{container.name} starts. Make CouchDB a native sidecar before it, or use a "
-                "postStart hook or a Job."
-            )
-        spec = statefulset.spec
-        ordinals, excess_pods = self._ordinals(spec.replicas, spec.ordinals.start)
-        names = [f"{target.statefulset}-{ordinal}" for ordinal in ordinals]
-        source = self.settings.sync_settings_from
-        if source and names and source not in names:  # it would overwrite the wanted settings
-            raise InvalidConfig(
-                f"Invalid --sync-settings-from {source}. Use a pod of StatefulSet "
-                f"{target.statefulset}: {names[0]} to {names[-1]}."
-            )
-        service = spec.service_name or target.statefulset
-        if not is_subdomain(service):
-            raise InvalidConfig(f"Invalid Service name {service!r}. Correct spec.serviceName.")
-        slices = self._slices(service)
-        published = endpoints.published(slices or (), target.namespace, self._port)
-        problem, hides_pods = "", False
-        if not (self._service_works and published.keys() >= set(names)):
-            problem, hides_pods = endpoints.check_service(
-                self.kube, target.namespace, service, statefulset
-            )
-            hides_pods = hides_pods or not slices
-            self._service_works = not (problem or hides_pods)
-        pods = []
-        for ordinal, name in zip(ordinals, names, strict=True):
-            host = f"{name}.{service}.{target.namespace}.svc.{target.cluster_domain}"
-            addresses, port = tuple(published.get(name, ())), self._port(())
-            if name == self.own_pod:
-                addresses = endpoints.own_addresses(addresses, environment, port)
-            elif slices is None:
-                addresses = (Address(host, port),)
-            pods.append(Pod(name, ordinal, host, addresses, obscure=hides_pods))
-        obstacle = statefulset.obstacle(
-            container, lambda name: self._environment.certainly_sets(name) or self._look_up(name)
-        )
-        if len(pods) > 1:
-            if problem and not hides_pods:
-                self._warn(f"{problem}.")
-            if lacks_cookie(container):
-                self._warn(NO_COOKIE)
-        other_pods = map(parse_pod_name, published.keys() - {*names, *excess_pods})
-        # Before Kubernetes publishes an address, this pod's one or that of the API server shows
-        # whether the pods have only IPv6 addresses.
-        own_host = environment.get("POD_IP") or environment.get("KUBERNETES_SERVICE_HOST") or ""
-        hosts = [address.host for addresses in published.values() for address in addresses]
+        statefulset, container = self._statefulset, self._container
+        self._check_start_order()
+        ordinals = self._ordinals()
+        names, excess_pods = self._pod_names(ordinals.expected), self._pod_names(ordinals.excess)
+        self._check_settings_source(names)
+        service = self._read_service(names)
+        obstacle = statefulset.obstacle(container, self._sets)
+        secret_intended = self.sets_secret() is not False
+        if len(names) > 1:
+            self._warn_of_connections(service)
+        if names:
+            self._warn_of_placeholders()
         return Topology(
-            namespace=target.namespace,
-            statefulset=target.statefulset,
-            service=service,
-            expected=tuple(pods),
+            namespace=self.target.namespace,
+            statefulset=self.target.statefulset,
+            service=service.name,
+            expected=tuple(self._pod(ordinal, service) for ordinal in ordinals.expected),
             excess_pods=excess_pods,
-            leaving=tuple(
-                sorted(
-                    pod.pod for pod in other_pods if pod and pod.statefulset == target.statefulset
-                )
-            ),
-            unpublished=endpoints.hides_unready(slices or ()),
+            leaving=self._leaving(service, {*names, *excess_pods}),
+            unpublished=service.hides_unready,
             warnings=tuple(self._warnings),
-            service_problem=obstacle or problem or None,
-            replicas=spec.replicas,
+            service_problem=obstacle or (service.problem.text if service.problem else None),
+            replicas=statefulset.spec.replicas,
             created_pods=statefulset.created_pods,
             rollout=statefulset.rollout,
             age=statefulset.age,
-            secret_intended=self.sets_secret() is not False,
+            secret_intended=secret_intended,
             volumes=statefulset.volumes(container),
-            ipv6_only=all(":" in host for host in hosts or [own_host]),
+            ipv6_only=self._is_ipv6_only(service),
             lacks_cookie=lacks_cookie(container),
-            named_namespaces=_named_namespaces(statefulset),
+            named_namespaces=statefulset.named_namespaces,
         )
 
     def _warn(self, text: str) -> None:
-        self._warnings[text] = None
+        if text not in self._warnings:
+            self._warnings.append(text)
+
+    def _warn_of_connections(self, service: _ServiceState) -> None:
+        """Warns if nodes will not be able to connect to each other."""
+        if service.problem and not service.may_omit_pods:  # otherwise the wait names the problem
+            self._warn(f"{service.problem.text}.")
+        if lacks_cookie(self._container):
+            self._warn(cookie_warning(self._container))
+
+    def _warn_of_placeholders(self) -> None:
+        with suppress(CouchdiscoverError):  # ``credentials`` raises it again
+            if placeholder := self._administrator().placeholder:
+                self._warn(placeholder_message(placeholder))
 
     # --- the StatefulSet ---
 
@@ -141,9 +133,7 @@ class Discovery(Confidential, Struct):
         if self._last_read is None:
             target = self.target
             try:
-                self._last_read = self.kube.get(
-                    "StatefulSet", StatefulSet, target.namespace, target.statefulset
-                )
+                self._last_read = self.kube.statefulset(target.namespace, target.statefulset)
             except Missing as missing:
                 raise Missing(f"{missing} {NO_DEPLOYMENTS}") from None
         return self._last_read
@@ -152,15 +142,39 @@ class Discovery(Confidential, Struct):
     def _container(self) -> Container:
         return self._statefulset.container(self.settings.container)
 
-    def _ordinals(self, replicas: int, start: int) -> tuple[list[int], tuple[str, ...]]:
-        """Returns the ordinals of the expected pods, and the names of the pods above them."""
+    def _check_start_order(self) -> None:
+        """Raises InvalidConfig if this process waits for a container that starts after it."""
+        container = self._container
+        if self.target.own_pod and (init := self._statefulset.runs_before(container)):
+            raise InvalidConfig(
+                f"initContainer {init} would wait forever: it runs couchdiscover before container "
+                f"{container.name} starts. Make CouchDB a native sidecar before it, or use a "
+                "postStart hook or a Job."
+            )
+
+    def _check_settings_source(self, names: Sequence[str]) -> None:
+        """Raises InvalidConfig for an unknown pod: a run would overwrite the wanted settings."""
+        source = self.settings.sync_settings_from
+        if source and names and source not in names:
+            raise InvalidConfig(
+                f"Invalid --sync-settings-from {source}. Use a pod of StatefulSet "
+                f"{self.target.statefulset}: {names[0]} to {names[-1]}."
+            )
+
+    def _pod_names(self, ordinals: Iterable[int]) -> tuple[str, ...]:
+        return tuple(f"{self.target.statefulset}-{ordinal}" for ordinal in ordinals)
+
+    def _ordinals(self) -> _Ordinals:
+        replicas, start = self._statefulset.spec.replicas, self._statefulset.spec.ordinals.start
         name, own_pod = self.target.statefulset, self.target.own_pod
         if not 0 <= replicas <= MAX_SIZE:
             raise InvalidConfig(
                 f"StatefulSet {name} has {replicas} replicas. Use 1 to {MAX_SIZE} replicas."
             )
         size = (self._size() or replicas) if replicas else 0
-        ordinals = {*range(start, start + size), *([own_pod.ordinal] if own_pod else ())}
+        ordinals = set(range(start, start + size))
+        if own_pod:
+            ordinals.add(own_pod.ordinal)
         excess = [ordinal for ordinal in range(start, start + replicas) if ordinal not in ordinals]
         if size != replicas:
             self._warn(
@@ -168,7 +182,7 @@ class Discovery(Confidential, Struct):
                 f"has {replicas} replicas. couchdiscover "
                 + ("ignores the other pods." if excess else "waits for the missing pods.")
             )
-        return sorted(ordinals), tuple(f"{name}-{ordinal}" for ordinal in excess)
+        return _Ordinals(sorted(ordinals), excess)
 
     def _size(self) -> int | None:
         """Returns the number of nodes from the option or the container, None if neither has it."""
@@ -186,21 +200,62 @@ class Discovery(Confidential, Struct):
 
     # --- the endpoints ---
 
-    def _slices(self, service: str) -> list[EndpointSlice] | None:
-        """Returns the EndpointSlices of the Service, None if they cannot be read."""
-        namespace = self.target.namespace
-        try:
-            slices = self.kube.endpoint_slices(namespace, service)
-            return [part for part in slices if part.metadata.labels.get(MANAGED_BY) in CONTROLLERS]
-        except (Forbidden, Missing):
+    def _read_service(self, pod_names: Sequence[str]) -> _ServiceState:
+        """Reads the addresses. Reads the Service itself only while it may have a problem."""
+        statefulset, namespace = self._statefulset, self.target.namespace
+        name = statefulset.spec.service_name or self.target.statefulset
+        if not is_subdomain(name):
+            raise InvalidConfig(f"Invalid Service name {name!r}. Correct spec.serviceName.")
+        listing = endpoints.read_listing(self.kube, namespace, name, statefulset)
+        if listing is None:
             self._warn(
-                f"Cannot read the EndpointSlices of Service {service} in namespace {namespace}. "
-                "couchdiscover uses the pods' DNS names. Grant `list` on endpointslices."
+                f"Cannot read the EndpointSlices or the Endpoints of Service {name} in namespace "
+                f"{namespace}. couchdiscover uses the pods' DNS names. Check that the Service "
+                "exists, and grant `list` on endpointslices."
             )
-            return None
+            problem = check_service(self.kube, namespace, name, statefulset)
+            return _ServiceState(name, None, problem, may_omit_pods=True, hides_unready=False)
+        addresses = listing.addresses(namespace, self._port)
+        problem = None
+        if not (self._service_works and addresses.keys() >= set(pod_names)):
+            problem = check_service(self.kube, namespace, name, statefulset)
+        may_omit_pods = listing.may_omit_pods or (problem is not None and problem.hides_pods)
+        self._service_works = not (problem or may_omit_pods)
+        return _ServiceState(name, addresses, problem, may_omit_pods, listing.hides_unready)
+
+    def _pod(self, ordinal: int, service: _ServiceState) -> Pod:
+        target = self.target
+        name = f"{target.statefulset}-{ordinal}"
+        host = f"{name}.{service.name}.{target.namespace}.svc.{target.cluster_domain}"
+        addresses = tuple((service.addresses or {}).get(name, ()))
+        if name == self.own_pod:
+            environment = self.settings.environment
+            addresses = endpoints.own_addresses(addresses, environment, self._port(()))
+        elif service.addresses is None:
+            addresses = (Address(host, self._port(())),)
+        return Pod(name, ordinal, host, addresses, obscure=service.may_omit_pods)
+
+    def _leaving(self, service: _ServiceState, wanted: set[str]) -> tuple[str, ...]:
+        """Returns the StatefulSet's pods that still run, but are not wanted any more."""
+        names = set(service.addresses or ())
+        if service.may_omit_pods:  # then only their number shows the pods of a scale-down
+            start = self._statefulset.spec.ordinals.start
+            existing = min(self._statefulset.status.replicas, MAX_SIZE)
+            names.update(self._pod_names(range(start, start + existing)))
+        pods = filter(None, map(parse_pod_name, names - wanted))
+        return tuple(sorted(pod.pod for pod in pods if pod.statefulset == self.target.statefulset))
+
+    def _is_ipv6_only(self, service: _ServiceState) -> bool:
+        """Whether the pods have only IPv6 addresses. Before Kubernetes publishes an address, the
+        address of this pod or of the API server shows it."""
+        environment = self.settings.environment
+        own_host = environment.get("POD_IP") or environment.get("KUBERNETES_SERVICE_HOST") or ""
+        published = (service.addresses or {}).values()
+        hosts = [address.host for addresses in published for address in addresses]
+        return all(":" in host for host in hosts or [own_host])
 
     def _port(self, ports: Sequence[Port]) -> int:
-        """Returns CouchDB's port, given the ports of an EndpointSlice."""
+        """Returns CouchDB's port, given the ports that the Service publishes."""
         scheme = self.settings.scheme
         return self.settings.port or endpoints.find_port(scheme, ports, self._container.ports)
 
@@ -233,9 +288,14 @@ class Discovery(Confidential, Struct):
         if reread:
             self._data.clear()
             self._last_read = None
-        return own_credentials(self.settings.environment) or container_credentials(
-            self._environment
-        )
+        return self._administrator().credentials
+
+    def _administrator(self) -> Administrator:
+        environment = self.settings.environment
+        administrator = own_administrator(environment) or container_administrator(self._environment)
+        if administrator.placeholder and REHEARSAL_VARIABLE in environment:
+            raise InvalidConfig(placeholder_message(administrator.placeholder))
+        return administrator
 
     def sets_secret(self) -> bool | None:
         """Whether the container's environment has COUCHDB_SECRET, None if couchdiscover may not
@@ -256,6 +316,10 @@ class Discovery(Confidential, Struct):
             fields["metadata.name"] = self.target.own_pod.pod
         return ContainerEnvironment(self._container, self._read_data, fields)
 
+    def _sets(self, name: str) -> bool:
+        """Whether CouchDB's container has a variable, as far as couchdiscover may read it."""
+        return self._environment.certainly_sets(name) or self._look_up(name) is not None
+
     def _look_up(self, name: str) -> Value | None:
         """Returns a variable that is not essential: if access is denied, it counts as not set, and
         is not requested again."""
@@ -268,26 +332,27 @@ class Discovery(Confidential, Struct):
             self._warn(f"Cannot read {name} of CouchDB's container. {error}")
             return None
 
-    def _read_data(self, kind: str, name: str, optional: bool) -> Mapping[str, str]:
+    def _read_data(self, kind: DataKind, reference: Reference) -> Mapping[str, str]:
         """Returns the data of a Secret or ConfigMap, as described at ``ReadData``."""
-        if (kind, name) not in self._data:
+        name = reference.name
+        path = f"{kind}/{name}"
+        if path not in self._data:
             if not is_subdomain(name):
                 raise InvalidConfig(f"Invalid {kind} name {name!r}. Correct the pod template.")
             try:
-                content = self.kube.get(kind, Data, self.target.namespace, name)
+                data = self.kube.data(kind, self.target.namespace, name).data
             except Missing:
-                if not optional:
+                if not reference.optional:
                     raise
                 return {}
-            self._data[kind, name] = values = {}
-            for key, value in content.data.items():
-                with suppress(ValueError):  # binary data
-                    values[key] = b64decode(value).decode() if kind == "Secret" else value
-        return self._data[kind, name]
+            self._data[path] = _decoded(data) if kind is DataKind.SECRET else data
+        return self._data[path]
 
 
-def _named_namespaces(statefulset: StatefulSet) -> frozenset[str]:
-    """Returns the namespaces in the host names of Services in the pod template."""
-    pod = statefulset.spec.template.spec
-    texts = [text for container in pod.containers + pod.init_containers for text in container.texts]
-    return frozenset(re.findall(r"\.([a-z0-9-]+)\.svc\b", "\n".join(texts)))
+def _decoded(data: Mapping[str, str]) -> dict[str, str]:
+    """Returns the texts in a Secret's data, without its binary values."""
+    texts = {}
+    for key, value in data.items():
+        with suppress(ValueError):
+            texts[key] = b64decode(value).decode()
+    return texts

@@ -1,45 +1,124 @@
-"""The headless Service: the addresses and CouchDB's port that it publishes, and whether it gives
-each pod a DNS name."""
+"""The addresses and CouchDB's port that the headless Service publishes."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+from msgspec import Struct
 
 from couchdiscover.kube.client import Forbidden, Kube, Missing
-from couchdiscover.kube.objects import EndpointSlice, Port, Service
+from couchdiscover.kube.names import parse_pod_name
+from couchdiscover.kube.objects import (
+    Conditions,
+    EndpointAddress,
+    Endpoints,
+    EndpointSlice,
+    Port,
+    Reference,
+)
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.state.topology import Address
+from couchdiscover.net.address import Address
 
 DEFAULT_PORTS = {"http": 5984, "https": 6984}
 
-
-def hides_unready(slices: Iterable[EndpointSlice]) -> bool:
-    """Whether the Service hides the DNS names of pods that are not ready."""
-    conditions = [endpoint.conditions for part in slices for endpoint in part.endpoints]
-    return any(
-        not condition.get("ready", True) and not condition.get("terminating")
-        for condition in conditions
-    )
+MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
+CONTROLLERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
+"""The controllers of Kubernetes itself. Tools that share Services between clusters add slices with
+the pods of another cluster, which may have the same names."""
 
 
-def published(
-    slices: Iterable[EndpointSlice], namespace: str, choose_port: Callable[[Sequence[Port]], int]
-) -> dict[str, list[Address]]:
-    """Returns the addresses of the namespace's pods by pod name, IPv4 first.
+class Entry(Struct, frozen=True):
+    """An address in an EndpointSlice or in v1 Endpoints. ``ports`` are those of the Service."""
 
-    ``choose_port`` returns CouchDB's port. Addresses of a terminating pod come last.
+    target: Reference
+    host: str
+    ports: Sequence[Port]
+    conditions: Conditions
+
+
+class Listing(Struct, frozen=True):
+    """What a Service publishes. If ``may_omit_pods``, a pod without an entry may still run."""
+
+    entries: Sequence[Entry]
+    may_omit_pods: bool
+
+    @property
+    def hides_unready(self) -> bool:
+        """Whether the Service hides the DNS names of pods that are not ready."""
+        return any(
+            not entry.conditions.ready and not entry.conditions.terminating
+            for entry in self.entries
+        )
+
+    def addresses(
+        self, namespace: str, choose_port: Callable[[Sequence[Port]], int]
+    ) -> dict[str, list[Address]]:
+        """Returns the addresses of the namespace's pods by pod name, IPv4 first.
+
+        ``choose_port`` returns CouchDB's port. Addresses of a terminating pod come last.
+        """
+        entries = sorted(
+            self.entries,
+            key=lambda entry: (
+                entry.conditions.terminating,
+                ":" in entry.host,
+                entry.host,
+                choose_port(entry.ports),
+            ),
+        )
+        addresses = dict[str, list[Address]]()
+        for entry in entries:
+            if entry.target.kind == "Pod" and entry.target.namespace == namespace:
+                known = addresses.setdefault(entry.target.name, [])
+                if (address := Address(entry.host, choose_port(entry.ports))) not in known:
+                    known.append(address)
+        return addresses
+
+
+def read_listing(
+    kube: Kube, namespace: str, service: str, statefulset: StatefulSet
+) -> Listing | None:
+    """Returns what a Service publishes: from its EndpointSlices, or else from its v1 Endpoints.
+
+    Returns None if both are forbidden or missing. Raises NotReadyYet if the API does not answer.
     """
-    candidates = {
-        (endpoint.conditions.get("terminating", False), ":" in host, host, port, pod.name)
+    with suppress(Forbidden, Missing):
+        return _from_slices(kube.endpoint_slices(namespace, service))
+    with suppress(Forbidden, Missing):
+        return _from_endpoints(kube.endpoints(namespace, service), statefulset)
+    return None
+
+
+def _from_slices(slices: Sequence[EndpointSlice]) -> Listing:
+    """Kubernetes keeps an empty slice for a Service without pods. So without any slice, the Service
+    says nothing about the pods."""
+    slices = [part for part in slices if part.metadata.labels.get(MANAGED_BY) in CONTROLLERS]
+    entries = [
+        Entry(endpoint.target_ref, endpoint.addresses[0], part.ports, endpoint.conditions)
         for part in slices
-        for port in [choose_port(part.ports)]
         for endpoint in part.endpoints
-        for host in endpoint.addresses[:1]  # all addresses belong to the same pod
-        for pod in [endpoint.target_ref]
-        if pod.kind == "Pod" and pod.namespace == namespace
-    }
-    addresses = dict[str, list[Address]]()
-    for _, _, host, port, name in sorted(candidates):
-        addresses.setdefault(name, []).append(Address(host, port))
-    return addresses
+        if endpoint.addresses  # all addresses belong to the same pod
+    ]
+    return Listing(entries, may_omit_pods=not slices)
+
+
+def _from_endpoints(endpoints: Endpoints, statefulset: StatefulSet) -> Listing:
+    """v1 Endpoints omit a terminating pod, unless the Service has publishNotReadyAddresses. The
+    StatefulSet's status shows whether such a pod or a Ready pod may be missing."""
+    entries = []
+    for subset in endpoints.subsets:
+        entries += _entries(subset.addresses, subset.ports, Conditions(ready=True))
+        entries += _entries(subset.not_ready_addresses, subset.ports, Conditions(ready=False))
+    pods = filter(None, (parse_pod_name(entry.target.name) for entry in entries))
+    listed = len({pod for pod in pods if pod.statefulset == statefulset.metadata.name})
+    status = statefulset.status
+    may_run = status.replicas if statefulset.may_have_terminating_pods else status.ready_replicas
+    return Listing(entries, may_omit_pods=listed < may_run)
+
+
+def _entries(
+    addresses: Sequence[EndpointAddress], ports: Sequence[Port], conditions: Conditions
+) -> list[Entry]:
+    return [Entry(address.target_ref, address.ip, ports, conditions) for address in addresses]
 
 
 def find_port(scheme: str, *lists: Sequence[Port]) -> int:
@@ -66,49 +145,3 @@ def own_addresses(
     known = [*([Address(pod_ip, port)] if pod_ip else ()), *addresses]
     loopback = "::1" if known and ":" in known[0].host else "127.0.0.1"
     return tuple(dict.fromkeys([*known, Address(loopback, port)]))
-
-
-def check_service(
-    kube: Kube, namespace: str, name: str, statefulset: StatefulSet
-) -> tuple[str, bool]:
-    """Returns why the Service does not give each pod a DNS name; "" if no reason is known.
-
-    Also returns whether it may hide running pods. Raises NotReadyYet if the API does not answer.
-    """
-    labels, pod = statefulset.spec.template.metadata.labels, statefulset.spec.template.spec
-    if pod.dns_policy == ("ClusterFirst" if pod.host_network else "Default"):
-        return (
-            "The pods use the DNS of their host, so nodes cannot resolve each other's names. "
-            f"Set dnsPolicy: ClusterFirst{'WithHostNet' * pod.host_network}"
-        ), False
-    try:
-        spec = kube.get("Service", Service, namespace, name, patient=False).spec
-    except Forbidden:
-        return "", False
-    except Missing:
-        return (
-            f"Service {name} (spec.serviceName) does not exist in namespace {namespace}. Create it "
-            f"with clusterIP: None and the selector {_selector(labels)}"
-        ), True
-    if not (spec.selector and spec.selector.items() <= labels.items()):
-        return (
-            f"Service {name} selects no pod. Change its selector ({_selector(spec.selector)}) to "
-            f"the labels of the pod template ({_selector(labels)})"
-        ), True
-    if spec.cluster_ip != "None":
-        return (
-            f"Service {name} is not headless, so the pods have no DNS names. Delete it, and create "
-            "it again with clusterIP: None"
-        ), False
-    if not statefulset.spec.service_name:
-        return (
-            f"StatefulSet {statefulset.metadata.name} has no spec.serviceName, so the pods have no "
-            "DNS names. Delete it with `kubectl delete --cascade=orphan`, and create it again with "
-            f"serviceName: {name}"
-        ), False
-    return "", False
-
-
-def _selector(labels: Mapping[str, str]) -> str:
-    """Returns labels in the form of ``kubectl -l``."""
-    return ",".join(f"{key}={value}" for key, value in sorted(labels.items())) or "none"

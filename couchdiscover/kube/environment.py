@@ -1,24 +1,34 @@
 """Resolves a variable of a container as the kubelet does.
 
 ``envFrom`` comes first, then ``env``. The last entry of a name counts, except an optional reference
-to a missing object or key. References to other variables, ``$(NAME)``, are not supported. Sources:
-Kubernetes documentation ("Define Environment Variables for a Container", "Define Dependent
-Environment Variables") and the kubelet's pkg/kubelet/kubelet_pods.go.
+to a missing object or key. In a ``value``, ``$(NAME)`` is replaced if NAME is defined earlier, and
+``$$`` becomes ``$``. Values from Secrets and ConfigMaps stay as they are.
+
+Sources: Kubernetes documentation ("Define Environment Variables for a Container", "Define Dependent
+Environment Variables"), pkg/kubelet/kubelet_pods.go and third_party/forked/golang/expansion.
 """
 
+import re
 from collections.abc import Callable, Mapping
 
 from msgspec import Struct
 
 from couchdiscover.errors import InvalidConfig
-from couchdiscover.kube.objects import Container, Variable
-from couchdiscover.state.topology import Confidential
+from couchdiscover.kube.objects import Container, DataKind, Reference
+from couchdiscover.output.redaction import Confidential
 
-_KINDS = {"secretKeyRef": "Secret", "configMapKeyRef": "ConfigMap"}
+_KINDS = {"secretKeyRef": DataKind.SECRET, "configMapKeyRef": DataKind.CONFIG_MAP}
 
-ReadData = Callable[[str, str, bool], Mapping[str, str]]
-"""Takes kind, name and whether the object is optional, and returns its data: empty if an optional
-object does not exist. Raises NotReadyYet or Denied as ``client.Kube`` does."""
+_ESCAPE_OR_REFERENCE = re.compile(r"\$\$|\$\((?P<name>[^)]*)\)")
+
+_SERVICE_VARIABLE = re.compile(
+    r"[A-Z0-9_]+_(SERVICE_HOST|SERVICE_PORT_[A-Z0-9_]+|PORT(_[0-9]+_(TCP|UDP|SCTP)(_[A-Z]+)?)?)"
+)
+"""The names that the kubelet defines for Services (pkg/kubelet/envvars/envvars.go)."""
+
+ReadData = Callable[[DataKind, Reference], Mapping[str, str]]
+"""Returns the data of an object: empty if an optional object does not exist. Raises NotReadyYet or
+Denied as ``client.Kube`` does."""
 
 
 class Value(Confidential, Struct, frozen=True):
@@ -50,38 +60,55 @@ class ContainerEnvironment(Struct):
     def get(self, name: str) -> Value | None:
         """Returns the value of a variable, None if it is not set.
 
-        Raises InvalidConfig if its reference cannot be resolved.
+        Raises InvalidConfig if only the kubelet can know the value, or if a key is missing.
         """
         source = f"{name} of container {self.container.name}"
-        for entry in reversed(self.container.env):
-            if entry.name == name and (value := self._resolve(entry, source)) is not None:
-                return value
-        for entry_from in reversed(self.container.env_from):
-            references = {"Secret": entry_from.secret_ref, "ConfigMap": entry_from.config_map_ref}
-            for kind, reference in references.items():
-                if reference is not None and name.startswith(entry_from.prefix):
-                    data = self.read(kind, reference.name, reference.optional)
-                    if (key := name.removeprefix(entry_from.prefix)) in data:
-                        return Value(data[key], f"{source}, {kind} {reference.name}")
-        return None
+        return self._get(name, len(self.container.env), source)
 
-    def _resolve(self, entry: Variable, source: str) -> Value | None:
-        if "$(" in entry.value:
-            raise InvalidConfig(
-                f"Cannot read {source}: it refers to another variable. Set it for couchdiscover."
-            )
-        if entry.value or not entry.value_from:
-            return Value(entry.value.replace("$$", "$"), source)
-        (reference_kind, reference), *_ = entry.value_from.items()
+    def _get(self, name: str, before: int, source: str) -> Value | None:
+        """Returns the value that a variable has before the entry of ``env`` with this index.
+
+        ``source`` names the requested variable, which may refer to this variable.
+        """
+        for index, entry in reversed(list(enumerate(self.container.env[:before]))):
+            if entry.name != name:
+                continue
+            if entry.value or not entry.value_from:
+                return Value(self._expand(entry.value, index, source), source)
+            if (value := self._from_reference(entry.value_from, source)) is not None:
+                return value
+        return self._from_objects(name, source)
+
+    def _expand(self, text: str, index: int, source: str) -> str:
+        """Replaces the escapes and references in the value of the entry with this index."""
+
+        def replace(match: re.Match[str]) -> str:
+            name = match["name"]
+            if name is None:
+                return "$"
+            if (value := self._get(name, index, source)) is not None:
+                return value.text
+            if _SERVICE_VARIABLE.fullmatch(name):  # the name may be part of a password
+                raise InvalidConfig(
+                    f"Cannot read {source}: it could refer to the variable of a Service. Set the "
+                    "variable for couchdiscover itself."
+                )
+            return match[0]
+
+        return _ESCAPE_OR_REFERENCE.sub(replace, text)
+
+    def _from_reference(self, value_from: Mapping[str, Reference], source: str) -> Value | None:
+        """Returns the value of a ``valueFrom``, None if it is optional and missing."""
+        reference_kind, reference = next(iter(value_from.items()))
         if reference.field_path in self.fields:
             return Value(self.fields[reference.field_path], source)
         kind = _KINDS.get(reference_kind)
         if kind is None:
             raise InvalidConfig(
-                f"Cannot read {source}: it comes from {reference.field_path or reference_kind}. "
+                f"Cannot read {source}: it depends on {reference.field_path or reference_kind}. "
                 "Set the variable for couchdiscover itself."
             )
-        data = self.read(kind, reference.name, reference.optional)
+        data = self.read(kind, reference)
         if reference.key in data:
             return Value(data[reference.key], f"{source}, {kind} {reference.name}")
         if reference.optional:
@@ -90,3 +117,14 @@ class ContainerEnvironment(Struct):
             f"Cannot read {source}: {kind} {reference.name} has no key {reference.key!r}. Add the "
             "key, or correct its name."
         )
+
+    def _from_objects(self, name: str, source: str) -> Value | None:
+        """Returns the value from ``envFrom``, None if no object has it."""
+        for entry in reversed(self.container.env_from):
+            kind = DataKind.SECRET if entry.secret_ref else DataKind.CONFIG_MAP
+            reference = entry.secret_ref or entry.config_map_ref
+            if reference is not None and name.startswith(entry.prefix):
+                data = self.read(kind, reference)
+                if (key := name.removeprefix(entry.prefix)) in data:
+                    return Value(data[key], f"{source}, {kind} {reference.name}")
+        return None

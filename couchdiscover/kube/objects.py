@@ -6,6 +6,7 @@ Source: the API reference of Kubernetes 1.36.
 
 from collections.abc import Mapping
 from datetime import datetime
+from enum import StrEnum
 from typing import Any, TypeVar, dataclass_transform
 
 import msgspec
@@ -132,11 +133,18 @@ class Template(Object):
     spec: PodSpec = PodSpec()
 
 
+class Conditions(Object):
+    """The state of a pod in an EndpointSlice."""
+
+    ready: bool = True
+    terminating: bool = False
+
+
 class Endpoint(Object):
     """A pod in an EndpointSlice. All addresses belong to the same pod."""
 
     addresses: list[str] = []
-    conditions: dict[str, bool] = {}
+    conditions: Conditions = Conditions()
     target_ref: Reference = Reference()
 
 
@@ -152,6 +160,34 @@ class EndpointSliceList(Object):
     """A list of EndpointSlices."""
 
     items: list[EndpointSlice] = []
+
+
+class EndpointAddress(Object):
+    """A pod in v1 Endpoints."""
+
+    ip: str = ""
+    target_ref: Reference = Reference()
+
+
+class Subset(Object):
+    """The pods in v1 Endpoints that have the same ports."""
+
+    addresses: list[EndpointAddress] = []
+    not_ready_addresses: list[EndpointAddress] = []
+    ports: list[Port] = []
+
+
+class Endpoints(Object):
+    """The v1 Endpoints of a Service."""
+
+    subsets: list[Subset] = []
+
+
+class DataKind(StrEnum):
+    """The kinds of objects from which a container takes variables."""
+
+    SECRET = "Secret"  # noqa: S105 - the name of a kind
+    CONFIG_MAP = "ConfigMap"
 
 
 class Data(Object):
@@ -203,6 +239,7 @@ class Status(Object):
     observed_generation: int | None = None
     replicas: int = 0
     ready_replicas: int = 0
+    current_replicas: int = 0
     updated_replicas: int = 0
     current_revision: str = ""
     update_revision: str = ""

@@ -4,12 +4,14 @@ Source of the meaning of the status: Kubernetes' pkg/controller/statefulset/stat
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 
+from msgspec import Struct
+
 from couchdiscover.errors import InvalidConfig
-from couchdiscover.kube.objects import Container, Metadata, Object, Spec, Status
-from couchdiscover.state.topology import Volume, volume_at
+from couchdiscover.kube.objects import Container, Json, Metadata, Object, Spec, Status
+from couchdiscover.kube.topology import Volume, volume_at
 
 _COUCHDB_IMAGE = re.compile(r"(.*/)?([a-z0-9._-]*-)?couchdb(:[^/]*|@.*)?")
 """An image of CouchDB by any vendor, but not one of an exporter for CouchDB."""
@@ -23,13 +25,27 @@ _OFFICIAL_IMAGE = re.compile(
 IMAGE_USER = 5984
 """The user ID of ``couchdb``, which owns the files in the official image."""
 
-_WRITTEN_FILES = {
-    "/opt/couchdb/etc/local.d": "",
-    "/opt/couchdb/etc/vm.args": "NODENAME",
-    "/opt/couchdb/.erlang.cookie": "COUCHDB_ERLANG_COOKIE",
-}
-"""The files that the official image's entry point writes, and the variable that is the reason. Any
-user may write to the first folder (github.com/apache/couchdb-docker, docker-entrypoint.sh)."""
+
+class _WrittenFile(Struct, frozen=True):
+    """A file that the official image's entry point writes if ``variable`` is set."""
+
+    path: str
+    variable: str
+
+
+_SETTINGS_FOLDER = "/opt/couchdb/etc/local.d"
+"""The official image's entry point always writes to this folder, and any user may do so
+(github.com/apache/couchdb-docker, docker-entrypoint.sh)."""
+
+_WRITTEN_FILES = (
+    _WrittenFile("/opt/couchdb/etc/vm.args", "NODENAME"),
+    _WrittenFile("/opt/couchdb/.erlang.cookie", "COUCHDB_ERLANG_COOKIE"),
+)
+
+_USE_IMAGE_USER = (
+    f"Set runAsUser: {IMAGE_USER} and readOnlyRootFilesystem: false. On OpenShift, let the "
+    "service account use nonroot-v2"
+)
 
 _READ_ONLY = {"configMap", "secret", "projected", "downwardAPI", "image"}
 """The kinds of volumes that are always read-only."""
@@ -37,10 +53,16 @@ _READ_ONLY = {"configMap", "secret", "projected", "downwardAPI", "image"}
 _OF_ONE_POD = {"emptyDir", "ephemeral", "csi"}
 """The kinds of volumes that Kubernetes creates and deletes together with a pod."""
 
+_COOKIE_VARIABLE = "COUCHDB_ERLANG_COOKIE"
+
+_FORMER_COOKIE_VARIABLE = "ERLANG_COOKIE"
+"""The variable of couchdiscover 0.2.4. The official image does not read it."""
+
 _COOKIE_SOURCE = re.compile(
-    r"ERLANG_COOKIE|-setcookie|args_file|vm\.args|erlang\.cookie|bitnami|couchdb/etc/+( |$)"
+    rf"{_COOKIE_VARIABLE}|\$[({{]?{_FORMER_COOKIE_VARIABLE}|-setcookie|args_file|vm\.args"
+    r"|erlang\.cookie|bitnami|couchdb/etc/+( |$)"
 )
-"""A variable, flag, file, image or mounted folder that may set the Erlang cookie."""
+"""A variable, reference, flag, file, image or mounted folder that may set the Erlang cookie."""
 
 LONGEST_NAME = 52
 """The maximum length of a StatefulSet's name: Kubernetes adds a hash to it for a label."""
@@ -63,12 +85,50 @@ def lacks_cookie(container: Container) -> bool:
     names = [variable.name for variable in container.env]
     paths = [f"{mount.mount_path}/" for mount in container.volume_mounts]
     texts = " ".join([container.image, *container.texts, *names, *paths])
-    if texts.count("-setcookie") > 1 and "ERLANG_COOKIE" not in texts:
+    if texts.count("-setcookie") > 1 and _COOKIE_VARIABLE not in texts:
         return True  # Erlang ignores the flag if it is given twice
     has_unread_flags = any(
         variable.name.endswith("FLAGS") and variable.value_from for variable in container.env
     )
     return not (container.env_from or has_unread_flags or _COOKIE_SOURCE.search(texts))
+
+
+def cookie_warning(container: Container) -> str:
+    """Returns the warning for a container that lacks a cookie."""
+    if any(variable.name == _FORMER_COOKIE_VARIABLE for variable in container.env):
+        return (
+            f"The pod template sets {_FORMER_COOKIE_VARIABLE}, which the official image does not "
+            "read. Nodes cannot connect, at the latest after a restart. Set "
+            f"{_COOKIE_VARIABLE} instead."
+        )
+    return (
+        "The pod template sets no Erlang cookie, or sets -setcookie twice. Nodes cannot connect, "
+        f"at the latest after a restart. Set {_COOKIE_VARIABLE} for all pods, from one Secret."
+    )
+
+
+def _forbids_root(context: Json) -> bool:
+    """Whether a security context starts a container as root, but without the rights of root."""
+    capabilities = context.get("capabilities", {})
+    no_capabilities = "ALL" in capabilities.get("drop", ()) and not capabilities.get("add")
+    return not context.get("runAsUser") and bool(context.get("runAsNonRoot") or no_capabilities)
+
+
+def _write_obstacle(
+    context: Json, volumes: Mapping[str, Volume], sets: Callable[[str], object]
+) -> str:
+    """Returns which path the official image cannot write, and the fix. "" if there is none."""
+    is_read_only = context.get("readOnlyRootFilesystem", False)
+    volume = volume_at(volumes, _SETTINGS_FOLDER)
+    if volume is not None and volume.read_only:
+        return f"cannot write {_SETTINGS_FOLDER}. Mount only single files there (subPath)"
+    if volume is None and is_read_only:
+        return f"cannot write {_SETTINGS_FOLDER}. {_USE_IMAGE_USER}"
+    if is_read_only or context.get("runAsUser", 0) not in (0, IMAGE_USER):
+        for file in _WRITTEN_FILES:
+            if volume_at(volumes, file.path) is None and sets(file.variable):
+                return f"cannot write {file.path}. {_USE_IMAGE_USER}"
+    return ""
 
 
 class StatefulSet(Object):
@@ -82,6 +142,25 @@ class StatefulSet(Object):
     def created_pods(self) -> int | None:
         """The number of existing pods, None until the controller has counted them."""
         return None if self.status.observed_generation is None else self.status.replicas
+
+    @property
+    def may_have_terminating_pods(self) -> bool:
+        """Whether a pod may be terminating: such a pod counts as a replica, but for no revision."""
+        status = self.status
+        if not status.update_revision:
+            return False  # the controller has not counted yet
+        counted = status.updated_replicas
+        if status.current_revision != status.update_revision:
+            counted += status.current_replicas
+        return counted < status.replicas
+
+    @property
+    def named_namespaces(self) -> frozenset[str]:
+        """The namespaces in the host names of Services in the pod template."""
+        pod = self.spec.template.spec
+        containers = [*pod.containers, *pod.init_containers]
+        texts = "\n".join(text for container in containers for text in container.texts)
+        return frozenset(re.findall(r"\.([a-z0-9-]+)\.svc\b", texts))
 
     @property
     def outdated(self) -> bool:
@@ -123,12 +202,11 @@ class StatefulSet(Object):
         pod = self.spec.template.spec
         sidecars = [init for init in pod.init_containers if init.restart_policy == "Always"]
         containers = [*pod.containers, *sidecars]
-        matches = [
-            [container for container in containers if container.name == (wanted or "couchdb")],
-            [container for container in containers if _COUCHDB_IMAGE.fullmatch(container.image)],
-            containers,
+        by_name = [container for container in containers if container.name == (wanted or "couchdb")]
+        by_image = [
+            container for container in containers if _COUCHDB_IMAGE.fullmatch(container.image)
         ]
-        for candidates in matches[:1] if wanted else matches:
+        for candidates in [by_name] if wanted else [by_name, by_image, containers]:
             if len(candidates) == 1:
                 return candidates[0]
         names = ", ".join(sorted(container.name for container in containers)) or "none"
@@ -168,28 +246,13 @@ class StatefulSet(Object):
         if container.command or not _OFFICIAL_IMAGE.fullmatch(container.image):
             return ""
         context = self.spec.template.spec.security_context | container.security_context
-        user, capabilities = context.get("runAsUser", 0), context.get("capabilities", {})
-        prefix = f"Container {container.name} cannot start: the official image"
-        fix = (
-            f"Set runAsUser: {IMAGE_USER} and readOnlyRootFilesystem: false. On OpenShift, let the "
-            "service account use nonroot-v2"
-        )
-        no_capabilities = "ALL" in capabilities.get("drop", ()) and not capabilities.get("add")
-        if not user and (context.get("runAsNonRoot") or no_capabilities):
-            return f"{prefix} starts as root, which securityContext prevents. {fix}"
-        volumes = self.volumes(container)
-        for path, variable in _WRITTEN_FILES.items():
-            volume = volume_at(volumes, path)
-            if volume is None:
-                is_other_user = bool(variable) and user not in (0, IMAGE_USER)
-                read_only = is_other_user or context.get("readOnlyRootFilesystem", False)
-            else:
-                read_only = not variable and volume.read_only
-            if read_only and (not variable or sets(variable)):
-                if volume is not None:
-                    fix = "Mount only single files there (subPath)"
-                return f"{prefix} cannot write {path}. {fix}"
-        return ""
+        if _forbids_root(context):
+            reason = f"starts as root, which securityContext prevents. {_USE_IMAGE_USER}"
+        else:
+            reason = _write_obstacle(context, self.volumes(container), sets)
+        if not reason:
+            return ""
+        return f"Container {container.name} cannot start: the official image {reason}"
 
     def volumes(self, container: Container) -> dict[str, Volume]:
         """Returns the volumes of a container by mount path.

@@ -2,6 +2,7 @@
 
 import re
 import socket
+from collections.abc import Mapping
 from pathlib import Path
 
 from msgspec import Struct
@@ -9,8 +10,7 @@ from msgspec import Struct
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.names import PodIdentity, is_subdomain, parse_pod_name
-from couchdiscover.state.settings import ClusterState, Settings
-from couchdiscover.state.topology import Scope
+from couchdiscover.settings import ClusterState, Scope, Settings
 
 DEFAULT_DOMAIN = "cluster.local"
 RESOLV_CONF = Path("/etc/resolv.conf")
@@ -29,15 +29,9 @@ class Target(Struct, frozen=True):
 
 
 def find_target(settings: Settings, kube: Kube) -> Target:
-    """Returns StatefulSet, namespace and scope. Raises InvalidConfig if they are not known.
-
-    This process runs in the pod POD_NAME. Without that variable, a pod's host name is its name.
-    """
+    """Returns StatefulSet, namespace and scope. Raises InvalidConfig if they are not known."""
     environment = settings.environment
-    own_name = environment.get("POD_NAME", "")
-    if not own_name and "KUBERNETES_SERVICE_HOST" in environment:
-        own_name = socket.gethostname().partition(".")[0]
-    own = parse_pod_name(own_name)
+    own = _own_pod(environment)
     own_namespace = environment.get("POD_NAMESPACE") or kube.access.namespace
     statefulset = settings.statefulset or (own.statefulset if own else None)
     if statefulset is None:
@@ -50,7 +44,26 @@ def find_target(settings: Settings, kube: Kube) -> Target:
         raise InvalidConfig(f"Invalid namespace {namespace!r}. Set --namespace.")
     if own and (own.statefulset, own_namespace or namespace) != (statefulset, namespace):
         own = None
-    scope = settings.scope or (Scope.POD if own else Scope.STATEFULSET)
+    own = own if _scope(settings, statefulset, own) is Scope.POD else None
+    return Target(namespace, statefulset, own, settings.cluster_domain or _searched_domain())
+
+
+def _own_pod(environment: Mapping[str, str]) -> PodIdentity | None:
+    """Returns the pod of this process, None if it is not the pod of a StatefulSet.
+
+    This process runs in the pod POD_NAME. Without that variable, a pod's host name is its name.
+    """
+    name = environment.get("POD_NAME", "")
+    if not name and "KUBERNETES_SERVICE_HOST" in environment:
+        name = socket.gethostname().partition(".")[0]
+    return parse_pod_name(name)
+
+
+def _scope(settings: Settings, statefulset: str, own: PodIdentity | None) -> Scope:
+    """Returns the scope. Raises InvalidConfig if it is not possible here."""
+    scope = settings.scope
+    if scope is Scope.AUTO:
+        scope = Scope.POD if own else Scope.STATEFULSET
     if scope is Scope.POD and own is None:
         raise InvalidConfig(
             f"Invalid --scope pod: {socket.gethostname()} is not a pod of StatefulSet "
@@ -61,8 +74,7 @@ def find_target(settings: Settings, kube: Kube) -> Target:
             "--cluster-state existing does not work with --scope pod: the first pod of a new "
             "StatefulSet could never start. Remove --cluster-state, or use --scope statefulset."
         )
-    own = own if scope is Scope.POD else None
-    return Target(namespace, statefulset, own, settings.cluster_domain or _searched_domain())
+    return scope
 
 
 def _searched_domain() -> str:

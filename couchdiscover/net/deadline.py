@@ -1,60 +1,58 @@
-"""The clock, the deadline of a run, and the pauses between observations."""
+"""The clock, and the deadline of a run."""
 
-import random
 import time
-from typing import Any
-
-clock: Any = time
-"""The program's clock, with ``monotonic()`` and ``sleep()``. Tests replace it by simulated time."""
-
-OBSERVATION_PAUSE = (0.25, 0.45)
-"""The shortest and longest pause between two observations, in seconds: short enough to see a new
-node within 0.3 s, long enough to send at most three requests per second to an unavailable one."""
-
-SETTLING = (0.05,) * 8
-"""The pauses in seconds after a step: CouchDB's nodes learn of a new member within 0.1 s to 0.4 s.
-Used only if all nodes answer, so that an unavailable node does not get more requests."""
+from typing import Protocol
 
 SHORTEST_SLEEP = 0.001
 """The shortest sleep in seconds. The rest of a wait can be a rounding error, which is too small to
 change the time. A loop that waits for this rest would never end."""
 
 
-def now() -> float:
-    """Returns the time of the program's clock in seconds. It never goes back."""
-    return float(clock.monotonic())
+class TimeSource(Protocol):
+    """The module ``time``, or simulated time in tests."""
+
+    def monotonic(self) -> float:
+        """Returns the time in seconds."""
+
+    def sleep(self, seconds: float, /) -> None:
+        """Waits."""
 
 
-def sleep(seconds: float) -> None:
-    """Waits on the program's clock, which advances by at least ``SHORTEST_SLEEP``."""
-    clock.sleep(max(seconds, SHORTEST_SLEEP))
+class Clock:
+    """The program's clock. Only differences between its times have a meaning."""
+
+    def __init__(self, source: TimeSource = time) -> None:
+        self._source = source
+
+    def now(self) -> float:
+        """Returns the time in seconds. It never goes back."""
+        return self._source.monotonic()
+
+    def sleep(self, seconds: float) -> None:
+        """Waits, and advances the time by at least ``SHORTEST_SLEEP``."""
+        self._source.sleep(max(seconds, SHORTEST_SLEEP))
 
 
 class Deadline:
-    """The end of a run, ``seconds`` after this object was created.
+    """The time at which a run gives up. Only ``engine/loop.py`` changes it.
 
-    With 0 seconds there is only one observation: ``passed`` is true from the start, and requests
-    have only their own timeout.
+    A deadline of 0 ``seconds`` allows no waiting: it has passed from the start, and requests have
+    only their own timeout.
     """
 
-    def __init__(self, seconds: float) -> None:
-        self.seconds = seconds
-        self.started = now()
-        self.restart()
+    def __init__(self, seconds: float, clock: Clock) -> None:
+        self._clock = clock
+        self.restart(seconds)
 
-    @property
-    def elapsed(self) -> float:
-        """Seconds since the start of the run."""
-        return now() - self.started
-
-    def restart(self) -> None:
-        """Starts the countdown again. Has no effect if ``seconds`` is 0."""
-        self.end = now() + self.seconds
+    def restart(self, seconds: float) -> None:
+        """Sets the deadline to so many seconds from now."""
+        self.allows_waiting = seconds != 0
+        self._end = self._clock.now() + seconds
 
     @property
     def seconds_left(self) -> float:
         """Seconds until the deadline, 0 or less after it."""
-        return self.end - now()
+        return self._end - self._clock.now()
 
     @property
     def passed(self) -> bool:
@@ -64,24 +62,13 @@ class Deadline:
     def cap(self, seconds: float) -> float:
         """Returns a timeout that does not exceed the time left, in seconds. It is never 0, which
         means "no timeout" to a socket."""
-        if self.seconds == 0:
+        if not self.allows_waiting:
             return seconds
         return max(0.01, min(seconds, self.seconds_left))
 
     def sleep(self, seconds: float) -> None:
-        """Sleeps for a number of seconds, but not beyond the deadline."""
-        if not self.passed:
-            sleep(min(seconds, self.seconds_left))
-
-    def rest(self, seconds: float) -> None:
-        """Like ``sleep``, but also sleeps if ``seconds`` of this deadline is 0."""
-        if self.seconds == 0:
-            sleep(seconds)
-        else:
-            self.sleep(seconds)
-
-
-def observation_pause() -> float:
-    """Returns the seconds until the next observation: random, so that pods do not send their
-    requests at the same moments."""
-    return random.uniform(*OBSERVATION_PAUSE)  # noqa: S311 - not a secret
+        """Sleeps for a number of seconds, but not beyond a deadline that allows waiting."""
+        if not self.allows_waiting:
+            self._clock.sleep(seconds)
+        elif not self.passed:
+            self._clock.sleep(min(seconds, self.seconds_left))

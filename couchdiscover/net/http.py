@@ -6,11 +6,14 @@ byte per second could block a request forever.
 
 import http.client
 import io
+import re
 import socket
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
-from typing import Any
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 import requests
 import requests.adapters
@@ -21,7 +24,11 @@ import urllib3.connectionpool
 from msgspec import Struct
 from urllib3.util.ssl_ import create_urllib3_context
 
-from couchdiscover.net.deadline import now
+from couchdiscover.errors import InvalidConfig
+from couchdiscover.output.redaction import Confidential
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
 
 MAX_ANSWER = 256 * 1024 * 1024
 """The highest number of bytes in a decoded answer. CouchDB's list of a node's files has no pages,
@@ -33,8 +40,18 @@ dropped without an answer."""
 
 CHUNK = 64 * 1024
 
+_REFUSED_TUNNEL = re.compile(r"Tunnel connection failed: ([0-9]{3})")
+"""The text of ``http.client`` if a proxy refuses CONNECT. The error has no field for the status."""
+
 # Otherwise the log has a warning for each request if the user skips the verification.
 urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
+
+
+class Proxy(Confidential, Struct, frozen=True):
+    """An HTTP proxy. ``url`` may contain a password, so messages use ``description``."""
+
+    url: str
+    description: str
 
 
 class Gateway(Struct, frozen=True):
@@ -51,9 +68,9 @@ class Gateway(Struct, frozen=True):
 OpenProxy = Callable[[str, int], Gateway]
 """Takes a pod's name and a port number, and returns the gateway to the port."""
 
-transport: Callable[[requests.PreparedRequest, float], requests.Response] | None = None
-"""Answers a request within a number of seconds, instead of a server. Tests set it to simulated
-nodes, which need no sockets."""
+Transport = Callable[[requests.PreparedRequest, float], requests.Response]
+"""Answers a request within a number of seconds, instead of a server. Tests pass in simulated nodes,
+which need no sockets."""
 
 
 def new_session() -> requests.Session:
@@ -85,7 +102,7 @@ class _TimedReader(io.RawIOBase):
     def readable(self) -> bool:
         return True
 
-    def readinto(self, buffer: Any) -> int | None:
+    def readinto(self, buffer: "WriteableBuffer") -> int | None:
         self._sock.settimeout(self._left())
         return self._raw.readinto(buffer)
 
@@ -97,8 +114,10 @@ class _TimedReader(io.RawIOBase):
 class _TimedAnswer(http.client.HTTPResponse):
     """An HTTP response whose headers and body are read within the request's time."""
 
-    def __init__(self, sock: socket.socket, *args: Any, left: TimeLeft, **kwargs: Any) -> None:
-        super().__init__(sock, *args, **kwargs)
+    def __init__(
+        self, sock: socket.socket, *args: object, left: TimeLeft, **kwargs: object
+    ) -> None:
+        super().__init__(sock, *args, **kwargs)  # type: ignore[arg-type]
         self.fp = io.BufferedReader(_TimedReader(self.fp.detach(), sock, left))
 
 
@@ -106,14 +125,14 @@ class _TimedAnswer(http.client.HTTPResponse):
 
 
 class _HttpConnection(urllib3.connection.HTTPConnection):
-    def __init__(self, *args: Any, left: TimeLeft, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
+    def __init__(self, *args: object, left: TimeLeft, **kwargs: object) -> None:
+        super().__init__(*args, **kwargs)  # type: ignore[arg-type]
         self.response_class = partial(_TimedAnswer, left=left)  # type: ignore[assignment]
 
 
 class _HttpsConnection(_HttpConnection, urllib3.connection.HTTPSConnection):
-    def __init__(self, *args: Any, tls: Tls, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
+    def __init__(self, *args: object, tls: Tls, **kwargs: object) -> None:
+        super().__init__(*args, **kwargs)  # type: ignore[arg-type]
         self._tls = tls
 
     def connect(self) -> None:
@@ -131,8 +150,26 @@ def tls_context(verify: bool | str = True) -> ssl.SSLContext:
         return lenient_context(ssl.CERT_NONE)
     context = lenient_context(ssl.CERT_REQUIRED)
     authorities = requests.utils.DEFAULT_CA_BUNDLE_PATH if verify is True else verify
-    context.load_verify_locations(authorities)
+    load_authorities(context, authorities)
     return context
+
+
+def load_authorities(context: ssl.SSLContext, path: str) -> None:
+    """Makes a context trust the CAs in a file, or in a folder that `openssl rehash` has prepared.
+
+    Raises InvalidConfig. Its text names only the variables, because --ca-file is checked earlier.
+    """
+    try:
+        if Path(path).is_dir():
+            context.load_verify_locations(capath=path)
+        else:
+            context.load_verify_locations(cafile=path)
+    except OSError as error:
+        reason = "not in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
+        raise InvalidConfig(
+            f"Cannot read CA certificates from {path}: {reason}. Correct or unset "
+            "REQUESTS_CA_BUNDLE or SSL_CERT_FILE."
+        ) from None
 
 
 def lenient_context(cert_reqs: ssl.VerifyMode) -> ssl.SSLContext:
@@ -161,37 +198,51 @@ class BoundedAdapter(requests.adapters.HTTPAdapter):
     Use one adapter for one session, and one request at a time. A request's ``timeout`` is in
     seconds and includes reading the answer. ``tls`` returns the TLS context for a new connection;
     ``verify`` and ``cert`` of the request are ignored. ``tls_name`` is the name that the server's
-    certificate must have if it differs from the host in the URL.
+    certificate must have if it differs from the host in the URL. All requests go through ``proxy``
+    if it is given, and never through another proxy.
     """
 
-    def __init__(self, tls: Tls = tls_context, *, tls_name: str = "") -> None:
+    def __init__(
+        self,
+        tls: Tls = tls_context,
+        *,
+        tls_name: str = "",
+        proxy: Proxy | None = None,
+        transport: Transport | None = None,
+    ) -> None:
         super().__init__()
+        self._transport = transport
         self._until = 0.0
+        self._proxies = {"all": proxy.url} if proxy else {}
+        # requests keeps the manager of a proxy, and uses it for all requests.
+        manager = self.proxy_manager_for(proxy.url) if proxy else self.poolmanager
         if tls_name:
             # Not also "assert_hostname", which would replace OpenSSL's check by urllib3's own.
-            self.poolmanager.connection_pool_kw["server_hostname"] = tls_name
-        self.poolmanager.pool_classes_by_scheme = {
+            manager.connection_pool_kw["server_hostname"] = tls_name
+        manager.pool_classes_by_scheme = {
             "http": partial(_HttpPool, left=self._left),
             "https": partial(_HttpsPool, left=self._left, tls=tls),
         }
 
     def _left(self) -> float:
         """Returns the seconds left for the current request. Raises TimeoutError."""
-        left = self._until - now()
+        left = self._until - time.monotonic()
         if left <= 0:
             raise TimeoutError("request timed out")
         return left
 
     def send(  # type: ignore[override]
-        self, request: requests.PreparedRequest, timeout: float = 10.0, **options: Any
+        self, request: requests.PreparedRequest, timeout: float = 10.0, **options: object
     ) -> requests.Response:
         """Sends a request and reads the complete answer. Raises the exceptions of requests."""
-        if transport is not None:
-            return transport(request, timeout)
-        self._until = now() + timeout
+        if self._transport is not None:
+            return self._transport(request, timeout)
+        self._until = time.monotonic() + timeout
         options |= {"stream": True, "timeout": (min(timeout, CONNECT_SECONDS), timeout)}
+        options["proxies"] = self._proxies
         body = bytearray()
-        with super().send(request, **options) as response:  # closed unless it is read to its end
+        response = super().send(request, **options)  # type: ignore[arg-type]
+        with response:  # closed unless it is read to its end
             for chunk in response.iter_content(CHUNK):
                 body += chunk
                 if len(body) > MAX_ANSWER:
@@ -232,4 +283,6 @@ def explain(error: BaseException) -> str:
                 return "request timed out"
             case OSError(strerror=str(text)):
                 return text.lower()  # for example, "connection refused"
+            case OSError(args=[str(text)]) if refusal := _REFUSED_TUNNEL.match(text):
+                return f"the proxy returned status {refusal[1]}"
     return f"request failed ({type(causes[-1]).__name__})"

@@ -2,9 +2,9 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, wait
-from typing import Any, TypeVar
+from typing import Protocol, TypeVar
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -12,8 +12,14 @@ Result = TypeVar("Result")
 LIMIT = 32
 """The highest number of threads."""
 
-instead: Callable[[Sequence[Any], Callable[[Any], Any], float], list[Any]] | None = None
-"""Replaces ``for_each`` in tests that need no threads."""
+
+class ForEach(Protocol):
+    """The type of ``for_each``. Tests replace it by a function without threads."""
+
+    def __call__(
+        self, items: Sequence[Item], work: Callable[[Item], Result], seconds: float, /
+    ) -> list[Result | None]:
+        """Calls ``work`` for each item."""
 
 
 def for_each(
@@ -25,8 +31,6 @@ def for_each(
     raised here. Threads are daemons, so that a blocked DNS request does not delay the end of the
     process, as it would in a pool of the standard library.
     """
-    if instead is not None:
-        return instead(items, work, seconds)
     futures: list[Future[Result]] = [Future() for _ in items]
     waiting = deque(zip(items, futures, strict=True))
 
@@ -48,3 +52,8 @@ def for_each(
     finally:
         waiting.clear()  # no thread begins with another item
     return [future.result() if future.done() else None for future in futures]
+
+
+def batches(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
+    """Yields the items in parts of this size."""
+    return (items[at : at + size] for at in range(0, len(items), size))

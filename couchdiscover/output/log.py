@@ -18,7 +18,7 @@ class Output(logging.Handler):
         super().__init__()
         self.write: Callable[[str], None] = _to_stderr
         self._redactor = redactor
-        self._as_json = as_json
+        self.as_json = as_json
 
     def format(self, record: logging.LogRecord) -> str:
         """Returns the line for a record."""
@@ -27,7 +27,7 @@ class Output(logging.Handler):
         if record.exc_info:
             text += "\n" + logging.Formatter().formatException(record.exc_info)
         text = self._redactor.clean(text)
-        if not self._as_json:
+        if not self.as_json:
             return f"{time_} {record.levelname:<7} {text}"
         line = {"time": time_, "level": record.levelname.lower(), "message": text}
         return json.dumps(line, ensure_ascii=False)
@@ -40,6 +40,14 @@ class Output(logging.Handler):
 def _to_stderr(line: str) -> None:
     sys.stderr.write(line + "\n")
     sys.stderr.flush()
+
+
+def terminal_output() -> Output | None:
+    """Returns the log's output if a person reads it on a terminal, with the usual details."""
+    for output in LOGGER.handlers:
+        if isinstance(output, Output) and not output.as_json and LOGGER.isEnabledFor(logging.INFO):
+            return output if sys.stderr.isatty() else None
+    return None
 
 
 def conclude(level: int, text: str) -> None:
@@ -56,9 +64,9 @@ def conclude(level: int, text: str) -> None:
             output.release()
 
 
-def set_up(log_format: str, level: str, redactor: Redactor) -> Output:
+def set_up(level: str, redactor: Redactor, *, as_json: bool) -> Output:
     """Configures this program's logger, not the root logger."""
-    output = Output(redactor, as_json=log_format == "json")
+    output = Output(redactor, as_json=as_json)
     LOGGER.handlers = [output]
     LOGGER.setLevel(level)
     LOGGER.propagate = False

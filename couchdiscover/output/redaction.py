@@ -12,6 +12,19 @@ SHORTEST = 3
 """Characters of the shortest secret that is masked; a shorter one would mask everything."""
 
 
+class Confidential:
+    """Base class of values with secrets. Logs and tracebacks do not show their fields."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(...)"
+
+    def __rich_repr__(self) -> list[tuple[str, object]]:
+        """Returns no fields to rich, which otherwise reads them from the base class."""
+        return []
+
+
 class Redactor:
     """Replaces secrets in texts by ``***``, also URL-encoded, in base64, or quoted for JSON.
 

@@ -135,19 +135,18 @@ def _endpoint(service: Object, spec: ServiceSpec, pod: Pod) -> Object:
 
 
 def endpoints(service: Object, slices: Iterable[Object]) -> Object:
-    """Returns the v1 Endpoints with the same content as the slices."""
-    subsets = [
-        {
-            "addresses": [
-                {"ip": pod["addresses"][0], **{k: pod[k] for k in ("hostname", "targetRef")}}
-                for pod in endpoint_slice["endpoints"]
-                if pod["conditions"]["ready"] and "hostname" in pod
-            ],
-            "ports": endpoint_slice["ports"],
-        }
-        for endpoint_slice in slices
-        if endpoint_slice["endpoints"]
-    ]
+    """Returns the v1 Endpoints for the slices. They omit terminating pods that are not ready."""
+    subsets = []
+    for endpoint_slice in slices:
+        subset: Object = {}
+        for pod in endpoint_slice["endpoints"] or ():
+            conditions = pod["conditions"]
+            if conditions["ready"] or not conditions["terminating"]:
+                names = {key: pod[key] for key in ("hostname", "targetRef") if key in pod}
+                key = "addresses" if conditions["ready"] else "notReadyAddresses"
+                subset.setdefault(key, []).append({"ip": pod["addresses"][0], **names})
+        if subset:
+            subsets.append({**subset, "ports": endpoint_slice["ports"]})
     metadata = {key: service["metadata"][key] for key in ("name", "namespace")}
     return {"kind": "Endpoints", "metadata": metadata, **({"subsets": subsets} if subsets else {})}
 

@@ -6,14 +6,14 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from couchdiscover.sandbox import command, release
 from couchdiscover.sandbox.conda import UnavailableError
 from couchdiscover.sandbox.errors import SandboxError
-from couchdiscover.sandbox.real import program
+from couchdiscover.sandbox.real import NodeStartError, NoReleaseError, program
 from couchdiscover.sandbox.testbed import Sandbox
 
 USER = "admin"
@@ -309,7 +309,6 @@ def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: fl
         raise SandboxError("This scenario needs at least two nodes.")
     scenario = SCENARIOS[name]
     home = None if simulated else _find_release(scenario, nodes, echo)
-    echo(f"Starting {_describe_nodes(nodes, home)} and a simulated Kubernetes API on this machine:")
     with _open(scenario, nodes, home, echo, pace) as demo:
         for pod in demo.sandbox.pods:
             host, port = demo.sandbox.address(pod)
@@ -370,13 +369,27 @@ def _call(demo: Demo, call: Call) -> bool:
     return code == call.exit_code
 
 
+def _start(scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: float) -> Sandbox:
+    """Starts the sandbox. If the downloaded release cannot run here, it simulates the nodes."""
+    echo(f"Starting {_describe_nodes(nodes, real)} and a simulated Kubernetes API on this machine:")
+    sandbox = Sandbox(
+        nodes, user=USER, password=PASSWORD, running=scenario.running, real=real, pace=pace
+    )
+    try:
+        return sandbox.__enter__()
+    except (NodeStartError, NoReleaseError, OSError) as error:
+        if real is None or release.chosen_homes():
+            raise
+        reason = str(error).partition(". ")[0].rstrip(".")
+        echo(f"Using simulated nodes, because the downloaded CouchDB does not run: {reason}.")
+        return _start(scenario, nodes, None, echo, pace)
+
+
 @contextmanager
 def _open(
     scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: float
 ) -> Iterator[Demo]:
-    with Sandbox(
-        nodes, user=USER, password=PASSWORD, running=scenario.running, real=real, pace=pace
-    ) as sandbox:
+    with closing(_start(scenario, nodes, real, echo, pace)) as sandbox:
         demo = Demo(sandbox, echo, scenario.environment)
         try:
             yield demo

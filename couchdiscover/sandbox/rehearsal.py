@@ -354,6 +354,7 @@ class Rehearsal:
         """Returns the caller's environment, changed so that couchdiscover finds the sandbox."""
         variables = {k: v for k, v in os.environ.items() if not _MISLEADING.match(k)}
         variables["COUCHDISCOVER_TERMINATION_LOG"] = os.devnull
+        variables["COUCHDISCOVER_REHEARSAL"] = "1"  # placeholders in credentials are errors
         variables["KUBECONFIG"] = str(self.sandbox.kubeconfig)
         if (domain := self.sandbox.deployment.domain) != "cluster.local":
             variables["COUCHDISCOVER_CLUSTER_DOMAIN"] = domain

@@ -150,14 +150,14 @@ class Sandbox:
         tls: ssl.SSLContext | None = None,
         real: Path | None = None,
         ini: Sections | None = None,
-        pod_options: Mapping[str, Mapping[str, Any]] | None = None,
+        pod_options: Mapping[str, Mapping[str, object]] | None = None,
         volumes: Mapping[str, AnyVolume] | None = None,
         beside: "Sandbox | None" = None,
         certificates: Callable[[str], Path] | None = None,
         addresses: Addresses | None = None,
-        **names: Any,
+        **names: object,
     ) -> None:
-        self.deployment = Deployment(**{"service": names.get("statefulset", "couchdb"), **names})
+        self.deployment = Deployment(**{"service": names.get("statefulset", "couchdb"), **names})  # type: ignore[arg-type]
         self.manifests = manifests or Manifests()
         self.replicas = nodes if replicas is None else replicas
         self.network: Network = Network(pace=pace) if beside is None else beside.network

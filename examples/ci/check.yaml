@@ -1,4 +1,4 @@
-# A smoke test. It fails unless the cluster is ready and can store a document. Kubernetes 1.29 or newer.
+# A smoke test. It fails unless the cluster is ready and each node can store a document. Kubernetes 1.29 or newer.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -58,7 +58,7 @@ spec:
       containers:
         - name: couchdiscover
           image: ghcr.io/couchdiscover/couchdiscover:1.0.0
-          args: [check, --wait, --statefulset=couchdb, --timeout=5m]
+          args: [check, --wait, --write-test, --statefulset=couchdb, --timeout=5m]
           env:
             - name: COUCHDB_USER
               valueFrom:

@@ -805,7 +805,7 @@ def a_drain_before_the_scale_down(make: Make) -> Iterator[Sandbox]:
     assert run(sandbox, "drain", "--cancel").code == 0
 
 
-@situation("nodes_empty", WARNS)
+@situation("copies_too_few", WARNS)
 def a_scale_up_from_one_node(make: Make) -> Iterator[Sandbox]:
     """The databases still have one copy only."""
     sandbox = make_cluster(make, 1)

@@ -48,7 +48,7 @@ def test_undo_a_change_of_the_first_number(make_sandbox: Make) -> None:
     number_pods(sandbox, 1, 3)
     ended = run(sandbox)
     assert (ended.code, ended.reason) == (3, "members_stale"), ended.err
-    assert "(ordinals.start: 0)" in ended.last_line
+    assert "Set ordinals.start: 0 and replicas: 4" in ended.last_line
     number_pods(sandbox, 0, 4)
     sandbox.restore("couchdb-0", volume)
     pass_time(sandbox)

@@ -6,7 +6,7 @@ The files decide which data exists.
 
 import pytest
 
-from couchdiscover.couch import copies as verification
+from couchdiscover.cluster import comparison
 from couchdiscover.sandbox.couchdb.volume import File, Volume, has_hash
 from couchdiscover.sandbox.http import Request, Response
 from tests.bad_days.test_adopt import start_on_volumes
@@ -93,8 +93,8 @@ def test_an_empty_half_next_to_more_documents_than_are_compared(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only CouchDB's checkpoint shows that the half is complete."""
-    monkeypatch.setattr(verification, "REVISIONS", 3)
-    monkeypatch.setattr(verification, "PAGES", 2)
+    monkeypatch.setattr(comparison, "REVISIONS", 3)
+    monkeypatch.setattr(comparison, "PAGES", 2)
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/big?q=1")
     names = [f"d{number}" for number in range(60)]
@@ -377,7 +377,7 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(
         assert any("no other copy" in warning for warning in ended.json["warnings"])
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
     assert count(sandbox, name) == {1}
-    monkeypatch.setattr(verification, "REVISIONS", 1)  # it compares the documents in many parts
+    monkeypatch.setattr(comparison, "REVISIONS", 1)  # it compares the documents in many parts
     documents = [
         (path, document)
         for path, file in files_of(sandbox, "couchdb-0", name).items()

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from couchdiscover.decide.placement import plan_moves
+from couchdiscover.move.placement import plan_moves
 from couchdiscover.sandbox import Proceed
 from couchdiscover.sandbox.http import Request, Response, Wire
 from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row, watch

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import IO, TypeVar
 
 Result = TypeVar("Result")
 
@@ -114,15 +114,20 @@ class Usage:
     threads: int
 
 
-def watch(command: Sequence[str], environment: Mapping[str, str], code: int = 0) -> Usage:
-    """Runs a command, and measures its memory and threads (Linux only). Raises RuntimeError if it
-    does not exit with ``code``."""
+def watch(
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    code: int = 0,
+    log: IO[str] | None = None,
+) -> Usage:
+    """Runs a command, and measures its memory and threads (Linux only). Its stderr goes to ``log``.
+    Raises RuntimeError if it does not exit with ``code``."""
     started = time.monotonic()
     process = subprocess.Popen(
         command,
         env={**os.environ, **environment},
         stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
+        stderr=log or subprocess.DEVNULL,
     )
     # Not rusage's maxrss, which includes the memory of the parent process at the fork.
     memory, threads = 0.0, 0

@@ -19,7 +19,8 @@ from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parents[2]
 
-WAITED = re.compile(r"Old requests had (\d+) s to end")
+WAITED = re.compile(r"(?:could still run for|Old requests had) (\d+) s")
+"""The beginning of each wait for old requests, or their sum in the last line of commit 594cb93."""
 
 GOALS = {"drain": 0.33, "rebalance": 0.33, "run": 0.5, "check": 0.5, "rebalance --dry-run": 0.2}
 """The highest ratios to commit 13f38cf."""
@@ -120,11 +121,11 @@ def run(sandbox: Sandbox, command: str, folder: Path = HERE) -> Usage:
     """Runs the version in this folder. Returns its cost, without the time for which it has waited
     for old requests. Raises RuntimeError if it fails."""
     is_plan = "--dry-run" in command  # exits with 3, because steps are planned
-    with tempfile.NamedTemporaryFile("r") as message:
-        options = [f"--termination-log={message.name}", *([] if is_plan else ["--timeout=30m"])]
+    with tempfile.TemporaryFile("w+") as log:
+        options = [] if is_plan else ["--timeout=30m"]
         program = [sys.executable, "-m", "couchdiscover", *command.split(), *options]
         variables = {**sandbox.environment(), "PYTHONPATH": str(folder)}
-        usage = watch(["env", "-C", str(folder), *program], variables, code=3 if is_plan else 0)
-        waited = WAITED.search(message.read())
-        seconds = usage.cost.seconds - (float(waited[1]) if waited else 0.0)
+        usage = watch(["env", "-C", str(folder), *program], variables, 3 if is_plan else 0, log)
+        log.seek(0)
+        seconds = usage.cost.seconds - sum(map(float, WAITED.findall(log.read())))
         return replace(usage, cost=replace(usage.cost, seconds=seconds))

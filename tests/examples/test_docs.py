@@ -3,6 +3,7 @@
 import json
 import re
 from pathlib import Path
+from typing import get_args
 
 import pytest
 import typer.main
@@ -10,9 +11,11 @@ from msgspec.structs import astuple
 from typer.core import TyperGroup
 
 from couchdiscover import errors
+from couchdiscover.adopt.steps import AdoptStep
+from couchdiscover.bootstrap.steps import MarkVolume
 from couchdiscover.cli.app import app
-from couchdiscover.decide.problems import PROBLEMS, Effect
-from couchdiscover.decide.stages import StepKind
+from couchdiscover.cluster.problems import PROBLEMS, Effect
+from couchdiscover.move.steps import MoveStep
 from tests.bad_days.situations import SITUATIONS
 from tests.support.examples import ROOT, find_matches, texts
 from tests.support.markdown import anchors, code, rows
@@ -75,7 +78,7 @@ def test_exit_codes() -> None:
 
 
 EFFECTS = {
-    Effect.USAGE: "2",
+    Effect.INVALID_CONFIG: "2",
     Effect.DENIED: "5",
     Effect.UNSAFE: "6",
     Effect.START_UNCHANGED: "starts unchanged",
@@ -109,7 +112,8 @@ def test_problems_and_their_effects() -> None:
 
 
 def test_steps() -> None:
-    assert set(first(page("output.md"), "| step |")) == set(StepKind)
+    steps = {step for union in (AdoptStep, MoveStep) for step in get_args(union)} - {MarkVolume}
+    assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
 
 def test_conditions_and_keys_of_the_result(make_sandbox: Make) -> None:

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from couchdiscover.couch import moving
+from couchdiscover.move import observe
 from tests.proof.guard import DRAWS, run_and_kill
 from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready, create_documents
 from tests.support.runs import form_cluster, run
@@ -133,7 +133,7 @@ def test_killed_after_every_write(
     make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if "CouchDB copies" in name:
-        monkeypatch.setattr(moving, "FEW", -1)
+        monkeypatch.setattr(observe, "FEW", -1)
     prepare, command, own_pod = CASES[name]
     moves = not command.startswith(("run", "adopt"))
     at = 0

@@ -18,7 +18,10 @@ def send(sandbox: Sandbox, method: str, path: str, body: object = None) -> None:
     login: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
     headers = {"User-Agent": "couchdiscover/0"}
     url = f"http://{host}:{port}{path}"
-    requests.request(method, url, json=body, auth=login, headers=headers, timeout=30)
+    direct = {"no_proxy": host}
+    requests.request(
+        method, url, json=body, auth=login, headers=headers, timeout=30, proxies=direct
+    )
 
 
 def test_writes_to_fresh_nodes(make_sandbox: Make) -> None:

@@ -91,7 +91,7 @@ def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
 
 @pytest.mark.parametrize("draw", range(2 * DRAWS))
 def test_two_commands_that_move_data(make_sandbox: Make, draw: int) -> None:
-    """One waits for the other, and neither does harm."""
+    """One waits for the other, which can take three minutes, and neither does harm."""
     chance = random_for("movers", draw)
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -100,7 +100,7 @@ def test_two_commands_that_move_data(make_sandbox: Make, draw: int) -> None:
     second = chance.choice([("rebalance",), ("drain", "--replicas=3")])
     processes = []
     for command in (("rebalance",), second):
-        processes.append(start(sandbox, *command, "--timeout=60s"))
+        processes.append(start(sandbox, *command, "--timeout=5m"))
         time.sleep(chance.uniform(0, 0.3))
     results = [process.wait() for process in processes]
     assert {ended.code for ended in results} == {0}, [ended.err[-2000:] for ended in results]

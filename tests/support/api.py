@@ -2,7 +2,11 @@
 
 from typing import Any
 
+from couchdiscover.kube.client import Kube
+from couchdiscover.net.deadline import Clock, Deadline
+from couchdiscover.net.runtime import Runtime
 from couchdiscover.sandbox.http import Loop, Request, Response, Server, Wire
+from couchdiscover.settings import Settings
 
 TOKEN = "eyJhbGciOiJ.t0ken.s3cret"
 
@@ -40,3 +44,8 @@ def kubeconfig(server: str, token: object = TOKEN, **user: Any) -> dict[str, Any
         ],
         "current-context": "one",
     }
+
+
+def connect_kube(settings: Settings) -> Kube:
+    """Returns a client for the Kubernetes API that uses sockets and real time."""
+    return Kube(Deadline(60, Clock()), settings, Runtime())

@@ -26,13 +26,13 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import couchdiscover
 from couchdiscover.__main__ import main as command
-from couchdiscover.cli.app import program
-from couchdiscover.net import deadline
-from couchdiscover.net.deadline import Deadline
+from couchdiscover.cli.main import program
+from couchdiscover.net.deadline import Clock, Deadline
 
 POLL_INTERVAL = 0.01
 """Seconds between two checks for processes that have ended."""
@@ -102,16 +102,19 @@ def accelerate(pauses: float) -> None:
     extend_deadline(pause, lambda: monotonic() * WORK + paused * (1 - pauses * WORK))
 
 
-def extend_deadline(pause: Callable[[float], None], clock: Callable[[], float]) -> None:
-    """Makes the deadline use a clock that counts only a part of the working time."""
-    started, cap = time.monotonic(), Deadline.cap
+def extend_deadline(pause: Callable[[float], None], now: Callable[[], float]) -> None:
+    """Makes deadlines use a clock that counts only a part of the working time."""
+    clock = Clock(SimpleNamespace(monotonic=now, sleep=pause))
+    create, cap = Deadline.__init__, Deadline.cap
+
+    def create_slow(self: Deadline, seconds: float, _: Clock) -> None:
+        create(self, seconds, clock)
 
     def cap_work(self: Deadline, seconds: float) -> float:
         return cap(self, seconds * WORK) / WORK
 
-    deadline.sleep, deadline.now = pause, clock  # type: ignore[assignment]
+    Deadline.__init__ = create_slow  # type: ignore[assignment, method-assign]
     Deadline.cap = cap_work  # type: ignore[method-assign]
-    Deadline.elapsed = property(lambda _: time.monotonic() - started)  # type: ignore[assignment]
 
 
 def run_command(arguments: Sequence[str]) -> NoReturn:

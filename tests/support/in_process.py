@@ -6,8 +6,8 @@ import math
 import os
 import socket
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import redirect_stderr, redirect_stdout
 from functools import partial
 from http.client import HTTPException, HTTPMessage, HTTPResponse
 from pathlib import Path
@@ -18,8 +18,9 @@ from urllib.parse import urlsplit
 
 import requests
 
-from couchdiscover.cli.app import exit_code
-from couchdiscover.net import deadline, http, workers
+from couchdiscover.cli.main import exit_code
+from couchdiscover.net.deadline import Clock
+from couchdiscover.net.runtime import Runtime
 from couchdiscover.sandbox.http import SERVERS, Request, Response, Wire
 from tests.support.processes import Result, check_output
 from tests.support.sandbox import Sandbox
@@ -47,26 +48,15 @@ def run_here(sandbox: Sandbox, words: Sequence[str], environment: Mapping[str, s
     out, err = io.StringIO(), io.StringIO()
     sandbox.network.skip(STARTING)
     variables = patch.dict(os.environ, {**defaults, **environment}, clear=True)
-    with _simulated(sandbox), variables, redirect_stdout(out), redirect_stderr(err):
-        code = exit_code(words)
+    runtime = Runtime(
+        Clock(sandbox.network), partial(_concurrently, sandbox), partial(_exchange, sandbox)
+    )
+    time, dns = sandbox.network.simulated(), patch("socket.getaddrinfo", _resolve)
+    with time, dns, variables, redirect_stdout(out), redirect_stderr(err):
+        code = exit_code(words, runtime)
     gc.unfreeze()  # the command calls gc.freeze()
     message = termination.read_text(encoding="utf-8") if termination.exists() else ""
     return check_output(Result(code, out.getvalue(), err.getvalue(), message))
-
-
-@contextmanager
-def _simulated(sandbox: Sandbox) -> Iterator[None]:
-    """Makes the program use the sandbox's clock, and call its servers directly."""
-    with sandbox.network.simulated(), patch("socket.getaddrinfo", _resolve):
-        deadline.clock, clock = sandbox.network, deadline.clock
-        http.transport, workers.instead = (
-            partial(_exchange, sandbox),
-            partial(_concurrently, sandbox),
-        )
-        try:
-            yield
-        finally:
-            deadline.clock, http.transport, workers.instead = clock, None, None
 
 
 def _resolve(host: str, *arguments: Any, **options: Any) -> Any:

@@ -55,7 +55,9 @@ def send_request(
     login: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
     url = f"http://{host}:{port}{path}"
     while True:
-        answer = requests.request(method, url, json=body, auth=login, timeout=MAX_SECONDS)
+        answer = requests.request(
+            method, url, json=body, auth=login, timeout=MAX_SECONDS, proxies={"no_proxy": host}
+        )
         if method != "GET" or answer.status_code != 409:
             return answer
 

@@ -4,11 +4,14 @@ import random
 from collections.abc import Iterable
 from typing import Any
 
-from couchdiscover.state.nodes import SECRET, Config, Node, SetupState, UnavailableNode
-from couchdiscover.state.observation import Observation
-from couchdiscover.state.settings import Policy
-from couchdiscover.state.topology import Address, Pod, Topology, Volume
-from couchdiscover.state.volumes import ShardFile, ShardMap
+from couchdiscover.cluster.copies import Copies, CopyState
+from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node, UnavailableNode
+from couchdiscover.cluster.observation import Memory, Observation
+from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.shards import Copy, ShardFile, ShardMap
+from couchdiscover.kube.topology import Pod, Topology, Volume
+from couchdiscover.net.address import Address
+from couchdiscover.settings import Policy
 
 SERVICE = "couchdb.db.svc.cluster.local"
 VOLUMES = {"/opt/couchdb/data": Volume(persistent=True)}
@@ -61,6 +64,8 @@ def node(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **chan
         "uuid": f"{ordinal}",
         "edits": len(maps),
     }
+    if "zones" in changes:
+        changes["member_settings"] = MemberSettings(changes.pop("zones"))
     return Node(**(known | changes))
 
 
@@ -86,10 +91,10 @@ def observation(
 ) -> Observation:
     """What is seen of a set: pods without a node are silent, and the ``absent`` ones not published.
 
-    ``changes`` are fields of the topology, of the policy, or of the look.
+    ``changes`` are fields of the topology, of the policy, of the memory, or of the observation.
     """
 
-    def of(kind: type[Topology | Policy]) -> dict[str, Any]:
+    def of(kind: type[Topology | Policy | Memory]) -> dict[str, Any]:
         return {key: changes.pop(key) for key in kind.__struct_fields__ if key in changes}
 
     pods = tuple(
@@ -113,10 +118,16 @@ def observation(
             },
             "own_pod": None if own_pod is None else f"couchdb-{own_pod}",
             "policy": Policy(**of(Policy)),
+            "memory": Memory(**of(Memory)),
             "prior": frozenset(each.name for each in nodes if each.finished),
             **changes,
         }
     )
+
+
+def incomplete(ordinal: int, shard_map: ShardMap) -> Copies:
+    """A pod's copy of this database has to be refilled."""
+    return Copies({Copy(name(ordinal), shard_map.file(RANGE)): CopyState.INCOMPLETE})
 
 
 def many(databases: int) -> tuple[list[ShardMap], dict[ShardFile, int]]:

@@ -13,7 +13,13 @@ from couchdiscover.sandbox.couchdb.answers import (
     refusal,
 )
 from couchdiscover.sandbox.couchdb.documents import ConflictError, Document, Json, edit, merge
-from couchdiscover.sandbox.couchdb.listings import all_docs, body_object, local_document, setting
+from couchdiscover.sandbox.couchdb.listings import (
+    all_docs,
+    body_object,
+    local_docs,
+    local_document,
+    setting,
+)
 from couchdiscover.sandbox.couchdb.member import Member
 from couchdiscover.sandbox.couchdb.network import Network
 from couchdiscover.sandbox.couchdb.volume import AUTH_DESIGN, File, ShardMap
@@ -164,6 +170,10 @@ class Databases:
                     h.copy_of(shards, r) for r in shards.by_range for h in self._holders(shards, r)
                 ]
                 return setting(request, copies, part)
+            case "GET" | "HEAD", ["_local_docs"]:
+                files = [self._first_copy(shards, r) for r in shards.by_range]
+                rows = [row for file in files for row in local_docs(file, request.query)["rows"]]
+                return Response(200, {"total_rows": None, "offset": None, "rows": rows})
             case _, ["_local", part]:
                 return local_document(request, self._copies(shards, f"_local/{part}"), part)
             case "GET" | "HEAD" | "PUT" | "DELETE", [*parts]:

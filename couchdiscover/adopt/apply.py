@@ -1,0 +1,226 @@
+"""Sends the steps of ``adopt``: shard maps, the checkpoints of purges, and volume markers."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import permutations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.adopt.plan import AdoptionNotes
+from couchdiscover.adopt.shard_maps import find_older_copies, new_ranges
+from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.bootstrap.apply import apply_steps
+from couchdiscover.bootstrap.steps import BootstrapStep, MarkVolume
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.comparison import read_copy
+from couchdiscover.cluster.copies import Reading, Readings, purge_checkpoints
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.volumes import (
+    could_be_lost,
+    former_names_of,
+    new_names,
+    retired_names,
+    unmapped_databases,
+)
+from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
+from couchdiscover.couch.reader import path_of
+from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, VolumeMarker
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.planner import Waiter
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome
+from couchdiscover.engine.verdicts import Remaining, Unit
+from couchdiscover.net.workers import batches
+from couchdiscover.output.progress import Progress
+
+MAPS = 100
+"""The number of shard maps that are written together, right after their copies were read."""
+
+
+def apply_adoption(
+    session: Session,
+    notes: AdoptionNotes,
+    steps: Sequence[AdoptStep],
+    observation: Observation,
+    waiter: Waiter,
+) -> Iterator[Outcome]:
+    """Applies the steps of one stage, and updates the notes. Raises CouchFailure."""
+    adopter = _Adopter(session, session.readers(observation), notes, waiter)
+    if not all(isinstance(step, MarkVolume) for step in steps):  # these end the adoption
+        adopter.mark_volumes()
+    steps_of_run = list[BootstrapStep]()
+    for step in steps:
+        notes.begun |= not isinstance(step, EqualizeCopies)
+        match step:
+            case UpdateShardMaps():
+                adopter.update_shard_maps(step)
+                yield Outcome(step)
+            case EqualizeCopies():
+                adopter.equalize_copies(step)
+                yield Outcome(step)
+            case _:
+                steps_of_run.append(step)
+    if steps_of_run:
+        yield from apply_steps(session, steps_of_run, observation, waiter)
+
+
+class _ReadCopies(Struct, frozen=True):
+    """The copies of some databases. ``unread`` has a sentence on each database with a copy that
+    cannot be read."""
+
+    readings: Readings
+    unread: Mapping[str, str]
+
+
+class _Adopter(Struct, frozen=True):
+    session: Session
+    readers: Readers
+    notes: AdoptionNotes
+    waiter: Waiter
+
+    def mark_volumes(self) -> None:
+        """Notes on each volume whose it was, before anything else is written.
+
+        Once nodes are joined nothing else may tell that, nor later that copies are not proven. A
+        marker without a time says so.
+        """
+        observation = self.readers.observation
+        for node in observation.nodes:
+            had = [old for old, new in new_names(observation).items() if new == node.name]
+            if had and not node.adopting and node.pod not in self.notes.marked:
+                latest, *earlier = dict.fromkeys((*former_names_of(node), *had))
+                seen = node.marker.seen if node.marker is not None else {}
+                marker = VolumeMarker(latest, node.uuid, seen, was=tuple(earlier))
+                NodeWriter(self.readers.of_pod(node.pod)).put_marker(marker)
+                self.notes.marked.add(node.pod)
+
+    def update_shard_maps(self, step: UpdateShardMaps) -> None:
+        """Writes shard maps that name the nodes with the files. If a database cannot be read, it
+        updates the other ones first, and then raises CouchFailure."""
+        writer, problems = NodeWriter(self.readers.of_pod(step.pod)), list[str]()
+        left = len(step.databases)
+        total = left + len(self.notes.documents)
+        for databases in batches(step.databases, MAPS):
+            failed = self._update_some(writer, databases)
+            problems += failed.values()
+            left -= len(databases) - len(failed)
+            self.waiter.note(Remaining(left, Unit.SHARD_MAPS))
+            self.session.progress.show(Progress("Updating", total - left, total, "shard maps"))
+        if problems:
+            raise CouchFailure(min(problems))
+
+    def _update_some(self, writer: NodeWriter, databases: Sequence[str]) -> dict[str, str]:
+        """Returns the databases that were not updated, each with the reason."""
+        observation = self.readers.observation
+        unmapped = unmapped_databases(observation)
+        documents = writer.map_documents(databases)
+        for name in unmapped.keys() & {*databases} - documents.keys() - observation.maps.keys():
+            documents[name] = {"_id": name, "shard_suffix": [*unmapped[name].suffix.encode()]}
+        maps = [
+            replace(old, by_range={**unmapped.get(old.database, old).by_range, **old.by_range})
+            for old in map(shard_map_of, documents.values())
+        ]
+        copies = self._read_copies(maps)
+        infos = {
+            copy: reading.info
+            for copy, reading in copies.readings.items()
+            if reading.info is not None
+        }
+        lost = {copy for copy in infos if infos[copy].blank and could_be_lost(observation, copy)}
+        for copy, info in infos.items():
+            if info.props:
+                documents[copy.file.database].setdefault("props", info.props)
+        retired = retired_names(observation) | observation.dead_names
+        failed, counts, updates = {**copies.unread}, dict[str, int](), list[Document]()
+        for shard_map in maps:
+            database = shard_map.database
+            ranges = new_ranges(
+                shard_map, new_names(observation), retired, observation.names, infos, lost
+            )
+            if database in failed or ranges is None:
+                failed.setdefault(database, f"{database} has lost a shard range by now")
+                continue
+            counts[database] = self._expect_equal(
+                replace(shard_map, by_range=ranges), copies.readings
+            )
+            if document := update_document(documents[database], ranges):
+                updates.append(document)
+        if updates:
+            writer.put_maps(updates)
+        self.notes.documents |= counts
+        return failed
+
+    def equalize_copies(self, step: EqualizeCopies) -> None:
+        """Has CouchDB make copies equal. Those of adopted databases were read before."""
+        maps = self.readers.observation.maps
+        unread = [
+            name for name in step.databases if name in maps and name not in self.notes.documents
+        ]
+        for databases in batches(unread, MAPS):
+            copies = self._read_copies([maps[name] for name in databases])
+            if copies.unread:
+                raise CouchFailure(min(copies.unread.values()))
+            for name in databases:
+                self._expect_equal(maps[name], copies.readings)
+        writer = NodeWriter(self.readers.of_pod(step.pod))
+        for done, name in enumerate(step.databases, 1):
+            writer.sync_shards(name)
+            self.notes.synced.add(name)
+            self.waiter.note(Remaining(len(step.databases) - done, Unit.DATABASES))
+
+    def _read_copies(self, maps: Iterable[ShardMap]) -> _ReadCopies:
+        """Reads all copies of databases on the available nodes, without older files that no shard
+        map names."""
+        observation = self.readers.observation
+        files = [shard_map.file(range_) for shard_map in maps for range_ in shard_map.by_range]
+        present = [
+            Copy(node.name, file)
+            for file in files
+            for node in observation.nodes
+            if file in node.files
+        ]
+        answers = self.readers.ask_copies(present, read_copy)
+        readings, renamed = answers.values, new_names(observation)
+        for copy in find_older_copies(files, readings):
+            named = observation.copies_near(copy.file)
+            if copy not in (Copy(renamed.get(node, node), file) for node, file in named):
+                del readings[copy]
+        for file in files:
+            readings |= self._repeat_purges(file, readings)
+        unread = {
+            copy.file.database: f"{copy.file.path} cannot be read: {reason}"
+            for copy, reason in answers.failures.items()
+        }
+        return _ReadCopies(readings, unread)
+
+    def _repeat_purges(self, file: ShardFile, readings: Readings) -> dict[Copy, Reading]:
+        """Has CouchDB replicate all purges of a range again if its copies have different numbers.
+
+        One of them could be older than its peers remember, and purged documents would come back
+        from it: according to the checkpoints of its peers, it has their purges. So these
+        checkpoints are deleted. Returns the readings that have changed through this.
+        """
+        copies = [Copy(name, file) for name in sorted(self.readers.observation.names)]
+        infos = {
+            copy: info for copy in copies if copy in readings and (info := readings[copy].info)
+        }
+        if len({info.purge_seq for info in infos.values()}) < 2:
+            return {}
+        for source, target in permutations(infos, 2):
+            writer = NodeWriter(self.readers.of_node(source.node))
+            for name, checkpoint in purge_checkpoints(readings[source], infos[target]).items():
+                writer.delete_local_document(f"{path_of(file)}/{name}", checkpoint.revision)
+            self.session.observer.copies.expect_purges(
+                Transfer(source, target), infos[source].purge_seq
+            )
+        return {copy: Reading(info) for copy, info in infos.items()}
+
+    def _expect_equal(self, shard_map: ShardMap, readings: Readings) -> int:
+        """Has the copies in a shard map verified as equal. Returns their number of documents."""
+        documents = 0
+        for range_, names in shard_map.by_range.items():
+            copies = [Copy(name, shard_map.file(range_)) for name in names]
+            self.session.observer.copies.expect_equal(copies, readings)
+            counts = (readings[copy].counts.documents for copy in copies if copy in readings)
+            documents += max(counts, default=0)
+        return documents

@@ -1,0 +1,118 @@
+"""Ties ``adopt`` to the loop."""
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from couchdiscover.adopt.apply import apply_adoption
+from couchdiscover.adopt.observe import count_replications, find_conflicts
+from couchdiscover.adopt.plan import (
+    AdoptionNotes,
+    find_wrong_former_name,
+    missing_volumes,
+    plan_adoption,
+    refuse_older_files,
+    replicators_to_open,
+)
+from couchdiscover.adopt.steps import AdoptStep
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import Role, find_problems
+from couchdiscover.cluster.volumes import new_names
+from couchdiscover.engine.loop import converge, inspect
+from couchdiscover.engine.planner import Planner
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.verdicts import Refuse, Verdict, Wait, refusal
+from couchdiscover.errors import InvalidConfig, Unsafe
+from couchdiscover.output.listing import counted, join_names
+from couchdiscover.settings import ReplicationChoice
+
+
+def adopt(session: Session) -> str:
+    """Updates the shard maps of volumes whose nodes have new names, and verifies all copies."""
+    planner = Adoption(session)
+    if session.settings.dry_run:
+        return inspect(session, planner)
+    return converge(session, planner, partial(apply_adoption, session, planner.notes))
+
+
+class Adoption(Planner[AdoptStep]):
+    """Reads what only an adoption needs, and then plans."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self.notes = AdoptionNotes()
+        self._has_read_all_copies = False
+        self._replications = dict[str, int]()
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        return f"Looking for volumes to adopt on {nodes} of {statefulset}."
+
+    def plan(self, observation: Observation) -> Verdict[AdoptStep]:
+        if observation.topology.expected:
+            # The loop gives the observation in the history to ``apply``.
+            observation = self.session.history.observation = self._read_more(observation)
+        if not self.notes.begun and (error := find_wrong_former_name(observation)):
+            return Refuse(InvalidConfig(error, "volume_unidentified"))
+        problems = find_problems(observation, Role.ADOPT)
+        if verdict := refusal(observation, problems):
+            return verdict
+        if missing := missing_volumes(observation):
+            self.session.warn(
+                [
+                    f"Volumes of former nodes are missing: {join_names(missing)}. Data that only "
+                    "they have stays hidden. If they exist, adopt all volumes together."
+                ]
+            )
+        return (
+            refuse_older_files(observation)
+            or self._hold_replications(observation)
+            or plan_adoption(observation, problems, self.notes, self.session.elapsed)
+        )
+
+    def at_timeout(self, wait: Wait) -> Refuse | None:
+        """Refuses to go on without all volumes."""
+        observation = self.session.history.observation
+        if observation is None or not observation.unavailable:
+            return None
+        return Refuse(
+            Unsafe(
+                f"{wait.describe('Timed out waiting for', 'Timed out:')}. The pod could have "
+                "one of the volumes to adopt. Start it first.",
+                "nodes_unresponsive",
+            )
+        )
+
+    def _read_more(self, observation: Observation) -> Observation:
+        """Adds which shard maps differ between the volumes. If no volume has a new name, it also
+        reads all copies once: some could be older than their peers remember."""
+        self.notes.begun |= any(node.adopting for node in observation.nodes)
+        readers = self.session.readers(observation)
+        has_other_work = self.notes.begun or new_names(observation) or observation.unavailable
+        if not has_other_work and not self._has_read_all_copies:
+            observation = replace(
+                observation, copies=self.session.observer.copies.read_all(readers)
+            )
+            self._has_read_all_copies = True
+        return replace(observation, join_conflicts=find_conflicts(readers))
+
+    def _hold_replications(self, observation: Observation) -> Refuse | None:
+        """Keeps replicator databases closed whose replications would start, unless the user wants
+        that. Refuses if the user has not chosen."""
+        choice = self.session.settings.replications
+        if choice is ReplicationChoice.START:
+            return None
+        for database in sorted(replicators_to_open(observation, self.notes)):
+            if database not in self._replications:
+                self._replications[database] = count_replications(
+                    self.session.readers(observation), database
+                )
+            count = self._replications[database]
+            if count and choice is None:
+                text = (
+                    f"{database} has {counted(count, 'replication')} that would start. Choose "
+                    "`--replications start`, or `--replications hold` to keep the database closed."
+                )
+                return Refuse(InvalidConfig(text, "replications_undecided"))
+            if count:
+                self.notes.held.add(database)
+        return None

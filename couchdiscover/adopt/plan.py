@@ -1,0 +1,224 @@
+"""What is left to do until volumes are readable whose nodes have new names. Pure functions.
+
+Each observation is judged by itself, so a run that was killed can be repeated: members are not
+added twice, correct shard maps stay, and a volume marker without a time says that the volume's
+copies are not verified yet.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.bootstrap.plan import (
+    add_nodes,
+    introduce_members,
+    mark_volumes,
+    refill_copies,
+    remove_old_names,
+    sync_settings,
+    wait_for_connections,
+)
+from couchdiscover.cluster.nodes import UNHEARD, Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import FoundProblem, warnings_of
+from couchdiscover.cluster.volumes import (
+    former_names_of,
+    incomplete_databases,
+    new_names,
+    pods_by_old_name,
+    replaced_volumes,
+    retired_names,
+    unmapped_databases,
+)
+from couchdiscover.couch.shards import NodeNames, is_replicator
+from couchdiscover.engine.verdicts import (
+    Done,
+    Refuse,
+    Stage,
+    Verdict,
+    final_check,
+    next_stage,
+    waiting_for,
+)
+from couchdiscover.errors import Incomplete
+from couchdiscover.output.listing import join_names
+from couchdiscover.settings import Policy
+
+
+class AdoptionNotes(Struct):
+    """What an adoption has done so far. The next run does not need it."""
+
+    begun: bool = False
+    """Whether nodes were joined or shard maps updated, by this run or an earlier one."""
+    documents: dict[str, int] = {}
+    """The number of documents of each database whose copies were read."""
+    synced: set[str] = set()
+    """Databases whose copies CouchDB was asked to make equal."""
+    held: set[str] = set()
+    """Replicator databases that stay closed."""
+    marked: set[str] = set()
+    """The pods whose volumes this run has marked as being adopted."""
+
+
+def plan_adoption(
+    observation: Observation, problems: Sequence[FoundProblem], notes: AdoptionNotes, seconds: float
+) -> Verdict[AdoptStep]:
+    """Decides what an adoption does next if no problem forbids it. It has taken ``seconds``."""
+    closing = mark_volumes(observation, observation.nodes) if notes.begun else []
+    return (
+        next_stage(remaining_adoption(observation, notes), problems)
+        or final_check(observation, problems)
+        or Done(_describe_result(notes, seconds), warnings_of(problems), closing)
+    )
+
+
+def _describe_result(notes: AdoptionNotes, seconds: float) -> str:
+    if notes.documents:
+        return (
+            f"Made databases readable again in {seconds:.0f} s (databases: "
+            f"{len(notes.documents)}, documents: {sum(notes.documents.values())}). Run "
+            "`couchdiscover check` next."
+        )
+    if notes.synced:
+        return f"All copies of these databases are equal again: {join_names(notes.synced)}."
+    return "There is nothing to adopt."
+
+
+def missing_volumes(observation: Observation) -> NodeNames:
+    """Returns the old node names whose volumes no pod has."""
+    if observation.unavailable:
+        return frozenset()  # that pod could have one
+    return retired_names(observation) - new_names(observation).keys()
+
+
+def refuse_older_files(observation: Observation) -> Refuse | None:
+    """Refuses if the last copies of a database are on missing volumes, and only older files of it
+    are here."""
+    missing = missing_volumes(observation)
+    if not missing:
+        return None
+    gone = missing & replaced_volumes(observation).keys()
+    for database in sorted(observation.maps.keys() - incomplete_databases(observation)):
+        shard_map = observation.maps[database]
+        is_lost = not shard_map.count_copies(shard_map.names - gone)
+        if is_lost and database not in observation.policy.undelete:
+            return Refuse(
+                Incomplete(
+                    f"The last copies of {database} are on missing volumes. To use older files "
+                    f"of it, add `--undelete {database}`: deleted documents can come back.",
+                    "shards_lost",
+                )
+            )
+    return None
+
+
+def replicators_to_open(observation: Observation, notes: AdoptionNotes) -> list[str]:
+    """Returns the replicator databases that the remaining steps would make readable."""
+    steps = (step for stage in remaining_adoption(observation, notes) for step in stage.steps)
+    updates = (step for step in steps if isinstance(step, UpdateShardMaps))
+    return [database for step in updates for database in step.databases if is_replicator(database)]
+
+
+def remaining_adoption(
+    observation: Observation, notes: AdoptionNotes
+) -> Iterator[Stage[AdoptStep]]:
+    """Yields everything that is left to do. Each stage assumes that those before it succeeded."""
+    coordinator = observation.coordinator
+    if observation.unavailable or coordinator is None:
+        yield waiting_for({pod: node.message for pod, node in observation.unavailable.items()})
+        return
+    unknown = {
+        node.pod: f"to find out whether {name} runs"
+        for node in observation.nodes
+        for name, error in node.connection_errors.items()
+        if error == UNHEARD
+    }
+    if unknown:  # it could be the original of these volumes
+        yield waiting_for(unknown)
+        return
+    writer = min(observation.nodes, key=lambda node: node.name)
+    update = _update_shard_maps(observation, notes, writer)
+    sync = _equalize_copies(observation, notes, writer)
+    if update or notes.begun:
+        yield add_nodes(observation, coordinator)
+        yield introduce_members(observation)
+        yield wait_for_connections(observation)
+        retired = retired_names(observation)
+        yield remove_old_names([writer], retired, new_names(observation))
+        # Otherwise an update could bring a database back that was deleted on the other nodes.
+        yield waiting_for(
+            {
+                node.pod: f"to learn the members and shard maps from {writer.pod}"
+                for node in observation.nodes
+                if node.members != writer.members or _revisions(node) != _revisions(writer)
+            }
+        )
+        yield update
+        yield from sync_settings(observation, coordinator)
+    yield sync
+    yield refill_copies(observation, coordinator)
+
+
+def _revisions(node: Node) -> dict[str, str]:
+    return {database: shard_map.revision for database, shard_map in node.maps.items()}
+
+
+def _update_shard_maps(
+    observation: Observation, notes: AdoptionNotes, writer: Node
+) -> Stage[AdoptStep]:
+    """Corrects shard maps that name nodes without the files, or whose copies were not verified when
+    an adoption was interrupted. Creates those that are missing.
+
+    They are written through the member with the lowest name, as by CouchDB's own resharder
+    (src/mem3/src/mem3_db_doc_updater.erl): two writers would leave conflicts.
+    """
+    interrupted = {
+        node.name for node in observation.nodes if node.adopting and node.pod not in notes.marked
+    }
+    names = new_names(observation).keys() | retired_names(observation) | interrupted
+    finished = notes.documents.keys() | notes.held | incomplete_databases(observation)
+    unmapped = unmapped_databases(observation)
+    databases = sorted(
+        (
+            database
+            for database, shard_map in {**observation.maps, **unmapped}.items()
+            if (shard_map.names & names or database in unmapped)
+            and database not in finished
+            and not shard_map.conflicting
+        ),
+        key=adoption_order,
+    )
+    return Stage([UpdateShardMaps(writer.pod, tuple(databases))] if databases else [])
+
+
+def adoption_order(database: str) -> list[int | str]:
+    """Sorts databases: ``_users`` first, so that logins work, and replicator databases last."""
+    return [is_replicator(database), database != "_users", database]
+
+
+def _equalize_copies(
+    observation: Observation, notes: AdoptionNotes, writer: Node
+) -> Stage[AdoptStep]:
+    """Has CouchDB make copies equal that differ, as snapshots of different moments do, or that are
+    older than their peers remember."""
+    unequal = {copy.file.database for copy in observation.copies.incomplete}
+    databases = sorted((unequal | observation.copies.older) - notes.synced, key=adoption_order)
+    return Stage([EqualizeCopies(writer.pod, tuple(databases))] if databases else [])
+
+
+def find_wrong_former_name(observation: Observation) -> str:
+    """Returns why a ``--former-name`` cannot be right, "" if they all can."""
+    pods = observation.policy.pods_by_former_name if not observation.unavailable else {}
+    certain = pods_by_old_name(replace(observation, policy=Policy())) if pods else {}
+    known = {name for node in observation.nodes for name in former_names_of(node)}
+    for name, pod in pods.items():
+        option = f"Invalid --former-name {name}={pod}"
+        if observation.node(pod) is None:
+            return f"{option}: {pod} is not a pod of the StatefulSet."
+        if name not in retired_names(observation) | known:
+            return f"{option}: no shard map contains this old name."
+        if len(owners := certain.get(name, ())) == 1 and pod not in owners:
+            return f"{option}: {owners[0]} has the volume of that node."
+    return ""

@@ -1,0 +1,252 @@
+"""Sends the steps of ``run``. Only the next observation shows their effect."""
+
+import secrets
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from typing import assert_never
+
+from msgspec.structs import replace
+
+from couchdiscover.bootstrap.steps import (
+    AddCopies,
+    AddNode,
+    BootstrapStep,
+    CreateDatabase,
+    DeleteEmptyDatabases,
+    EnableCluster,
+    EnablePeruser,
+    EnableSingleNode,
+    FinishCluster,
+    IntroduceMember,
+    MarkVolume,
+    RefillCopies,
+    RemoveOldName,
+    SetSessionSecret,
+    SyncSettings,
+)
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.config import config_of
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import ShardMap
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.planner import Waiter
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome
+from couchdiscover.kube.topology import Topology
+
+NODE_COUNT = 3
+"""The lowest ``node_count`` for ``enable_cluster``: the default of ``[cluster] n``. CouchDB keeps a
+lower number as n for ever, and a node with 1 counts as a single node (src/setup/src/setup.erl)."""
+
+SECRET_BYTES = 16
+"""The length of a new session secret, as CouchDB generates it (couch_httpd_auth.erl)."""
+
+TURN_SECONDS, TURNS = 0.3, 8
+"""Pods that start at the same time create a database in turns of so many seconds. Two requests
+within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
+
+SECONDS_A_SUBJECT = 5.0
+"""More time for a node's steps, for each database or setting that one of them concerns."""
+
+SETTLING = (0.05,) * 8
+"""The pauses in seconds after a step: the nodes learn of a new member within 0.1 s to 0.4 s."""
+
+READ_ONLY = "its ini files are read-only: give CouchDB a writable etc/local.d"
+HINTS = {
+    "eacces": READ_ONLY,
+    "erofs": READ_ONLY,
+    "enospc": "the node's volume is full",
+    "no_nodes_in_zone": "[cluster] placement names a zone without nodes",
+}
+"""The causes behind some words in CouchDB's errors. Another try does not help against them."""
+
+
+def apply_steps(
+    session: Session, steps: Sequence[BootstrapStep], observation: Observation, _: Waiter
+) -> Iterator[Outcome]:
+    """Applies the steps on different nodes at once. On one node it stops at the first failure."""
+    readers = session.readers(observation)
+    steps_by_pod = dict[str, list[BootstrapStep]]()
+    for step in steps:
+        steps_by_pod.setdefault(step.pod, []).append(step)
+
+    def apply_on(pod: str) -> list[Outcome]:
+        outcomes = list[Outcome]()
+        for step in steps_by_pod[pod]:
+            outcomes.append(_apply(step, readers))
+            if outcomes[-1].failure:
+                break
+        return outcomes
+
+    seconds = readers.pool.patience + SECONDS_A_SUBJECT * max(len(step.subjects) for step in steps)
+    results = session.runtime.for_each([*steps_by_pod], apply_on, seconds)
+    for (pod, own_steps), outcomes in zip(steps_by_pod.items(), results, strict=True):
+        if outcomes is None:
+            readers.pool.forget(pod)
+        yield from outcomes or [Outcome(own_steps[0], "no answer in time")]
+    _let_settle(steps, readers)
+
+
+def _apply(step: BootstrapStep, readers: Readers) -> Outcome:
+    try:
+        _send(step, NodeWriter(readers.of_pod(step.pod)), readers)
+    except ErrorAnswer as failure:
+        if _was_done_before(step, failure):
+            return Outcome(step, changed=False)
+        answer = f"{failure.error} {failure.reason}"
+        hint = next((hint for word, hint in HINTS.items() if word in answer), None)
+        return Outcome(step, f"{failure} ({hint})" if hint else str(failure), final=bool(hint))
+    except CouchFailure as failure:
+        return Outcome(step, str(failure))
+    return Outcome(step)
+
+
+def _was_done_before(step: BootstrapStep, failure: ErrorAnswer) -> bool:
+    """Whether CouchDB refuses a step because another run was faster."""
+    match step:
+        case AddNode() | IntroduceMember():
+            return failure.status == 409
+        case CreateDatabase():
+            return failure.status == 412
+        case EnableCluster() | FinishCluster():  # only CouchDB's reason tells it from other 400s
+            return failure.status == 400 and "already" in failure.reason
+    return False
+
+
+def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
+    observation = readers.observation
+    match step:
+        case EnableCluster() | EnableSingleNode():
+            _enable(writer, step.key, observation.topology)
+        case SetSessionSecret():
+            # CouchDB still uses the secret of 3.1 and older, but finish_cluster does not.
+            old = writer.config().get("couch_httpd_auth", {}).get("secret")
+            writer.set_config("chttpd_auth", "secret", old or secrets.token_hex(SECRET_BYTES))
+        case AddNode(coordinator=pod) | IntroduceMember(member=pod):
+            name = _node_of(observation, pod).name
+            writer.add_member(name, readers.of_pod(pod).node_documents().get(name, {}))
+        case RemoveOldName():
+            _remove_old_name(writer, step)
+        case DeleteEmptyDatabases():
+            for database in step.databases:
+                _delete_empty_database(writer, _node_of(observation, step.pod).maps[database])
+        case FinishCluster():
+            writer.set_up("finish_cluster", ensure_dbs_exist=observation.policy.databases)
+            readers.pool.share_session(writer)
+        case CreateDatabase():
+            _wait_for_turn(readers)
+            writer.create_database(step.database)
+        case AddCopies():
+            _add_copies(writer, step.database, step.nodes)
+        case EnablePeruser():
+            writer.set_config("couch_peruser", "enable", "true")
+        case SyncSettings():
+            _sync_settings(writer, step, readers)
+        case RefillCopies():
+            for database in step.databases:
+                writer.sync_shards(database)
+        case MarkVolume():
+            time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+            writer.put_marker(replace(step.marker, at=time))
+        case _:
+            assert_never(step)
+
+
+def _node_of(observation: Observation, pod: str) -> Node:
+    node = observation.node(pod)
+    if node is None:
+        raise CouchFailure(f"{pod} is not available any more")
+    return node
+
+
+def _enable(writer: NodeWriter, action: str, topology: Topology) -> None:
+    """Makes a node listen on all addresses of the family that the nodes use."""
+    is_ipv6 = topology.ipv6_only or ":" in writer.address.host
+    address = "::" if is_ipv6 else "0.0.0.0"  # noqa: S104 - other pods must reach it
+    writer.set_up(action, node_count=max(NODE_COUNT, len(topology.expected)), bind_address=address)
+
+
+def _wait_for_turn(readers: Readers) -> None:
+    observation = readers.observation
+    if observation.own_pod and (pod := observation.topology.pod(observation.own_pod)):
+        readers.pool.runtime.clock.sleep(TURN_SECONDS * (pod.ordinal % TURNS))
+
+
+def _sync_settings(writer: NodeWriter, step: SyncSettings, readers: Readers) -> None:
+    """Copies settings, unless the source was restarted since the observation: it has new values
+    then, and a copy would give them a majority."""
+    config = readers.of_pod(step.source).config()
+    if config_of(config).identity != _node_of(readers.observation, step.source).config.identity:
+        raise CouchFailure(f"the settings of {step.source} have changed")
+    for key in step.keys:
+        section, _, name = key.partition("/")
+        writer.set_config(section, name, config[section][name])
+
+
+def _remove_old_name(writer: NodeWriter, step: RemoveOldName) -> None:
+    """Removes a member whose name is not used any more. If the node has a new name, its document
+    there gets what only the old one says, such as the zone."""
+    documents = writer.node_documents()
+    old = documents.get(step.name)
+    if old is None:
+        return
+    if step.new_name and (new := documents.get(step.new_name)) and old.keys() - new.keys():
+        writer.put_member(step.new_name, {**old, **new})
+    writer.delete_member(step.name, str(old["_rev"]))
+
+
+def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap) -> None:
+    """Deletes an empty database of a node that has not joined yet.
+
+    Only this revision of the shard map is deleted. So nothing is lost if another run adds the node
+    now. Raises CouchFailure if the database is not empty any more.
+    """
+    if writer.holds_documents(shard_map.database):
+        raise CouchFailure(f"{shard_map.database} is not empty any more")
+    writer.delete_map(shard_map.database, shard_map.revision)
+    for range_ in shard_map.by_range:
+        writer.delete_empty_file(shard_map.file(range_))
+
+
+def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None:
+    """Names more nodes for each range in a shard map, and has CouchDB fill their copies.
+
+    Raises CouchFailure if the database is not empty any more: until the copies are filled,
+    documents would be missing.
+    """
+    document = writer.map_documents([database])[database]
+    ranges = {
+        range_: list(dict.fromkeys((*names, *nodes)))
+        for range_, names in shard_map_of(document).by_range.items()
+    }
+    new_document = update_document(document, ranges)
+    if new_document is None or "_conflicts" in document:
+        return
+    if writer.holds_documents(database):
+        raise CouchFailure(f"{database} is not empty any more")
+    writer.put_maps([new_document])
+    writer.sync_shards(database)
+
+
+def _let_settle(steps: Sequence[BootstrapStep], readers: Readers) -> None:
+    """Pauses until the nodes have told each other of a join or of the finished setup. That is
+    cheaper than observing too early. It decides nothing."""
+    names = readers.observation.names
+
+    def knows_all(reader: NodeReader) -> bool:
+        membership = reader.membership()
+        return names <= membership.connected & membership.members
+
+    def is_finished(reader: NodeReader) -> bool:
+        return reader.setup_state().finished
+
+    is_join = all(isinstance(step, AddNode | IntroduceMember) for step in steps)
+    if not is_join and not all(isinstance(step, FinishCluster) for step in steps):
+        return
+    for pause in SETTLING:
+        readers.pool.deadline.sleep(pause)
+        if all(readers.ask_nodes(names, knows_all if is_join else is_finished).values.values()):
+            return

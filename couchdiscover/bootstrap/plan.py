@@ -1,0 +1,396 @@
+"""What is left to do until all nodes are one cluster, in stages. Pure.
+
+``run`` applies the first stage and observes again, ``plan`` prints the steps of all stages, and
+``check --wait`` waits until no stage is left. In a pod, ``start.py`` decides.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import product
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.bootstrap.steps import (
+    AddCopies,
+    AddNode,
+    BootstrapStep,
+    CreateDatabase,
+    DeleteEmptyDatabases,
+    EnableCluster,
+    EnablePeruser,
+    EnableSingleNode,
+    FinishCluster,
+    IntroduceMember,
+    MarkVolume,
+    RefillCopies,
+    RemoveOldName,
+    SetSessionSecret,
+    SyncSettings,
+)
+from couchdiscover.cluster.copies import CopyState
+from couchdiscover.cluster.identity import compare_settings
+from couchdiscover.cluster.nodes import SECRET, Node
+from couchdiscover.cluster.observation import Observation, describe_cluster
+from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.cluster.volumes import former_names_of, lost_volumes, unmapped_databases
+from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.engine.verdicts import (
+    Done,
+    Stage,
+    Verdict,
+    Wait,
+    final_check,
+    next_stage,
+    refusal,
+    waiting_for,
+)
+from couchdiscover.output.listing import join_names
+
+RECONNECT_SECONDS = 50.0
+"""Seconds after a node's start by which all members that list it are connected, if they can reach
+it. CouchDB tries again 37 to 46 s later (measured; [cluster] reconnect_interval_sec)."""
+
+
+KEPT_UUIDS = 8
+"""The number of former uuids of a member's ``_dbs`` that a volume marker keeps."""
+
+NO_CHANGES = "No changes are needed."
+
+SetupStage = Stage[BootstrapStep]
+
+
+def plan_statefulset(observation: Observation) -> Verdict[BootstrapStep]:
+    """Decides what a run for the whole StatefulSet does next."""
+    problems = find_problems(observation, Role.RUN)
+    return (
+        refusal(observation, problems)
+        or next_stage(remaining_stages(observation), problems)
+        or final_check(observation, problems)
+        or success(observation, describe_cluster(observation), problems)
+    )
+
+
+def success(
+    observation: Observation, message: str, problems: Sequence[FoundProblem]
+) -> Done[BootstrapStep]:
+    """Ends a run that has verified its nodes, and marks their volumes."""
+    if observation.policy.dry_run:
+        return Done(NO_CHANGES, warnings_of(problems))
+    nodes = (
+        observation.nodes if observation.memory.has_finished_cluster else observation.target_nodes
+    )
+    verified = [node for node in nodes if not node.adopting]  # else copies could be missing
+    return Done(message, warnings_of(problems), mark_volumes(observation, verified))
+
+
+def remaining_stages(
+    observation: Observation, *, await_connections: bool = True
+) -> Iterator[SetupStage]:
+    """Yields everything that is left to do. Each stage assumes that those before it succeeded."""
+    if observation.own_pod in observation.unavailable:
+        yield waiting_for(_unavailable(observation, observation.own_pod))
+        return
+    yield enable_nodes(observation)
+    yield remove_old_names(observation.target_nodes, observation.unused_names)
+    coordinator = observation.coordinator
+    if coordinator is None:  # it is unknown whether there is a cluster
+        yield waiting_for(
+            observation.unseen_pods or _unavailable(observation, observation.topology.first)
+        )
+        return
+    yield delete_duplicates(observation)
+    yield add_nodes(observation, coordinator)
+    yield introduce_members(observation)
+    if await_connections:
+        yield wait_for_connections(observation)
+    if any(node.finished for node in observation.joined_nodes):
+        yield wait_for_system_databases(observation)
+        yield create_databases(observation, coordinator)
+        yield enable_peruser(observation)
+        yield from sync_settings(observation, coordinator)
+        yield refill_copies(observation, coordinator)
+    else:
+        yield finish_cluster(observation, coordinator)
+
+
+def _unavailable(observation: Observation, pod: str | None) -> dict[str, str]:
+    """Returns what to wait for if this pod is unavailable."""
+    return {name: node.message for name, node in observation.unavailable.items() if name == pod}
+
+
+def enable_nodes(observation: Observation) -> SetupStage:
+    """Enables nodes that accept only local connections.
+
+    A node that is configured as a single node reports this until its setup is finished, enabled or
+    not. If several nodes are expected, it counts as enabled, because it answers.
+    """
+    steps = list[BootstrapStep]()
+    for node in observation.target_nodes:
+        if node.state is SetupState.DISABLED:
+            steps.append(EnableCluster(node.pod))
+        elif node.state is SetupState.SINGLE_DISABLED and not observation.expects_several:
+            steps.append(EnableSingleNode(node.pod))
+    return Stage(steps)
+
+
+def remove_old_names(
+    nodes: Iterable[Node], unused_names: frozenset[str], new_names: Mapping[str, str] = {}
+) -> SetupStage:
+    """Removes members whose names no node uses: new databases would get copies there.
+
+    ``new_names`` has, by old name, the present name of the node that has its volume.
+    """
+    return Stage(
+        [
+            RemoveOldName(node.pod, name, new_names.get(name))
+            for node in nodes
+            for name in sorted(node.members & unused_names)
+        ]
+    )
+
+
+def delete_duplicates(observation: Observation) -> SetupStage:
+    """Deletes empty system databases of nodes that are about to join a cluster which has its own:
+    CouchDB would use only one of the two shard maps."""
+    return Stage(
+        [
+            DeleteEmptyDatabases(node.pod, databases)
+            for node in observation.target_nodes
+            if (databases := observation.duplicates.get(node.pod))
+        ]
+    )
+
+
+def add_nodes(observation: Observation, coordinator: Node) -> SetupStage:
+    """Adds nodes to the coordinator's cluster."""
+    members = observation.cluster_of(coordinator).nodes
+    return Stage(
+        [
+            AddNode(node.pod, coordinator.pod)
+            for node in observation.target_nodes
+            if node not in members and node.pod not in observation.join_conflicts
+        ]
+    )
+
+
+def introduce_members(observation: Observation) -> SetupStage:
+    """Tells nodes about members of which they should have learned by replication.
+
+    The document is the one that replication would bring. CouchDB derives a first revision from the
+    content, so the two never conflict.
+    """
+    return Stage(
+        [
+            IntroduceMember(pod, member)
+            for pod, member in sorted(observation.overdue)
+            if pod not in observation.join_conflicts and observation.own_pod in (None, pod, member)
+        ]
+    )
+
+
+class MissingLink(Struct, frozen=True):
+    """What a pod's node must still do. ``is_listed`` is true if only the connection is missing."""
+
+    task: str
+    is_listed: bool
+
+
+def missing_links(observation: Observation) -> dict[str, MissingLink]:
+    """Returns, by pod, the first member that its node must still list, or connect to."""
+    links: dict[str, MissingLink] = {}
+    for pair in product(observation.target_nodes, observation.joined_nodes):
+        for node, member in (pair, reversed(pair)):
+            if member.name not in node.members:
+                link = MissingLink(f"to list {member.pod} as a member", is_listed=False)
+                links.setdefault(node.pod, link)
+            elif member.name not in node.connected:
+                error = node.connection_errors.get(member.name)
+                error = error or member.connection_errors.get(node.name)
+                task = f"to be connected to all members{f': {error}' if error else ''}"
+                disconnected = min(member, node, key=lambda node: len(node.connected))
+                links.setdefault(disconnected.pod, MissingLink(task, is_listed=True))
+    return links
+
+
+def wait_for_connections(observation: Observation) -> SetupStage:
+    """Waits until the nodes list each other and are connected.
+
+    A run for the whole StatefulSet waits for all nodes, a run in a pod for those that answer.
+    """
+    pods = {pod: link.task for pod, link in missing_links(observation).items()}
+    if observation.own_pod is None:
+        pods = {pod: node.message for pod, node in observation.unavailable.items()} | pods
+    return waiting_for(pods)
+
+
+def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
+    """Finishes the cluster through the coordinator, once all expected nodes are members.
+
+    Before that, a run in a pod has nothing left to do: the last node to join finishes the cluster.
+    A single node is finished by enabling it.
+    """
+    if coordinator.state is SetupState.SINGLE_DISABLED and not observation.expects_several:
+        return Stage()
+    names = coordinator.members | {node.name for node in observation.target_nodes}
+    joined = {observation.pods.get(name) for name in names}
+    if observation.own_pod is not None and not joined.issuperset(observation.topology.pod_names):
+        return Stage()
+    if unmapped_databases(observation):  # a new _users would hide the one that has files
+        return Stage()
+    # All members get the password hash of this node, and CouchDB 3.3 cannot read a newer one.
+    nodes_with_old_hashes = (
+        node
+        for node in observation.nodes
+        if any(text.startswith("-pbkdf2-") for text in node.config.hashes.values())
+    )
+    source = next(nodes_with_old_hashes, coordinator)
+    steps: list[BootstrapStep] = [FinishCluster(source.pod)]
+    if observation.expects_several and SECRET not in source.config.identity:
+        steps.insert(0, SetSessionSecret(source.pod))
+    return Stage(steps, _wait_before_finishing(observation))
+
+
+def _wait_before_finishing(observation: Observation) -> Wait | None:
+    """Waits for what could show another cluster, or a better node to finish through."""
+    # An unavailable pod could run CouchDB 3.3, or finish through another node at the same moment.
+    waits = dict(observation.unseen_pods)
+    for node in observation.nodes:
+        if unlisted := node.connected - observation.listed - observation.pods.keys():
+            waits[node.pod] = f"to list {min(unlisted)} as a member, or to lose that connection"
+        elif observation.volumes_may_be_lost and node.uptime < RECONNECT_SECONDS:
+            waits[node.pod] = (
+                f"to be up for {RECONNECT_SECONDS:g} s: the StatefulSet is old but its volumes are "
+                "empty, and former members could still connect"
+            )
+    if waits:
+        return Wait(waits)
+    if leaving := observation.topology.leaving:
+        return Wait(reason=f"These pods still run and could have a cluster: {join_names(leaving)}.")
+    return None
+
+
+def wait_for_system_databases(observation: Observation) -> SetupStage:
+    """Waits for new members that have not learned of the cluster's databases yet."""
+    if observation.own_pod is not None and observation.own_pod not in observation.memory.added:
+        return Stage()
+    return waiting_for(
+        {
+            node.pod: "to learn of _users and _replicator"
+            for node in observation.target_nodes
+            if not node.finished and not node.state.single
+        }
+    )
+
+
+def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
+    """Creates the databases of ``--ensure-db``. Gives empty system databases that are on one node
+    only more copies, as after a scale-up from one node."""
+    missing = dict.fromkeys(name for node in observation.target_nodes for name in node.unreadable)
+    # An absent member could have the database, and two shard maps would hide documents.
+    all_connected = coordinator.members <= coordinator.connected
+    steps: list[BootstrapStep] = [
+        CreateDatabase(coordinator.pod, name)
+        for name in missing
+        if all_connected and name not in {*observation.maps, *unmapped_databases(observation)}
+    ]
+    nodes = observation.joined_nodes
+    members = sorted(node.name for node in nodes)
+    copies = min(coordinator.config.copies, len(members))
+    if copies < 2 or coordinator.config.placement:
+        return Stage(steps)
+    blank = frozenset().union(*(node.blank for node in nodes))
+    for name in sorted(observation.maps.keys() & blank):
+        shard_map = observation.maps[name]
+        has_single = any(len(names) < 2 for names in shard_map.by_range.values())
+        if has_single and not shard_map.conflicting:
+            chosen = list(dict.fromkeys([*shard_map.names, *members]))[:copies]
+            steps.append(AddCopies(coordinator.pod, name, tuple(sorted(chosen))))
+    return Stage(steps)
+
+
+def enable_peruser(observation: Observation) -> SetupStage:
+    """Enables ``couch_peruser`` again where CouchDB has disabled it during this run, because
+    ``_users`` did not exist yet (src/couch_peruser/src/couch_peruser.erl)."""
+    return Stage(
+        [
+            EnablePeruser(node.pod)
+            for node in observation.target_nodes
+            if node.pod in observation.peruser and node.config.peruser == "false"
+        ]
+    )
+
+
+def sync_settings(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
+    """Makes the shared settings equal. During a rollout it waits: each pod that is replaced comes
+    back with new values."""
+    if not observation.policy.sync_settings:
+        return
+    if observation.topology.rollout and observation.own_pod is None:
+        name = observation.topology.statefulset
+        yield Stage(wait=Wait(reason=f"The rollout of StatefulSet {name} has not ended."))
+    if compare_settings(observation).secretless:
+        yield Stage([SetSessionSecret(coordinator.pod)])
+        observation = _with_secret(observation, coordinator)
+    yield Stage(
+        [
+            SyncSettings(repair.pod, repair.source, repair.keys, repair.agreed)
+            for repair in compare_settings(observation).repairs
+            if observation.own_pod in (None, repair.pod)
+        ]
+    )
+
+
+def _with_secret(observation: Observation, node: Node) -> Observation:
+    """Returns what will be observed once a node has a session secret."""
+    identity = {**node.config.identity, SECRET: "new"}
+    changed = replace(node, config=replace(node.config, identity=identity))
+    nodes = tuple(changed if other is node else other for other in observation.nodes)
+    return replace(observation, nodes=nodes)
+
+
+def refill_copies(observation: Observation, coordinator: Node) -> SetupStage:
+    """Has CouchDB refill the copies of lost volumes, and waits until they are complete. Until then
+    CouchDB reads incomplete copies."""
+    incomplete = {
+        node.pod: files
+        for node in observation.target_nodes
+        if (files := observation.copies.files_on(node.name, CopyState.INCOMPLETE))
+    }
+    if incomplete and not observation.memory.has_synced_shards:
+        databases = {file.database for files in incomplete.values() for file in files}
+        return Stage([RefillCopies(coordinator.pod, tuple(sorted(databases)))])
+    if not observation.policy.wait_for_copies:
+        return Stage()
+    return waiting_for(dict.fromkeys(incomplete, "to have complete shard copies"))
+
+
+def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[MarkVolume]:
+    """Notes on the volumes of these nodes that they belong to them, unless this is known.
+
+    A lost volume is reported until its successor gets a marker. So none is written while a loss of
+    data is not accepted, or while a member is absent that could remember the former volume.
+    """
+    uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
+    is_unaccepted = observation.copies.lost and not observation.policy.accept_data_loss
+    steps = []
+    for node in nodes:
+        if is_unaccepted and node.name in lost_volumes(observation):
+            continue
+        if node.marker is None and not (node.finished and node.members <= uuids.keys()):
+            continue
+        marker = _new_marker(node, uuids)
+        if node.marker is None or node.adopting or marker != replace(node.marker, at=""):
+            steps.append(MarkVolume(node.pod, marker))
+    return steps
+
+
+def _new_marker(node: Node, uuids: Mapping[str, str]) -> VolumeMarker:
+    """Returns a node's marker without a time. ``uuids`` identify the members' present volumes."""
+    old, seen = node.marker.seen if node.marker else {}, {}
+    for name in sorted(node.members):
+        known = filter(None, (uuids.get(name), *old.get(name, ())))
+        if newest_first := tuple(dict.fromkeys(known)):
+            seen[name] = newest_first[:KEPT_UUIDS]
+    was = former_names_of(node) if node.marker is not None else ()
+    return VolumeMarker(node.name, node.uuid, seen, was=was)

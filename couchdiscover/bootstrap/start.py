@@ -1,0 +1,129 @@
+"""May this pod start? Kubernetes sends clients to the pod when ``run`` exits with 0. Pure.
+
+In a pod, each exit code 0 comes from ``may_start``. tests/bootstrap/test_start.py has its table.
+"""
+
+from collections.abc import Sequence
+from typing import Never
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.bootstrap.plan import remaining_stages, success
+from couchdiscover.bootstrap.steps import BootstrapStep
+from couchdiscover.cluster.copies import CopyState
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import Effect, FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.engine.verdicts import (
+    Done,
+    Refuse,
+    Verdict,
+    Wait,
+    final_check,
+    next_stage,
+    unconfirmed_conflict,
+)
+from couchdiscover.output.listing import counted
+
+HARMLESS_ALONE = {"node_name_unsuitable", "single_node_configured"}
+"""Problems that only matter once other nodes join."""
+
+
+class OwnNode(Struct, frozen=True):
+    """All that is known if the Kubernetes API has never answered: whether the node of this pod is a
+    member of a finished cluster."""
+
+    pod: str
+    is_member: bool
+
+
+def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Verdict[BootstrapStep]:
+    """Returns ``Done`` if the pod may start, ``Refuse`` if it must not, and else what to do first.
+
+    ``timed_out`` is what the run was waiting for when its deadline passed, None before that.
+    """
+    if isinstance(seen, OwnNode):
+        return _without_kubernetes(seen, timed_out)
+    problems = [_for_this_pod(seen, problem) for problem in find_problems(seen, Role.POD)]
+
+    # 1. A problem forbids all writes. The pod does not start, or starts with its node unchanged.
+    if blocking := next((problem for problem in problems if problem.effect.stops), None):
+        if confirm := unconfirmed_conflict(seen, blocking):
+            return confirm
+        if blocking.error is not None:
+            return Refuse(blocking.error)
+        return Done(f"{seen.own_pod} can start. Its node was not changed.", [blocking.text])
+
+    # 2. The time is over. Some pods start anyway.
+    if timed_out is not None:
+        return _after_timeout(seen, timed_out, problems)
+
+    # 3. The pod starts when nothing is left to do for its node. A node that was in the cluster
+    # before this run waits for no connection: it was told to connect to all members.
+    was_member = seen.is_in_main_cluster and seen.own_pod not in seen.memory.added
+    return (
+        next_stage(remaining_stages(seen, await_connections=not was_member), problems)
+        or final_check(seen, problems)
+        or success(seen, _describe_own_node(seen), problems)
+    )
+
+
+def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProblem:
+    """Weakens a problem that need not stop this pod."""
+    if not problem.effect.stops:
+        return problem
+    node = observation.node(observation.own_pod)
+    # Two clusters are the fault of neither, so the pods of the main one may start.
+    concerns_others = observation.own_pod not in problem.subjects or problem.key == "two_clusters"
+    # Only joining could lose or hide data. A node that does not answer yet is judged when it does.
+    must_join = node is not None and not observation.is_in_main_cluster
+    # A node that refuses the login is treated like one that is unavailable.
+    if concerns_others and (not must_join or problem.effect is Effect.DENIED):
+        return replace(problem, effect=Effect.WARNING)
+    # The data of a single node would be unavailable if it did not start.
+    if node is not None and node.is_standalone and node.databases and problem.key in HARMLESS_ALONE:
+        return replace(problem, effect=Effect.START_UNCHANGED)
+    return problem
+
+
+def _after_timeout(
+    observation: Observation, wait: Wait, problems: Sequence[FoundProblem]
+) -> Done[Never] | Wait:
+    """Lets a member start, and the first pod if it sees no cluster. Otherwise it returns ``wait``,
+    and the run times out."""
+    node = observation.node(observation.own_pod)
+    if node is None or observation.copies.files_on(node.name, CopyState.INCOMPLETE):
+        return wait
+    warnings = [*warnings_of(problems), _timeout_warning(wait)]
+    if observation.is_in_main_cluster and not (node.is_standalone and observation.expects_several):
+        return Done(f"{node.pod} starts after the timeout: not everything was checked.", warnings)
+    if (
+        node.pod == observation.topology.first
+        and node.is_standalone
+        and not observation.existing_clusters
+    ):
+        return Done(
+            f"{node.pod} starts alone after the timeout, although other pods could have a cluster. "
+            "Run `couchdiscover check` later.",
+            warnings,
+        )
+    return wait
+
+
+def _without_kubernetes(node: OwnNode, wait: Wait | None) -> Done[Never] | Wait:
+    """Lets a member start, so that an outage of the Kubernetes API does not stop CouchDB."""
+    if wait is None or not node.is_member:
+        return wait or Wait(reason="The Kubernetes API has not answered.")
+    message = f"{node.pod} starts after the timeout: only its own node was checked."
+    return Done(message, [_timeout_warning(wait)])
+
+
+def _timeout_warning(wait: Wait) -> str:
+    return f"{wait.describe('Timed out waiting for', 'Timed out:')}."
+
+
+def _describe_own_node(observation: Observation) -> str:
+    node = observation.node(observation.own_pod)
+    if node is None or (node.is_standalone and observation.expects_several):
+        return f"{observation.own_pod} can start. No other node has joined."
+    return f"{node.pod} is a member of the cluster ({counted(len(node.members), 'member')})."

@@ -1,0 +1,276 @@
+"""The steps of ``run``. ``plan.py`` says when each is needed, and ``apply.py`` sends it."""
+
+from collections.abc import Sequence
+from typing import ClassVar
+
+from msgspec.structs import replace
+
+from couchdiscover.cluster.observation import Memory
+from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.engine.steps import Description, Step, Verb
+from couchdiscover.output.listing import join_names
+
+
+class SetupStep(Step, frozen=True):
+    """A step of ``run``."""
+
+    symptom: ClassVar[str]
+    """What ``check`` says while the step is needed. It continues "couchdb-1 has not"."""
+
+
+class EnableCluster(SetupStep, frozen=True):
+    """Makes a node accept connections from other pods."""
+
+    key = "enable_cluster"
+    symptom = "enabled clustering"
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.ENABLE, f"clustering on {self.pod}", "it accepts only local connections"
+        )
+
+
+class EnableSingleNode(SetupStep, frozen=True):
+    """Finishes the setup of a node that is configured to run alone."""
+
+    key = "enable_single_node"
+    symptom = "finished the setup"
+
+    def describe(self) -> Description:
+        return Description(Verb.SET, f"up {self.pod} as a single node", "it is configured as one")
+
+
+class SetSessionSecret(SetupStep, frozen=True):
+    """Gives a node a session secret. Finishing the cluster fails without one."""
+
+    key = "set_session_secret"
+    symptom = "got a session secret"
+
+    def describe(self) -> Description:
+        return Description(Verb.SET, f"a session secret on {self.pod}", "the cluster needs one")
+
+
+class AddNode(SetupStep, frozen=True):
+    """Adds a node to the cluster of the pod ``coordinator``."""
+
+    key = "add_node"
+    symptom = "joined the cluster"
+
+    coordinator: str
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.ADD, f"{self.pod} to the cluster", f"it joins through {self.coordinator}"
+        )
+
+    @property
+    def source_pod(self) -> str:
+        return self.coordinator
+
+    def remember(self, memory: Memory) -> Memory:
+        return replace(memory, added=memory.added | {self.pod, self.coordinator})
+
+
+class IntroduceMember(SetupStep, frozen=True):
+    """Tells a member that the node of the pod ``member`` is a member, too."""
+
+    key = "add_node"
+    symptom = "learned of all members"
+
+    member: str
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.TELL, f"{self.pod} that {self.member} is a member", "replication has not done it"
+        )
+
+    @property
+    def source_pod(self) -> str:
+        return self.member
+
+
+class RemoveOldName(SetupStep, frozen=True):
+    """Removes a member. ``new_name`` is the name of the node that has its volume now, if any."""
+
+    key = "remove_old_name"
+    symptom = "removed the former members"
+
+    name: str
+    new_name: str | None = None
+
+    def describe(self) -> Description:
+        return Description(Verb.REMOVE, f"old node name {self.name}", "no node uses it")
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return [self.name, self.new_name] if self.new_name else [self.name]
+
+
+class DeleteEmptyDatabases(SetupStep, frozen=True):
+    """Deletes empty system databases of a node that is about to join."""
+
+    key = "delete_empty_databases"
+    symptom = "joined the cluster"
+
+    databases: tuple[str, ...]
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.DELETE,
+            f"the empty {join_names(self.databases)} on {self.pod}",
+            "the cluster has its own",
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return self.databases
+
+
+class FinishCluster(SetupStep, frozen=True):
+    """Creates the system databases, and copies the node's shared settings to all members."""
+
+    key = "finish_cluster"
+    is_irreversible = True
+    symptom = "finished the cluster setup"
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.FINISH, f"the cluster through {self.pod}", "all expected nodes are members"
+        )
+
+    def remember(self, memory: Memory) -> Memory:
+        return replace(memory, has_finished_cluster=True)
+
+
+class CreateDatabase(SetupStep, frozen=True):
+    """Creates a database of ``--ensure-db``."""
+
+    key = "create_database"
+    symptom = "created the databases of --ensure-db"
+
+    database: str
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.CREATE, f"database {self.database} through {self.pod}", "--ensure-db names it"
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return [self.database]
+
+
+class AddCopies(SetupStep, frozen=True):
+    """Gives an empty system database a copy on each of the ``nodes``."""
+
+    key = "add_copies"
+    symptom = "shared the system databases with other nodes"
+
+    database: str
+    nodes: tuple[str, ...]
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.CREATE,
+            f"{len(self.nodes)} copies of {self.database}",
+            "it is empty and on one node only",
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return [self.database, *self.nodes]
+
+
+class EnablePeruser(SetupStep, frozen=True):
+    """Enables ``couch_peruser`` again."""
+
+    key = "enable_peruser"
+    symptom = "enabled couch_peruser again"
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.ENABLE,
+            f"couch_peruser on {self.pod} again",
+            "CouchDB disabled it, because _users did not exist yet",
+        )
+
+
+class SyncSettings(SetupStep, frozen=True):
+    """Copies shared settings from the pod ``source``. ``keys`` have the form section/key."""
+
+    key = "sync_settings"
+    symptom = "got the shared settings"
+
+    source: str
+    keys: tuple[str, ...]
+    has_majority: bool = True
+
+    def describe(self) -> Description:
+        rest = f"shared settings from {self.source} to {self.pod}"
+        if not self.has_majority:
+            rest += f" (no value has a majority, and {self.source} is among the longest-running)"
+        return Description(
+            Verb.COPY, rest, "sessions and replications need the same values on all nodes"
+        )
+
+    @property
+    def source_pod(self) -> str:
+        return self.source
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return self.keys
+
+
+class RefillCopies(SetupStep, frozen=True):
+    """Starts the internal replication of databases."""
+
+    key = "sync_shards"
+    symptom = "started to refill incomplete shard copies"
+
+    databases: tuple[str, ...]
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.START,
+            f"refilling the shard copies of {join_names(self.databases)}",
+            "they could be incomplete",
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return self.databases
+
+    def remember(self, memory: Memory) -> Memory:
+        return replace(memory, has_synced_shards=True)
+
+
+class MarkVolume(SetupStep, frozen=True, eq=False):
+    """Writes the marker of a verified volume, with the present time. It is a closing step."""
+
+    key = "mark_volume"
+    symptom = "got a volume marker"
+
+    marker: VolumeMarker
+
+    def describe(self) -> Description:
+        return Description(Verb.WRITE, f"the volume marker of {self.pod}")
+
+
+BootstrapStep = (
+    EnableCluster
+    | EnableSingleNode
+    | SetSessionSecret
+    | AddNode
+    | IntroduceMember
+    | RemoveOldName
+    | DeleteEmptyDatabases
+    | FinishCluster
+    | CreateDatabase
+    | AddCopies
+    | EnablePeruser
+    | SyncSettings
+    | RefillCopies
+    | MarkVolume
+)
+"""All steps of ``run``. If you add one here, mypy demands it in ``apply.py``."""

@@ -1,0 +1,87 @@
+"""Reads the command line, and reports its errors like those of a command."""
+
+import functools
+import re
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import typer
+import typer.main
+from typer.core import TyperGroup
+
+from couchdiscover.cli.app import app
+from couchdiscover.cli.common import Format, LogLevel, Outputs
+from couchdiscover.cli.process import catch_signals, protect
+from couchdiscover.errors import Interrupted, InvalidConfig
+from couchdiscover.net.runtime import Runtime
+
+DEFAULT_COMMAND = "run"
+_GENERAL = {"-h", "--help", "--version", "--install-completion", "--show-completion"}
+
+_EMPTY_OPTION = re.compile(r"--[a-z-]+=")
+"""A template can render an option without a value. Like an empty variable, it is not given."""
+
+_BadCommandLine: Any = typer.BadParameter.__mro__[1]
+"""click's UsageError, the base class of all errors of the command line. Some versions of typer have
+their own copy of click, so it cannot be imported from there."""
+
+
+def begin() -> int:
+    """Runs the command line of this process, and returns the exit code."""
+    protect()
+    return exit_code(sys.argv[1:], Runtime(), catch_signals)
+
+
+def exit_code(
+    words: Sequence[str], runtime: Runtime, prepare: Callable[[], None] = lambda: None
+) -> int:
+    """Runs a command, by default ``run``, and returns the exit code."""
+    arguments = [word for word in words if not _EMPTY_OPTION.fullmatch(word)]
+    if not arguments or (arguments[0].startswith("-") and arguments[0] not in _GENERAL):
+        arguments = [DEFAULT_COMMAND, *arguments]
+    try:
+        prepare()  # inside of ``try``, because a signal may now arrive at any moment
+        return program()(arguments, app.info.name, standalone_mode=False, obj=runtime) or 0
+    except _BadCommandLine as error:
+        path = error.ctx.command_path if error.ctx else app.info.name
+        failure: BaseException = InvalidConfig(
+            f"{error.format_message().rstrip('.')}. Run `{path} --help` for the valid options."
+        )
+    except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug has its own exit code
+        failure = error
+    from couchdiscover.cli.command import report_early_failure
+
+    command = arguments[0] if arguments[0] in program().commands else None
+    return report_early_failure(command, read_outputs(arguments), failure)
+
+
+@functools.cache
+def program() -> TyperGroup:
+    """Returns typer's group of all commands."""
+    group = typer.main.get_command(app)
+    assert isinstance(group, TyperGroup)  # noqa: S101
+    return group
+
+
+def read_outputs(arguments: Sequence[str]) -> Outputs:
+    """Reads how to report from an invalid command line. What cannot be read is not given."""
+    context = (
+        program()
+        .commands[DEFAULT_COMMAND]
+        .make_context(
+            DEFAULT_COMMAND,
+            [*arguments],
+            resilient_parsing=True,
+            ignore_unknown_options=True,
+            allow_extra_args=True,
+        )
+    )
+    given = {name: str(value) for name, value in context.params.items() if value is not None}
+    return Outputs(
+        Format(given.get("output", Format.TEXT)),
+        Format(given.get("log_format", Format.TEXT)),
+        LogLevel(given["log_level"]) if "log_level" in given else None,
+        Path(given["termination_log"]) if "termination_log" in given else None,
+    )

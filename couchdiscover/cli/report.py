@@ -1,0 +1,129 @@
+"""Makes the report from what a run has seen and done."""
+
+from collections.abc import Callable, Sized
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.bootstrap.conditions import find_conditions
+from couchdiscover.cli.process import interruption
+from couchdiscover.cluster.nodes import Unavailability
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import SEVERITIES, FoundProblem
+from couchdiscover.engine.history import History
+from couchdiscover.engine.steps import Step
+from couchdiscover.errors import CouchdiscoverError, Interrupted
+from couchdiscover.output.listing import counted, join_names
+from couchdiscover.output.log import LOGGER
+from couchdiscover.output.report import NodeReport, ProblemReport, Report, StepReport, docs_url
+from couchdiscover.settings import CommandName
+
+Clean = Callable[[str], str]
+"""Removes secrets from a text."""
+
+
+class Ending(Struct, frozen=True):
+    """How a run ended. ``reason`` is the key of the problem that ended it, if one did."""
+
+    result: str
+    exit_code: int
+    message: str
+    reason: str | None = None
+
+    @classmethod
+    def of_success(cls, message: str, warnings: Sized) -> "Ending":
+        """Returns the ending of a command that has succeeded. Its message counts the warnings."""
+        note = f" {counted(len(warnings), 'warning')}." if len(warnings) else ""
+        return cls("done", 0, message + note)
+
+    @classmethod
+    def of_failure(cls, error: BaseException) -> "Ending":
+        """Returns the ending for an error. An unexpected exception is a bug, and is logged."""
+        error = interruption() or error
+        if not isinstance(error, CouchdiscoverError | Interrupted):
+            text = "Internal error: this is a bug in couchdiscover. Please report it with this log."
+            LOGGER.error(text, exc_info=error)
+            error = CouchdiscoverError(text)
+        return cls(error.result, error.exit_code, str(error), error.reason)
+
+
+def make_report(
+    history: History, ending: Ending, elapsed_seconds: float, clean: Clean, *, with_conditions: bool
+) -> Report:
+    """Returns the report. In a large cluster, the conditions take long.
+
+    Only free text is cleaned: a password such as ``null`` or ``couchdb`` must neither break the
+    JSON nor hide the names of all pods.
+    """
+    observation = history.observation
+    pods = history.topology.pod_names if history.topology else []
+    conditions = find_conditions(observation) if observation and with_conditions else []
+    is_check = history.command == CommandName.CHECK
+    return Report(
+        command=history.command,
+        result=ending.result,
+        exit_code=ending.exit_code,
+        reason=ending.reason,
+        message=clean(ending.message),
+        docs_url=docs_url(ending.reason, ending.exit_code),
+        namespace=history.namespace,
+        statefulset=history.statefulset,
+        expected_pods=pods,
+        coordinator=_coordinator_of(observation) if observation else None,
+        nodes=[_node(observation, pod, clean) for pod in pods] if observation else [],
+        steps=[_step(step, step.describe().planned, clean) for step in history.planned]
+        or [_step(step, step.describe().completed, clean) for step in history.completed],
+        conditions=[
+            replace(condition, message=clean(condition.message)) for condition in conditions
+        ],
+        warnings=[clean(warning) for warning in history.warnings],
+        elapsed_seconds=round(elapsed_seconds, 3),
+        problems=[_problem(problem, clean) for problem in history.problems] if is_check else None,
+    )
+
+
+def _coordinator_of(observation: Observation) -> str | None:
+    """Returns the pod through which nodes join, None if there are separate clusters."""
+    if len(observation.existing_clusters) > 1:
+        return None
+    coordinator = observation.coordinator
+    return coordinator.pod if coordinator else observation.topology.first
+
+
+def _node(observation: Observation, pod: str, clean: Clean) -> NodeReport:
+    if unavailable := observation.unavailable.get(pod):
+        is_final = unavailable.kind in (Unavailability.DENIED, Unavailability.TOO_OLD)
+        message = unavailable.message if is_final else f"Expected {pod} {unavailable.message}."
+        address = str(unavailable.address) if unavailable.address else None
+        return NodeReport(pod, address, message=clean(message))
+    node = observation.node(pod)
+    if node is None:
+        return NodeReport(pod, message="The node was not asked.")
+    troubles = [
+        f"Not connected to {name}: {error}." for name, error in node.connection_errors.items()
+    ]
+    if node.unreadable:
+        troubles.insert(0, f"Cannot open databases: {join_names(node.unreadable)}.")
+    return NodeReport(
+        pod,
+        str(node.address),
+        node_name=clean(node.name),
+        version=clean(node.version) if node.version else None,
+        state=str(node.state),
+        members=len(node.members),
+        connected=len(node.connected & node.members),
+        message=clean(troubles[0]) if troubles else None,
+    )
+
+
+def _step(step: Step, message: str, clean: Clean) -> StepReport:
+    subjects = [clean(subject) for subject in step.subjects]
+    return StepReport(step.key, step.pod, step.source_pod, subjects, clean(message))
+
+
+def _problem(problem: FoundProblem, clean: Clean) -> ProblemReport:
+    subjects = [clean(subject) for subject in problem.subjects]
+    severity = SEVERITIES[problem.effect]
+    return ProblemReport(
+        problem.key, severity, subjects, clean(problem.text), docs_url(problem.key)
+    )

@@ -1,0 +1,150 @@
+"""Verifies that targets have the documents of their sources."""
+
+from collections.abc import Collection, Iterable
+from itertools import count
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.copies import Reading, Readings, Seqs, purge_checkpoints, replicated_seq
+from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import Copy, ShardFile, Transfer, count_copies, has_hash
+
+REVISIONS = 1000
+"""Documents whose revisions are compared in one request."""
+
+PAGES = 100
+"""The highest number of such requests for one copy in one observation."""
+
+
+def read_copy(reader: NodeReader, file: ShardFile) -> Reading:
+    """Reads what a copy holds, and its checkpoints. Those of a blank copy rarely matter."""
+    try:
+        info = reader.file_info(file)
+        return Reading(info, {} if info.blank else reader.checkpoints(file))
+    except ErrorAnswer as failure:
+        if failure.reason != "no_db_file":
+            raise
+        return Reading()
+
+
+class Comparison(Struct):
+    """Compares copies again and again, until each target has what its source had at first.
+
+    With ``purges``, the source's purges must have been replicated, too.
+    """
+
+    purges: bool = False
+    _update_goals: Seqs = field(default_factory=dict)
+    _purge_goals: Seqs = field(default_factory=dict)
+    _verified: set[Transfer] = field(default_factory=set)
+
+    def is_verified(self, transfer: Transfer) -> bool:
+        """Whether a comparison has shown that the target has everything."""
+        return transfer in self._verified
+
+    def expect_purges(self, transfer: Transfer, seq: int) -> None:
+        """Verifies a transfer only after the source has replicated its purges up to ``seq``."""
+        self._purge_goals[transfer] = seq
+        self._verified.discard(transfer)
+
+    def compare(
+        self, readers: Readers, transfers: Collection[Transfer], *, all_pages: bool = False
+    ) -> Seqs:
+        """Reads copies, and returns the transfers that are not verified, also the unread ones. Each
+        has a sequence of the source: the target certainly has all changes up to there.
+
+        CouchDB writes to all copies, and replicates between them 5 s later. After a split, it
+        writes no checkpoints before the next change. So revisions are compared, too, if few are
+        left, or if the target could have all of them. Without ``all_pages``, at most ``PAGES``.
+        """
+        readings = readers.ask_copies(
+            {copy for transfer in transfers for copy in transfer},
+            lambda reader, file: Reading(reader.file_info(file), reader.checkpoints(file)),
+        ).values
+        behind = self.judge(transfers, readings)
+        left = {
+            transfer: seq for transfer, seq in behind.items() if _is_near(readings, transfer, seq)
+        }
+        for _ in count() if all_pages else range(PAGES):
+            if not left:
+                break
+            left = self._compare_revisions(readers, left, readings)
+        return {
+            transfer: behind.get(transfer, 0)
+            for transfer in transfers
+            if transfer not in self._verified
+        }
+
+    def judge(self, transfers: Iterable[Transfer], readings: Readings) -> Seqs:
+        """Notes which transfers the checkpoints verify. Returns those that are behind, each with
+        the sequence that it has reached. It cannot judge the other ones yet."""
+        behind = Seqs()
+        for transfer in transfers:
+            source, target = readings.get(transfer.source), readings.get(transfer.target)
+            if source is None or target is None or source.info is None or target.info is None:
+                continue
+            purge_goal = self._purge_goals.setdefault(
+                transfer, source.info.purge_seq if self.purges else 0
+            )
+            checkpoints = purge_checkpoints(source, target.info).values()
+            if max((checkpoint.seq for checkpoint in checkpoints), default=0) < purge_goal:
+                continue
+            goal = self._update_goals.setdefault(
+                transfer, 0 if source.is_blank else source.info.update_seq
+            )
+            seq = replicated_seq(source, target)
+            if seq >= goal:
+                self._verified.add(transfer)
+            else:
+                behind[transfer] = seq
+        return behind
+
+    def _compare_revisions(self, readers: Readers, behind: Seqs, readings: Readings) -> Seqs:
+        """Compares the next revisions after a source's sequence. Returns where more are left."""
+        starts = {transfer: _Start(transfer.source, seq) for transfer, seq in behind.items()}
+        pages = readers.ask(
+            starts.values(),
+            lambda start: start.copy.node,
+            lambda reader, start: reader.file_revisions(start.copy.file, start.seq, REVISIONS),
+        ).values
+
+        def has_all(reader: NodeReader, transfer: Transfer) -> bool:
+            file, info = transfer.target.file, readings[transfer.target].info
+            is_partitioned = info is not None and info.is_partitioned
+            revisions = {
+                document: names
+                for document, names in pages[starts[transfer]].revisions.items()
+                if has_hash(file.range, document, partitioned=is_partitioned)
+            }
+            return not reader.file_lacks(file, revisions)
+
+        read = [transfer for transfer, start in starts.items() if start in pages]
+        answers = readers.ask(read, lambda transfer: transfer.target.node, has_all).values
+        left = Seqs()
+        for transfer, has_page in answers.items():
+            page = pages[starts[transfer]]
+            if has_page and len(page.revisions) < REVISIONS:
+                self._verified.add(transfer)
+            elif has_page:
+                left[transfer] = page.last_seq
+        return left
+
+
+class _Start(NamedTuple):
+    """Where a page of changes begins. Several targets can share one."""
+
+    copy: Copy
+    seq: int
+
+
+def _is_near(readings: Readings, transfer: Transfer, seq: int) -> bool:
+    """Whether the target could have all documents of the source that belong to it."""
+    source, target = readings[transfer.source].info, readings[transfer.target].info
+    if source is None or target is None:
+        return False
+    more = source.documents + source.deleted - target.documents - target.deleted
+    is_part = not count_copies((transfer.target.file.range,), transfer.source.file.range)
+    return is_part or more <= 0 or source.update_seq - seq < REVISIONS

@@ -1,0 +1,44 @@
+"""Extracts what matters from the configuration of a node."""
+
+import hashlib
+import posixpath
+import re
+import secrets
+from collections.abc import Mapping
+
+from couchdiscover.cluster.nodes import SECRET, Config
+
+_SALT = secrets.token_bytes(16)
+
+
+def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
+    """Returns the settings that matter, without any secret. ``sections`` are a node's settings by
+    section and key; a setting that has no value is missing there."""
+    cluster, couchdb = sections.get("cluster", {}), sections.get("couchdb", {})
+    shared = {
+        "couchdb/uuid": couchdb.get("uuid"),
+        SECRET: sections.get("chttpd_auth", {}).get("secret"),
+        **{f"admins/{user}": text for user, text in sections.get("admins", {}).items()},
+    }
+    copies = cluster.get("n", "")
+    return Config(
+        identity={key: _fingerprint(value) for key, value in shared.items() if value},
+        copies=int(copies) if copies.isdecimal() else 3,
+        placement=cluster.get("placement", ""),
+        seeds=frozenset(filter(None, cluster.get("seedlist", "").split(","))),
+        maintenance=couchdb.get("maintenance_mode", ""),
+        single_node=couchdb.get("single_node") == "true",
+        peruser=sections.get("couch_peruser", {}).get("enable", ""),
+        folder=posixpath.normpath(
+            posixpath.join("/opt/couchdb", couchdb.get("database_dir", "data"))
+        ),
+    )
+
+
+def _fingerprint(value: str) -> str:
+    """Returns a password hash's scheme with its number of iterations, and a digest that can be
+    compared only within this process."""
+    scheme = re.match(r"-[a-z0-9]+(?::[a-z0-9]+)?-", value)
+    kind = f"{scheme[0]}{value.rpartition(',')[2]}" if scheme else ""
+    digest = hashlib.blake2s(value.encode(), key=_SALT, digest_size=8).hexdigest()
+    return f"{kind} {digest}"

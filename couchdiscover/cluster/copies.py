@@ -1,0 +1,174 @@
+"""What is known about shard copies, and what CouchDB's checkpoints prove about them. Pure.
+
+CouchDB fills copies by itself and reports no end. For each pair of copies, a checkpoint on the
+source says up to which update sequence it was pushed to the target (src/mem3/src/mem3_rep.erl).
+"""
+
+import base64
+import hashlib
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from functools import cached_property
+from typing import NamedTuple, TypeVar
+
+from msgspec import Struct
+
+from couchdiscover.couch.answers import CHANGES_CHECKPOINT, PURGES_CHECKPOINT
+from couchdiscover.couch.shards import Checkpoint, Copy, FileInfo, ShardFile, Transfer
+
+Item = TypeVar("Item")
+
+
+class CopyState(Enum):
+    """What is known about a copy that was in doubt."""
+
+    COMPLETE = auto()
+    """It has everything that the other copies had when they were first read."""
+    INCOMPLETE = auto()
+    """It could lack documents that an available node has."""
+    NOT_CHECKED = auto()
+    """The nodes with the other copies are unavailable."""
+    LOST = auto()
+    """Its volume was lost, and no complete copy is left."""
+
+
+class Copies(Struct, frozen=True, dict=True):
+    """What is known about shard copies."""
+
+    states: Mapping[Copy, CopyState] = {}
+    """The copies that were in doubt. Nothing is claimed about the other ones."""
+    older: frozenset[str] = frozenset()
+    """Databases with a copy that is older than its peers remember."""
+    unshared: Mapping[ShardFile, bool] = {}
+    """Files that no shard map names, with documents that no other copy is known to have. The value
+    says whether the copies that the shard map names had other documents."""
+    doubtful: frozenset[Copy] = frozenset()
+    """Files that no shard map names, and that could have documents of their own."""
+
+    def files_on(self, node: str, *states: CopyState) -> list[ShardFile]:
+        """Returns the files of a node that are in one of these states."""
+        return [
+            copy.file
+            for copy, state in self.states.items()
+            if copy.node == node and state in states
+        ]
+
+    @cached_property
+    def incomplete(self) -> list[Copy]:
+        """The copies that CouchDB has to refill."""
+        return [copy for copy, state in self.states.items() if state is CopyState.INCOMPLETE]
+
+    @cached_property
+    def lost(self) -> frozenset[str]:
+        """The databases that have lost the last complete copy of a range."""
+        return frozenset(
+            copy.file.database for copy, state in self.states.items() if state is CopyState.LOST
+        )
+
+
+class Counts(NamedTuple):
+    """What a copy contains."""
+
+    documents: int = 0
+    deleted: int = 0
+    purges: int = 0
+
+
+class Reading(Struct, frozen=True):
+    """What was read of a copy. ``info`` is None if the file does not exist. ``checkpoints`` has the
+    names of their documents as keys. A copy that was not read has no Reading."""
+
+    info: FileInfo | None = None
+    checkpoints: Mapping[str, Checkpoint] = {}
+
+    @property
+    def counts(self) -> Counts:
+        """The numbers of documents, deleted documents and purges."""
+        info = self.info
+        return Counts() if info is None else Counts(info.documents, info.deleted, info.purge_seq)
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the file does not exist, or never had a document."""
+        return not any(self.counts)
+
+
+Readings = Mapping[Copy, Reading]
+
+Seqs = dict[Transfer, int]
+"""For each transfer, a sequence of its source."""
+
+
+def replicated_seq(source: Reading, target: Reading) -> int:
+    """Returns the source's update sequence up to which the target certainly has everything."""
+    if source.info is None or target.info is None or source.info.uuid == target.info.uuid:
+        return 0  # if both are copies of one file, a checkpoint could be that of the other one
+    # Both sides have the checkpoint, and a volume could have been replaced by an older one. A copy
+    # that was split passes its checkpoints on to its parts.
+    prefix = _checkpoint_prefix(source.info)
+    seqs = (
+        min(checkpoint.seq, target.checkpoints[name].seq)
+        for name, checkpoint in source.checkpoints.items()
+        if name.startswith(prefix) and name in target.checkpoints
+    )
+    return max(seqs, default=0)
+
+
+def pushed_seq(copy: Reading) -> int:
+    """Returns the last update sequence of this copy that CouchDB has replicated to another one."""
+    if copy.info is None:
+        return 0
+    prefix = _checkpoint_prefix(copy.info)
+    seqs = (
+        checkpoint.seq for name, checkpoint in copy.checkpoints.items() if name.startswith(prefix)
+    )
+    return max(seqs, default=0)
+
+
+def purge_checkpoints(source: Reading, target: FileInfo) -> dict[str, Checkpoint]:
+    """Returns the checkpoints that say how far a copy's purges were handed on to another one.
+
+    There are two before CouchDB 3.5.2: of what it has pushed, and of what the other has pulled.
+    """
+    if source.info is None:
+        return {}
+    own, other = source.info.uuid, target.uuid
+    names = (f"{PURGES_CHECKPOINT}{own}-{other}", f"{PURGES_CHECKPOINT}{other}-{own}")
+    return {name: source.checkpoints[name] for name in names if name in source.checkpoints}
+
+
+def knows_later_state(peer: Reading, info: FileInfo) -> bool:
+    """Whether a copy has seen a later state of another one.
+
+    Fewer purges show this, too, if the documents differ: a copy that was filled after purges were
+    forgotten also has fewer.
+    """
+    if peer.info is None:
+        return False
+    known = peer.checkpoints.get(_checkpoint_prefix(peer.info) + _term_hash(info.uuid))
+    differs = (info.documents, info.deleted) != (peer.info.documents, peer.info.deleted)
+    has_fewer_purges = info.purge_seq < peer.info.purge_seq and differs
+    return has_fewer_purges or (known is not None and known.reached > info.update_seq)
+
+
+def spread_sample(items: Sequence[Item], size: int | None) -> Sequence[Item]:
+    """Returns at most ``size`` items, spread evenly over the sorted ones. None means all."""
+    if size is None:
+        return items
+    step = 1 + len(items) // size
+    if step % 2 == 0:
+        step += 1  # most databases have an even number of ranges, and each range should be read
+    return items[::step]
+
+
+def _checkpoint_prefix(source: FileInfo) -> str:
+    """Returns how the names of a source's checkpoints begin. The hash of the target's UUID follows
+    (src/mem3/src/mem3_rep.erl, ``local_id_hash``)."""
+    return f"{CHANGES_CHECKPOINT}{_term_hash(source.uuid)}-"
+
+
+def _term_hash(uuid: str) -> str:
+    """Hashes a UUID as CouchDB does: as an Erlang binary in external term format."""
+    term = b"\x83m" + len(uuid).to_bytes(4, "big") + uuid.encode()
+    digest = hashlib.md5(term, usedforsecurity=False).digest()
+    return base64.urlsafe_b64encode(digest).decode().rstrip("=")

@@ -1,0 +1,417 @@
+"""Finds the pods, members or databases that have a problem. Each function has the name of its
+problem in ``problems.py``. Pure."""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+from couchdiscover.cluster.copies import CopyState
+from couchdiscover.cluster.identity import compare_settings
+from couchdiscover.cluster.nodes import (
+    DATA_FOLDER,
+    LOOPBACK,
+    SYSTEM_DATABASES,
+    Node,
+    Unavailability,
+    host_of,
+    is_address,
+)
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.volumes import (
+    duplicated_volumes,
+    former_names_of,
+    incomplete_databases,
+    pods_by_old_name,
+    retired_names,
+    unmapped_databases,
+)
+from couchdiscover.couch.shards import ShardFile, is_replicator
+from couchdiscover.output.listing import counted, join_names
+from couchdiscover.settings import ClusterState
+
+Subjects = Mapping[str, str]
+"""The pods, members or databases that have a problem, each with a detail for the message or ""."""
+
+Finder = Callable[[Observation], Subjects]
+
+
+def pods_where(has_problem: Callable[[Node], object]) -> Finder:
+    """Returns a finder for the pods whose nodes have a problem. ``has_problem`` returns true, or a
+    text that becomes the pod's detail."""
+    return lambda observation: _pods_where(observation, has_problem)
+
+
+def _pods_where(observation: Observation, has_problem: Callable[[Node], object]) -> Subjects:
+    results = {node.pod: has_problem(node) for node in observation.nodes}
+    return {pod: text if isinstance(text, str) else "" for pod, text in results.items() if text}
+
+
+def without_details(names: Iterable[str]) -> Subjects:
+    """Returns these names as subjects."""
+    return dict.fromkeys(sorted(names), "")
+
+
+# --- nodes ------------------------------------------------------------------------------------
+
+
+def unavailable(kind: Unavailability) -> Finder:
+    """Returns a finder for the pods that are unavailable for this reason."""
+    return lambda observation: {
+        pod: node.message for pod, node in observation.unavailable.items() if node.kind is kind
+    }
+
+
+def node_name_unsuitable(observation: Observation) -> Subjects:
+    """Pods whose nodes have a name by which other nodes cannot reach them."""
+
+    def unsuitable_name(node: Node) -> str:
+        host, pod = host_of(node.name), observation.topology.pod(node.pod)
+        if host in LOOPBACK:
+            return node.name
+        if len(node.connected) > 1:
+            return ""  # the name resolves, or is a short name (-sname)
+        if "." not in host and ":" not in host:
+            return node.name
+        labels, expected = host.split("."), pod.host_name.split(".") if pod is not None else []
+        other_service = labels[3:4] == ["svc"] and labels[:3] != expected[:3]
+        return node.name if other_service and not observation.topology.service_problem else ""
+
+    return _pods_where(observation, unsuitable_name) if observation.expects_several else {}
+
+
+def name_without_host(node: Node) -> str:
+    """Returns a node's name if it contains an IP address or a loopback host, otherwise ""."""
+    host = host_of(node.name)
+    return node.name if is_address(host) or host in LOOPBACK else ""
+
+
+def single_node_configured(observation: Observation) -> Subjects:
+    if not observation.expects_several or observation.policy.allow_one_copy:
+        return {}
+    return _pods_where(observation, lambda node: node.state.single or node.config.single_node)
+
+
+def node_name_duplicated(observation: Observation) -> Subjects:
+    names = [node.name for node in observation.nodes if host_of(node.name) not in LOOPBACK]
+    return _pods_where(observation, lambda node: names.count(node.name) > 1 and node.name)
+
+
+def nodes_disconnected(observation: Observation) -> Subjects:
+    """Pods whose nodes are connected to no other pod, or not to a member that answers.
+
+    Of two nodes that are not connected to each other, this is the one with fewer connections.
+    """
+    nodes = {node.name: node for node in observation.nodes}
+    subjects = {
+        node.pod: "connected to no other node"
+        for node in observation.nodes
+        if node.members & observation.pods.keys() - {node.name} and node.connected <= {node.name}
+    }
+    for node in observation.nodes:
+        for name in sorted(node.members & nodes.keys() - node.connected):
+            other = nodes[name]
+            fewer = len(node.connected) <= len(other.connected)
+            if observation.own_pod in (None, node.pod) and fewer:
+                subjects.setdefault(node.pod, f"not connected to {other.pod}")
+    return subjects
+
+
+def versions_differ(observation: Observation) -> Subjects:
+    versions = {node.version for node in observation.nodes if node.version}
+    return _pods_where(observation, lambda node: len(versions) > 1 and node.version)
+
+
+def cluster_n_unsuitable(observation: Observation) -> Subjects:
+    values, size = {node.config.copies for node in observation.nodes}, len(observation.nodes)
+    if len(values) < 2 and (size < 2 or min(values) >= min(3, size)):
+        return {}
+    return _pods_where(observation, lambda node: f"n = {node.config.copies}")
+
+
+def zone_empty(observation: Observation) -> Subjects:
+    return {name: "" for name, zone in _zones(observation).items() if not zone.members}
+
+
+def zone_too_small(observation: Observation) -> Subjects:
+    """Zones that get fewer copies of new databases than they should, because each node gets one."""
+    return {
+        name: f"{zone.members} of {zone.copies}"
+        for name, zone in _zones(observation).items()
+        if 0 < zone.members < zone.copies
+    }
+
+
+class _Zone(NamedTuple):
+    """The numbers of copies that ``[cluster] placement`` wants in a zone, and of its members."""
+
+    copies: int
+    members: int
+
+
+def _zones(observation: Observation) -> Mapping[str, _Zone]:
+    """Returns the zones in ``[cluster] placement`` by name."""
+    zones: dict[str, _Zone] = {}
+    for node in observation.nodes:
+        if node.member_settings is None:
+            continue  # they are read if there is a placement
+        zone_of = node.member_settings.zones
+        members = Counter(zone_of[name] for name in node.members & zone_of.keys())
+        for name, copies in re.findall(r"([^,:]+):\s*([0-9]{1,3})", node.config.placement):
+            zones[name.strip()] = _Zone(int(copies), members[name.strip()])
+    return zones
+
+
+# --- clusters and members ---------------------------------------------------------------------
+
+
+def two_clusters(observation: Observation) -> Subjects:
+    """The first pod of each cluster if there are several. Otherwise, pods whose nodes are linked,
+    but have different databases with the same names."""
+    clusters = observation.existing_clusters
+    if len(clusters) > 1:
+        return {cluster.nodes[0].pod: f"members: {len(cluster.names)}" for cluster in clusters}
+    linked = {node.pod for node in observation.nodes if len(observation.cluster_of(node).names) > 1}
+    return {pod: text for pod, text in observation.join_conflicts.items() if pod in linked}
+
+
+def members_stale(observation: Observation) -> Subjects:
+    """Members without a pod that do not answer, in a finished cluster."""
+    return absent_members(observation, finished=True)
+
+
+def members_scaled_away(observation: Observation) -> Subjects:
+    """Those of these members that a scale-down has removed."""
+    return without_details(_former_ordinals(observation))
+
+
+def way_back(observation: Observation) -> str:
+    """Returns the change of the StatefulSet that creates the pods of all these members again."""
+    present = [pod.ordinal for pod in observation.topology.expected] or [0]
+    ordinals = [*present, *_former_ordinals(observation).values()]
+    replicas = max(ordinals) - min(ordinals) + 1
+    if min(ordinals) < min(present):
+        return f"Set ordinals.start: {min(ordinals)} and replicas: {replicas}"
+    return f"Scale back to {replicas} replicas"
+
+
+def _former_ordinals(observation: Observation) -> Mapping[str, int]:
+    """Returns the ordinals of the stale members that were pods of this StatefulSet."""
+    topology = observation.topology
+    statefulset, namespace = re.escape(topology.statefulset), re.escape(topology.namespace)
+    pattern = rf"{statefulset}-([0-9]+)\.[\w-]+\.{namespace}\.svc(\..+)?"
+    matches = {name: re.fullmatch(pattern, host_of(name)) for name in members_stale(observation)}
+    return {name: int(match[1]) for name, match in matches.items() if match}
+
+
+def absent_members(observation: Observation, *, finished: bool) -> Subjects:
+    """Members without a pod that do not answer, if the cluster is ``finished``, or if not."""
+    if any(node.finished for node in observation.nodes) is not finished:
+        return {}
+    return without_details(
+        observation.members_without_pod - observation.connected - observation.unused_names
+    )
+
+
+def settings_differ(observation: Observation) -> Subjects:
+    """Members with other shared settings. A node that has not joined yet does not count."""
+    settings = {
+        repair.pod: ", ".join(repair.keys) for repair in compare_settings(observation).repairs
+    }
+    return _pods_where(
+        observation,
+        lambda node: len(observation.cluster_of(node).names) > 1 and settings.get(node.pod),
+    )
+
+
+def members_external(observation: Observation) -> Subjects:
+    """Connected members without a pod, except for nodes on copies of this cluster's volumes."""
+    members = observation.members_without_pod & observation.connected
+    return without_details(members - {*duplicated_volumes(observation).originals.values()})
+
+
+def volumes_empty(observation: Observation) -> Subjects:
+    """All pods, if ``--cluster-state existing`` is set, all nodes answer and no cluster exists."""
+    exists = any(
+        node.finished or (node.is_standalone and node.databases) for node in observation.nodes
+    )
+    if observation.policy.cluster_state is ClusterState.AUTO or exists or observation.unavailable:
+        return {}
+    return without_details(node.pod for node in observation.nodes)
+
+
+# --- databases and volumes --------------------------------------------------------------------
+
+
+def shards_underreplicated(observation: Observation) -> Subjects:
+    """Databases with copies on nodes that are not members."""
+    known = observation.listed | pods_by_old_name(observation).keys()
+    members = observation.listed & observation.names_in_use
+    return {
+        database: f"{shard_map.count_copies(members)} left"
+        for database, shard_map in observation.maps.items()
+        if shard_map.names - known and database not in incomplete_databases(observation)
+    }
+
+
+def files_unmapped(observation: Observation) -> Subjects:
+    """Databases with a range that only exists in files that no shard map names."""
+    return without_details(
+        database
+        for database, shard_map in unmapped_databases(observation).items()
+        if not shard_map.names & pods_by_old_name(observation).keys()
+    )
+
+
+def files_obsolete(observation: Observation) -> Subjects:
+    """Databases with files that no shard map should name.
+
+    The databases were deleted, or replaced by new ones with the same name, or lack a range.
+    """
+    maps = {**observation.maps, **unmapped_databases(observation)}
+    return _databases_with(
+        observation,
+        lambda file: file.database not in maps or maps[file.database].suffix != file.suffix,
+    )
+
+
+def files_unsaved(observation: Observation) -> Subjects:
+    """Databases with files that no shard map names, with documents that no other copy is known to
+    have."""
+    unmapped = unmapped_databases(observation)
+    return _databases_with(
+        observation,
+        lambda file: file in observation.copies.unshared and file.database not in unmapped,
+    )
+
+
+def _databases_with(observation: Observation, is_wanted: Callable[[ShardFile], bool]) -> Subjects:
+    """Returns the databases of such files that no shard map names, each with its files."""
+    files: dict[str, set[str]] = {}
+    for node in observation.nodes:
+        for file in filter(is_wanted, observation.unnamed[node.pod]):
+            files.setdefault(file.database, set()).add(f"{file.path} on {node.pod}")
+    return {database: join_names(names, shown=1) for database, names in sorted(files.items())}
+
+
+def _old_node_names(observation: Observation) -> Subjects:
+    """Pods whose volumes have files that the shard maps expect under an old node name."""
+    old_names = pods_by_old_name(observation) if not replications_held(observation) else {}
+    return {
+        pod: f"{'was' if len(pods) == 1 else 'may be'} {name}"
+        for name, pods in old_names.items()
+        for pod in pods
+    }
+
+
+def node_name_changed(observation: Observation) -> Subjects:
+    """Pods with a new node name, while other nodes still run under names that the shard maps have:
+    a rolling change of NODENAME, which must stop at its first pod."""
+    names = observation.named.keys()
+    if not names & observation.names:
+        return {}
+    renamed = _pods_where(observation, lambda node: node.name not in names and not node.adopting)
+    return {pod: text for pod, text in _old_node_names(observation).items() if pod in renamed}
+
+
+def shard_maps_outdated(observation: Observation) -> Subjects:
+    renamed = node_name_changed(observation)
+    return {pod: text for pod, text in _old_node_names(observation).items() if pod not in renamed}
+
+
+def volume_unidentified(observation: Observation) -> Subjects:
+    """Old node names whose volume may be that of several pods."""
+    old_names = pods_by_old_name(observation) if not observation.unavailable else {}
+    return {
+        name: f"may be {' or '.join(pods)}" for name, pods in old_names.items() if len(pods) > 1
+    }
+
+
+def old_node_running(observation: Observation) -> Subjects:
+    """Pods whose volumes had the name of a node that runs outside this StatefulSet."""
+    running = observation.connected & observation.members_without_pod
+    return _pods_where(
+        observation, lambda node: join_names(running.intersection(former_names_of(node)))
+    )
+
+
+def seedlist_outdated(observation: Observation) -> Subjects:
+    """Pods whose seedlist contains node names that an adoption replaces."""
+    old_names = retired_names(observation)
+    return _pods_where(observation, lambda node: join_names(node.config.seeds & old_names))
+
+
+def storage_not_persistent(observation: Observation) -> Subjects:
+    """Pods that lose their data when they are replaced, with the folder of the data."""
+    volume_of = observation.topology.volume
+    return _pods_where(
+        observation,
+        lambda node: volume_of(node.config.folder).persistent is False and node.config.folder,
+    )
+
+
+def storage_shared(observation: Observation) -> Subjects:
+    """Data folders that several pods can have in common, with the kind of volume."""
+    folders = {node.config.folder for node in observation.nodes} or {DATA_FOLDER}
+    kinds = {folder: observation.topology.volume(folder).shared for folder in sorted(folders)}
+    return {folder: kind for folder, kind in kinds.items() if kind and observation.expects_several}
+
+
+def volume_in_several_pods(observation: Observation) -> Subjects:
+    """Pods of this StatefulSet for which one snapshot was restored."""
+    uuids = Counter(node.uuid for node in observation.nodes)
+    return _pods_where(observation, lambda node: uuids[node.uuid] > 1)
+
+
+def replications_held(observation: Observation) -> Subjects:
+    """Replicator databases that ``adopt --replications hold`` has left under old node names."""
+    old_names = pods_by_old_name(observation).keys()
+    databases = [name for name, copies in observation.maps.items() if copies.names & old_names]
+    adopted = any(node.marker is not None and node.marker.was for node in observation.nodes)
+    return without_details(databases) if adopted and all(map(is_replicator, databases)) else {}
+
+
+def databases_unavailable(observation: Observation) -> Subjects:
+    """Databases that exist, or are named by ``--ensure-db``, and cannot be opened."""
+    nodes = observation.target_nodes
+    databases = {name for node in nodes for name in node.unreadable}
+    closed = any(node.finished and not node.state.finished for node in nodes)
+    if closed and not replications_held(observation):
+        databases |= {"_users", "_replicator"}
+    return without_details(databases)
+
+
+def copies_incomplete(observation: Observation) -> Subjects:
+    """Pods with shard copies that are not verified as complete."""
+    states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
+    return {
+        node.pod: counted(len(files), "shard copy", "shard copies")
+        for node in observation.nodes
+        if (files := observation.copies.files_on(node.name, *states))
+    }
+
+
+def nodes_empty(observation: Observation) -> Subjects:
+    """Members without data that are not being drained: they joined after the databases were
+    created."""
+    if observation.maps.keys() <= SYSTEM_DATABASES:
+        return {}  # there is hardly any data
+    ignored = observation.leaving.union(observation.named)
+    return without_details(node.pod for node in _members(observation) if node.name not in ignored)
+
+
+def copies_too_few(observation: Observation) -> Subjects:
+    """Databases on fewer nodes than ``[cluster] n``, although a member could take another copy."""
+    if observation.maps.keys() <= SYSTEM_DATABASES:
+        return {}
+    wanted = min(len(observation.nodes), observation.nodes[0].config.copies)
+    staying = {node.name for node in _members(observation)} - observation.leaving
+    return {
+        database: f"{len(shard_map.names)} of {wanted}"
+        for database, shard_map in observation.maps.items()
+        if len(shard_map.names) < wanted and staying - shard_map.names
+    }
+
+
+def _members(observation: Observation) -> list[Node]:
+    return [node for node in observation.nodes if node.finished and not node.is_standalone]

@@ -1,0 +1,87 @@
+"""Limits refused logins: since 3.4, CouchDB locks an account after five of them."""
+
+import math
+
+from msgspec import Struct, field
+
+from couchdiscover.cluster.nodes import Unavailability, UnavailableNode
+from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.kube.topology import Pod
+from couchdiscover.net.address import Address, Credentials
+from couchdiscover.net.deadline import Clock
+
+LOGIN_TRIES = 3
+"""The highest number of refused logins at one node in one run."""
+
+LOGIN_PAUSE = 1.0
+"""Seconds between two logins: at its first start, a node refuses the right password for a
+moment."""
+
+LOCKOUT_SECONDS = 300.0
+"""The period in which CouchDB counts refused logins (``[chttpd_auth_lockout]``)."""
+
+
+class Logins(Struct):
+    """The refused logins at one pod.
+
+    ``times`` are in seconds. ``last_refusal`` is valid until ``next_login_at``, which is infinite
+    if there will be no further login.
+    """
+
+    clock: Clock
+    last_refusal: UnavailableNode | None = None
+    next_login_at: float = -math.inf
+    times: list[float] = field(default_factory=list)
+
+    def refusal(self, pod: Pod) -> UnavailableNode | None:
+        """Returns the last refusal if couchdiscover must not log in now, otherwise None."""
+        refusal = self.last_refusal
+        if refusal is None:
+            return None
+        # A pod without an address may only be unready, and return with the same address.
+        if pod.addresses and refusal.address not in pod.addresses:
+            self.last_refusal, self.times = None, []
+            return None
+        return refusal if self.clock.now() < self.next_login_at else None
+
+    def refuse(
+        self,
+        address: Address,
+        failure: ErrorAnswer,
+        credentials: Credentials,
+        *,
+        tries: int,
+        rollout: bool,
+    ) -> UnavailableNode:
+        """Records a refused login, and returns the result for the pod.
+
+        The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
+        the password may change from pod to pod, so it is not final.
+        """
+        is_locked = failure.status == 403
+        self.times = [
+            *(time for time in self.times if self.clock.now() - time < LOCKOUT_SECONDS),
+            self.clock.now(),
+        ]
+        reason = failure.reason.rstrip(".")
+        self.next_login_at = self.clock.now() + LOGIN_PAUSE
+        self.last_refusal = UnavailableNode(f"to accept the login: {reason}", address)
+        if rollout and not is_locked:
+            if len(self.times) >= LOGIN_TRIES:
+                self.next_login_at = self.times[0] + LOCKOUT_SECONDS
+        elif is_locked or len(self.times) >= tries:
+            self.next_login_at = math.inf
+            message = f"{reason}. {_fix(failure, credentials)}"
+            self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED)
+        return self.last_refusal
+
+    def allow_others(self) -> None:
+        """Allows a login at once, because the credentials have changed."""
+        if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
+            self.last_refusal = None
+
+
+def _fix(failure: ErrorAnswer, credentials: Credentials) -> str:
+    """Returns what a person can do about a refused login."""
+    fix = f"Correct user {credentials.user!r} or the password from {credentials.source}"
+    return f"{fix}, and wait 5 minutes" if failure.status == 403 else fix

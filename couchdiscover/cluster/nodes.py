@@ -1,0 +1,197 @@
+"""What one observation has read from a pod's node, or why the node is unavailable."""
+
+import ipaddress
+import re
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from itertools import pairwise
+
+from msgspec import Struct
+
+from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.shards import NodeNames, ShardFile, ShardMap, Trace, VolumeMarker
+from couchdiscover.net.address import Address
+from couchdiscover.settings import DEFAULT_DATABASES
+
+SYSTEM_DATABASES = {"_users", "_replicator", "_global_changes"}
+"""Databases that CouchDB itself uses (CouchDB's manual, "System databases")."""
+
+DATA_FOLDER = "/opt/couchdb/data"
+"""The folder of CouchDB's data in the official image."""
+
+LOOPBACK = {"127.0.0.1", "localhost", "::1", "nohost"}
+"""Hosts in node names by which other nodes cannot reach a node."""
+
+SECRET = "chttpd_auth/secret"  # noqa: S105 - the name of a setting
+"""The key of the session secret in ``Config.identity``."""
+
+
+class Config(Struct, frozen=True):
+    """The settings of a node that matter to couchdiscover.
+
+    ``identity`` has fingerprints of the settings that all members must share, by section and key:
+    ``admins/USER``, ``couchdb/uuid`` and ``chttpd_auth/secret``. The fingerprint of a password hash
+    begins with the hash's scheme. ``copies`` is ``[cluster] n``, the number of copies of new
+    databases; ``placement`` replaces it by a number for each zone. ``seeds`` has the node names in
+    ``[cluster] seedlist``, split as CouchDB does it. ``maintenance`` is the value of
+    ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
+    is ``[couchdb] database_dir``, the folder of the data.
+    """
+
+    identity: Mapping[str, str]
+    copies: int = 3
+    placement: str = ""
+    seeds: NodeNames = frozenset()
+    maintenance: str = ""
+    single_node: bool = False
+    peruser: str = ""
+    folder: str = DATA_FOLDER
+
+    @property
+    def hashes(self) -> Mapping[str, str]:
+        """The administrators' password hashes, by key."""
+        return {key: text for key, text in self.identity.items() if key.startswith("admins/")}
+
+
+UNHEARD = "no answer in time"
+"""In ``Node.connection_errors``: it is not known whether that member runs."""
+
+
+class MemberSettings(Struct, frozen=True):
+    """What a node's documents in ``_nodes`` say: the members' ``zones`` by node name, and the
+    members that are ``leaving``. These get no new databases (``decom``), because of a drain."""
+
+    zones: Mapping[str, str] = {}
+    leaving: NodeNames = frozenset()
+
+
+class Node(Struct, frozen=True, eq=False):
+    """A node that answered every request of an observation."""
+
+    pod: str
+    address: Address
+    name: str
+    """The node name, such as couchdb@couchdb-0.couchdb.default.svc.cluster.local."""
+    version: str | None
+    state: SetupState
+    connected: NodeNames
+    """The nodes to which it is connected, itself included."""
+    members: NodeNames
+    """The nodes that it lists as members."""
+    config: Config
+    uptime: float
+    """In seconds."""
+    up: str
+    """The status from ``GET /_up``."""
+    files: frozenset[ShardFile]
+    maps: Mapping[str, ShardMap]
+    """The shard maps on its volume, by database."""
+    uuid: str
+    """The UUID of its ``_dbs``, which identifies the volume."""
+    edits: int
+    """The update sequence of its ``_dbs``."""
+    marker: VolumeMarker | None = None
+    traces: tuple[Trace, ...] = ()
+    blank: frozenset[str] = frozenset()
+    """System databases without documents that only this node has."""
+    deleted: frozenset[str] = frozenset()
+    """Databases that were deleted here, but have files on some node that was away."""
+    unreadable: tuple[str, ...] = ()
+    """Databases that should exist, but cannot be opened through this node."""
+    member_settings: MemberSettings | None = None
+    """None if they were not read, because neither zones nor drained members could matter."""
+    connection_errors: Mapping[str, str] = {}
+    """Why it cannot connect to members, by their node names."""
+
+    def knows_as_leaving(self, name: str) -> bool:
+        """Whether this node has certainly learned that a member is being drained."""
+        return self.member_settings is not None and name in self.member_settings.leaving
+
+    @property
+    def summary(self) -> str:
+        """Its state in words, for the log."""
+        if self.is_standalone and not self.state.finished:
+            return "not in a cluster yet"
+        connected = f"{len(self.connected & self.members)} of {len(self.members)} members connected"
+        return f"{connected}, {self.state.in_words}"
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the node lists no other member."""
+        return self.members <= {self.name}
+
+    @property
+    def finished(self) -> bool:
+        """Whether the node reports a finished setup, or did so before it lost its copies of
+        ``_users``."""
+        return self.state.finished or self.maps.keys() >= set(DEFAULT_DATABASES)
+
+    @property
+    def databases(self) -> frozenset[str]:
+        """The databases on its volume, without blank system databases."""
+        return frozenset(file.database for file in self.files if file.range) - self.blank
+
+    @property
+    def adopting(self) -> bool:
+        """Whether the adoption of its volume has started, but is not verified yet."""
+        return self.marker is not None and not self.marker.at
+
+    @property
+    def release(self) -> tuple[int, ...]:
+        """The version as numbers."""
+        return release_of(self.version)
+
+
+class Unavailability(Enum):
+    """Why a node is unavailable. A retry does not help against ``DENIED`` and ``TOO_OLD``."""
+
+    NO_ANSWER = auto()
+    MISPLACED = auto()
+    """Another node answers at the pod's address."""
+    DENIED = auto()
+    TOO_OLD = auto()
+
+
+class UnavailableNode(Struct, frozen=True):
+    """Why a node is unavailable. If a retry helps, ``message`` continues "Waiting for POD"."""
+
+    message: str
+    address: Address | None = None
+    kind: Unavailability = Unavailability.NO_ANSWER
+
+
+def release_of(version: str | None) -> tuple[int, ...]:
+    """Returns a version as numbers, for example (3, 5, 2), or () if the node hides it."""
+    match = re.match(r"[0-9]+(\.[0-9]+)*", version or "")
+    return tuple(map(int, match[0].split("."))) if match else ()
+
+
+def is_address(host: str) -> bool:
+    """Whether a host is an IP address."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def host_of(name: str) -> str:
+    """Returns the host in a node name."""
+    return name.partition("@")[2]
+
+
+def have_equal_maps(nodes: Sequence[Node]) -> bool:
+    """Whether each node has pushed its whole ``_dbs`` to the next one, and the last one to the
+    first. CouchDB does so after each change (src/mem3/src/mem3_sync.erl, ``find_next_node``).
+
+    Both nodes have a record of it. If only one has, the other's volume was replaced by an older
+    one.
+    """
+    ring = sorted(nodes, key=lambda node: node.name)
+    return all(
+        any(
+            (trace.uuid, trace.target, trace.seq) == (node.uuid, following.uuid, node.edits)
+            for trace in {*node.traces}.intersection(following.traces)
+        )
+        for node, following in pairwise([*ring, *ring[:1]])
+    )

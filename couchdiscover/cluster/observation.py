@@ -1,0 +1,349 @@
+"""What was observed of all expected pods at one time, and which nodes belong together."""
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from couchdiscover.cluster.copies import Copies
+from couchdiscover.cluster.nodes import LOOPBACK, Node, UnavailableNode, host_of, is_address
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, latest, overlap
+from couchdiscover.kube.topology import Topology
+from couchdiscover.settings import Policy
+
+OLD_STATEFULSET_SECONDS = 3600.0
+"""The age of a StatefulSet, in seconds, from which nodes without a cluster and data are
+suspicious."""
+
+
+class Cluster(Struct, frozen=True):
+    """Nodes that are linked through their lists of members. It is enough if one of two nodes lists
+    the other.
+
+    ``names`` are the node names of all members, also of unavailable ones. ``nodes`` are the members
+    that answer, by ordinal.
+    """
+
+    names: NodeNames
+    nodes: tuple[Node, ...]
+
+    @property
+    def exists(self) -> bool:
+        """Whether this is more than a new node without data."""
+        return len(self.names) > 1 or bool(self.nodes[0].databases)
+
+    @property
+    def finished(self) -> bool:
+        """Whether the cluster setup was ever finished on a member."""
+        return any(node.finished for node in self.nodes)
+
+    @property
+    def coordinator(self) -> Node:
+        """The node through which other nodes join.
+
+        It has the lowest ordinal, but nodes that lost their volume come last (they list no member,
+        and are listed), and before them nodes that no other node lists yet.
+        """
+        listed = {name for node in self.nodes for name in node.members - {node.name}}
+        wiped = {node for node in self.nodes if node.is_standalone and not node.finished}
+        return min(self.nodes, key=lambda node: (node in wiped, node.name not in listed))
+
+
+class Memory(Struct, frozen=True):
+    """What this run has done so far, as far as decisions depend on it. The next run does not need
+    it. Steps change it (``Step.remember``), and the loop changes ``doubts``."""
+
+    added: frozenset[str] = frozenset()
+    """The pods that this run has added, and those to which it has added them."""
+    has_finished_cluster: bool = False
+    has_synced_shards: bool = False
+    doubts: tuple[str, ...] = ()
+    """What the previous observation has shown, and this one must confirm."""
+
+
+class Unaware(NamedTuple):
+    """The node of ``pod`` does not list that of the pod ``member``, although they are linked."""
+
+    pod: str
+    member: str
+
+
+class Observation(Struct, frozen=True, eq=False, dict=True):
+    """What was observed of all expected pods at one time. Its properties are pure."""
+
+    # --- what was read ---
+    topology: Topology
+    nodes: tuple[Node, ...]
+    """The nodes that have answered all questions."""
+    unavailable: Mapping[str, UnavailableNode]
+    """The other nodes, by pod."""
+    others: Mapping[str, str] = {}
+    """The UUID of the volume of each connected member without a pod, by node name."""
+    splits: Mapping[str, str] | None = None
+    """Databases whose shards CouchDB is splitting, each with a job. None if this was not read."""
+
+    # --- what reading more has shown ---
+    join_conflicts: Mapping[str, str] = {}
+    """By pod, why joining its node would hide or delete databases."""
+    duplicates: Mapping[str, tuple[str, ...]] = {}
+    """By pod, the empty system databases of its node that the cluster has, too."""
+    copies: Copies = Copies()
+
+    # --- what earlier observations of this run have shown ---
+    prior: NodeNames = frozenset()
+    """The members of a finished cluster before this run. Only they vote on shared settings."""
+    peruser: frozenset[str] = frozenset()
+    """The pods with ``[couch_peruser] enable = true`` before ``_users`` existed."""
+    overdue: frozenset[Unaware] = frozenset()
+    """Members of which replication should have told a node by now."""
+
+    # --- the run ---
+    own_pod: str | None = None
+    """The pod whose node this run adds, None for all nodes."""
+    policy: Policy = Policy()
+    memory: Memory = Memory()
+
+    # --- pods and names ---
+
+    def node(self, pod: str | None) -> Node | None:
+        """Returns the node of a pod, None if it is unavailable."""
+        return next((node for node in self.nodes if node.pod == pod), None)
+
+    @cached_property
+    def target_nodes(self) -> tuple[Node, ...]:
+        """The nodes that this run adds to the cluster."""
+        return tuple(node for node in self.nodes if self.own_pod in (None, node.pod))
+
+    @cached_property
+    def expects_several(self) -> bool:
+        """Whether more than one node is expected."""
+        return len(self.topology.expected) > 1
+
+    @cached_property
+    def names(self) -> NodeNames:
+        """The node names of all available nodes."""
+        return frozenset(node.name for node in self.nodes)
+
+    @cached_property
+    def listed(self) -> NodeNames:
+        """All node names that any node lists as a member."""
+        return frozenset().union(*(node.members for node in self.nodes))
+
+    @cached_property
+    def connected(self) -> NodeNames:
+        """The names of all nodes to which any node is connected. They are running."""
+        return frozenset().union(*(node.connected for node in self.nodes))
+
+    @cached_property
+    def pods(self) -> Mapping[str, str]:
+        """The pods by node name, including unavailable pods and pods beyond the expected number.
+
+        An unavailable pod is recognized by its host name or address. But if that member is
+        connected and in another namespace, it runs there: it has a clone's volume.
+        """
+        found = {node.name: node.pod for node in self.nodes}
+        free = {*self.unavailable, *self.topology.excess_pods}
+        for name in sorted(self.listed - found.keys()):
+            host = host_of(name)
+            label = host.partition(".")[0]
+            if is_address(host):
+                at_host = (
+                    pod.name
+                    for pod in self.topology.expected
+                    if pod.name in free and any(address.host == host for address in pod.addresses)
+                )
+                label = next(at_host, "")
+            if label in free and not (name in self.connected and self.topology.is_elsewhere(host)):
+                found[name] = label
+        return found
+
+    @cached_property
+    def names_in_use(self) -> NodeNames:
+        """The names of all nodes that are connected or have a pod. These nodes may be running."""
+        return self.connected | self.pods.keys()
+
+    @cached_property
+    def members_without_pod(self) -> NodeNames:
+        """Members that are not pods of the StatefulSet."""
+        return self.listed - self.pods.keys()
+
+    @cached_property
+    def unused_names(self) -> NodeNames:
+        """Members whose names no node uses any more.
+
+        The node had this name before it got one that other nodes can reach, or it was drained and
+        removed. A space comes from a seed list, a dollar sign from a variable that was not
+        replaced.
+        """
+        drained = self.leaving - self.connected
+        former = {
+            name
+            for name in self.members_without_pod
+            if host_of(name) in LOOPBACK or name in drained or " " in name or "$" in name
+        }
+        seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
+        return frozenset(former) - self.named.keys() - seeds
+
+    @cached_property
+    def leaving(self) -> NodeNames:
+        """Members that get no new databases, because they are being drained, and all nodes know."""
+        return frozenset(
+            name
+            for name in self.listed
+            if all(node.knows_as_leaving(name) for node in self.nodes if name in node.members)
+        )
+
+    # --- clusters ---
+
+    @cached_property
+    def clusters(self) -> tuple[Cluster, ...]:
+        """All available nodes, grouped by cluster. A new node is a group of its own.
+
+        Nodes belong together if they list each other, or the same third member. That member must be
+        an available node, an unavailable pod or a connected node elsewhere: any other name may be
+        left over.
+        """
+        groups: dict[str, NodeNames] = {}
+        for node in self.nodes:
+            links = (node.members & (self.pods.keys() | node.connected)) | {node.name}
+            merged = links.union(*{groups[name] for name in links if name in groups})
+            groups |= dict.fromkeys(merged, merged)
+        return tuple(
+            Cluster(names, tuple(node for node in self.nodes if node.name in names))
+            for names in dict.fromkeys(groups[node.name] for node in self.nodes)
+        )
+
+    def cluster_of(self, node: Node) -> Cluster:
+        """Returns the cluster that contains a node."""
+        return next(cluster for cluster in self.clusters if node in cluster.nodes)
+
+    @cached_property
+    def existing_clusters(self) -> tuple[Cluster, ...]:
+        """The clusters that are more than a new node, the one with the most members first.
+
+        A single node whose databases are known to another cluster is not a cluster: it was a member
+        of that one, or will be.
+        """
+        existing = [cluster for cluster in self.clusters if cluster.exists]
+        existing.sort(key=lambda cluster: -len(cluster.names))
+        return tuple(
+            cluster
+            for cluster in existing
+            if cluster is existing[0]
+            or len(cluster.names) > 1
+            or cluster.nodes[0].pod in self.join_conflicts
+        )
+
+    @cached_property
+    def is_in_main_cluster(self) -> bool:
+        """Whether this pod's node is in a finished cluster: the majority's, or the only one."""
+        own = self.node(self.own_pod)
+        if own is None:
+            return False
+        cluster = self.cluster_of(own)
+        members = [node for node in cluster.nodes if node is not own and not node.is_standalone]
+        if members and not any(
+            own.name in node.members and node.name in own.members for node in members
+        ):
+            return False  # it lost its volume, or was removed and is back with its old volume
+        inside = {self.pods[name] for name in cluster.names if name in self.pods}
+        majority = 2 * len(inside) > len(self.topology.expected)
+        return cluster.finished and (majority or len(self.existing_clusters) < 2)
+
+    @cached_property
+    def unseen_pods(self) -> Mapping[str, str]:
+        """Unavailable pods that could run and have a cluster, each with what to wait for.
+
+        A run in a pod does not wait for pods without an address: they may be created after it.
+        """
+        return {
+            pod.name: self.unavailable[pod.name].message
+            for pod in self.topology.expected
+            if pod.name in self.unavailable
+            and (self.own_pod is None or pod.addresses or pod.obscure)
+        }
+
+    @cached_property
+    def coordinator(self) -> Node | None:
+        """The node through which other nodes join. None while it is unknown."""
+        own = self.node(self.own_pod)
+        if own is not None and (mine := self.cluster_of(own)) in self.existing_clusters:
+            return mine.coordinator
+        if self.existing_clusters:
+            return self.existing_clusters[0].coordinator
+        return None if self.unseen_pods else self.node(self.topology.first)
+
+    @cached_property
+    def joined_nodes(self) -> tuple[Node, ...]:
+        """The nodes of the coordinator's cluster, and those that this run adds to it."""
+        if self.coordinator is None:
+            return ()
+        members = {*self.cluster_of(self.coordinator).nodes, *self.target_nodes}
+        return tuple(node for node in self.nodes if node in members)
+
+    # --- databases ---
+
+    @cached_property
+    def maps(self) -> Mapping[str, ShardMap]:
+        """The shard maps by database. If nodes have different ones, the one that CouchDB
+        prefers."""
+        return latest(shard_map for node in self.nodes for shard_map in node.maps.values())
+
+    @cached_property
+    def named(self) -> Mapping[str, set[ShardFile]]:
+        """The shard files that the shard maps name, by node name."""
+        found: dict[str, set[ShardFile]] = {}
+        for shard_map in self.maps.values():
+            for range_, holders in shard_map.by_range.items():
+                file = shard_map.file(range_)
+                for name in holders:
+                    found.setdefault(name, set()).add(file)
+        return found
+
+    @cached_property
+    def deleted(self) -> frozenset[str]:
+        """Deleted databases that still have files."""
+        return frozenset().union(*(node.deleted for node in self.nodes)) - self.maps.keys()
+
+    @cached_property
+    def unnamed(self) -> Mapping[str, set[ShardFile]]:
+        """The shard files that no shard map expects on their node, by pod."""
+        return {
+            node.pod: {file for file in node.files if file.range} - self.named.get(node.name, set())
+            for node in self.nodes
+        }
+
+    def copies_near(self, file: ShardFile) -> list[Copy]:
+        """Returns the copies in the shard map that share hashes with a file, and can fill it
+        together. A file of a former database with the same name has none."""
+        shard_map = self.maps.get(file.database)
+        if shard_map is None or shard_map.suffix != file.suffix:
+            return []
+        return [
+            Copy(name, shard_map.file(range_))
+            for range_, names in shard_map.by_range.items()
+            if overlap(range_, file.range)
+            for name in names
+        ]
+
+    @cached_property
+    def dead_names(self) -> NodeNames:
+        """Names in the shard maps that belong to no member, running node or pod."""
+        return frozenset(self.named) - self.listed - self.names_in_use
+
+    @cached_property
+    def volumes_may_be_lost(self) -> bool:
+        """Whether all volumes are empty although the StatefulSet is old enough to have had data."""
+        is_old = (self.topology.age or 0.0) > OLD_STATEFULSET_SECONDS
+        return is_old and not any(node.finished or node.databases for node in self.nodes)
+
+
+def describe_cluster(observation: Observation) -> str:
+    """Describes a cluster that is as it should be."""
+    topology = observation.topology
+    if not topology.expected:
+        return f"StatefulSet {topology.statefulset} is scaled to 0, so no node is expected."
+    if observation.expects_several:
+        return f"The cluster is ready: {len(observation.nodes)} nodes, each verified."
+    return f"The cluster is ready: 1 node, the only one of StatefulSet {topology.statefulset}."

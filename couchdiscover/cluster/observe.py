@@ -1,0 +1,341 @@
+"""Asks all nodes the same questions at once. A node that does not answer one is unavailable."""
+
+import contextlib
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.config import config_of
+from couchdiscover.cluster.connectivity import Connector
+from couchdiscover.cluster.join_conflicts import find_join_conflicts
+from couchdiscover.cluster.logins import LOGIN_TRIES, Logins
+from couchdiscover.cluster.nodes import (
+    SECRET,
+    SYSTEM_DATABASES,
+    MemberSettings,
+    Node,
+    Unavailability,
+    UnavailableNode,
+    have_equal_maps,
+    host_of,
+    release_of,
+)
+from couchdiscover.cluster.observation import Observation, Unaware
+from couchdiscover.cluster.suspects import CopyWatch, Depth
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.reader import NodeReader, ReaderPool
+from couchdiscover.couch.shards import NodeNames, ShardMap
+from couchdiscover.couch.wire import Server
+from couchdiscover.kube.topology import POD_HOST, Pod, Topology
+from couchdiscover.output.log import LOGGER
+from couchdiscover.settings import Policy
+
+OLDEST = (3, 3)
+"""The oldest CouchDB release that is supported."""
+
+LEARNING_SECONDS = 2.0
+"""Seconds after which a node is told of a member if replication has not told it."""
+
+MAPS_SECONDS = 600.0
+"""The longest time for reading the shard maps of a node. There can be a hundred thousand."""
+
+
+class Observer(Struct):
+    """Observes the nodes again and again. What cannot have changed is not read twice."""
+
+    pool: ReaderPool
+    copies: CopyWatch = field(default_factory=CopyWatch)
+    _connector: Connector = field(default_factory=Connector)
+    _logins: dict[str, Logins] = field(default_factory=dict)
+    _unaware_since: dict[Unaware, float] = field(default_factory=dict)
+
+    def observe(
+        self, blank: Observation, previous: Observation | None, depth: Depth
+    ) -> Observation:
+        """Fills an observation that has only the topology and the facts about the run.
+
+        Raises CouchFailure if the shard splits cannot be read.
+        """
+        previous = previous or blank
+        observation = self._ask_all(blank, previous, depth)
+        observation = self._add_maps(observation, previous)
+        observation = self._connector.connect_members(Readers(observation, self.pool))
+        observation = replace(
+            observation,
+            others=self._read_other_volumes(observation, previous),
+            splits=self._read_splits(observation) if depth is Depth.THOROUGH else None,
+            prior=previous.prior | _prior_members(observation),
+            peruser=previous.peruser | _pods_with_early_peruser(observation),
+            overdue=self._find_overdue(observation),
+        )
+        observation = find_join_conflicts(Readers(observation, self.pool))
+        if self.pool.access.proxied:  # the proxy cannot pass the path of a shard file on
+            return observation
+        copies = self.copies.read(Readers(observation, self.pool), depth)
+        return replace(observation, copies=copies)
+
+    @property
+    def refused_logins(self) -> int:
+        """The number of logins that were refused so far."""
+        return sum(len(logins.times) for logins in self._logins.values())
+
+    def use(self, pool: ReaderPool) -> None:
+        """Uses other connections from now on if the credentials have changed."""
+        if pool.access.credentials != self.pool.access.credentials:
+            LOGGER.info("The credentials have changed. Trying the new ones")
+            self.pool = pool
+            for logins in self._logins.values():
+                logins.allow_others()
+
+    # --- each node by itself ---
+
+    def _ask_all(self, blank: Observation, previous: Observation, depth: Depth) -> Observation:
+        pods = blank.topology.expected
+        answers = self.pool.runtime.for_each(
+            pods,
+            lambda pod: self._ask(blank, pod, previous.node(pod.name), depth),
+            self.pool.patience,
+        )
+        answer_of = dict[str, Node | UnavailableNode]()
+        for pod, answer in zip(pods, answers, strict=True):
+            if answer is None:
+                self.pool.forget(pod.name)
+            answer_of[pod.name] = answer or UnavailableNode("to answer in time")
+        _exclude_misplaced_nodes(blank.topology, answer_of)
+        return replace(
+            blank,
+            nodes=tuple(node for node in answer_of.values() if isinstance(node, Node)),
+            unavailable={
+                pod: node for pod, node in answer_of.items() if isinstance(node, UnavailableNode)
+            },
+        )
+
+    def _ask(
+        self, blank: Observation, pod: Pod, known: Node | None, depth: Depth
+    ) -> Node | UnavailableNode:
+        """Asks the node of a pod, at one address after the other. ``known`` is the node as it was
+        observed before."""
+        logins = self._logins.setdefault(pod.name, Logins(self.pool.runtime.clock))
+        if refusal := logins.refusal(pod):
+            return refusal
+        reason = blank.topology.absent_because(pod.name)
+        result = UnavailableNode(
+            f"to get an address from Kubernetes{f': {reason}' if reason else ''}"
+        )
+        for address in pod.addresses:
+            reader = self.pool.reader(Server(pod.name, pod.host_name, address))
+            try:
+                if known is None:
+                    reader.welcome()  # a restarted node generates its uuid now
+                if () < release_of(reader.version) < OLDEST:
+                    return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
+                return self._read(reader, known, pod, blank.policy, depth)
+            except ErrorAnswer as failure:
+                if failure.status in (401, 403):
+                    may_wait = self.pool.deadline.allows_waiting
+                    return logins.refuse(
+                        address,
+                        failure,
+                        self.pool.access.credentials,
+                        tries=LOGIN_TRIES if may_wait else 1,
+                        rollout=blank.topology.rollout and may_wait,
+                    )
+                result = UnavailableNode(f"to answer all questions: {failure}", address)
+            except CouchFailure as failure:
+                result = UnavailableNode(f"to answer: {failure}", address)
+        return result
+
+    def _read(
+        self, reader: NodeReader, known: Node | None, pod: Pod, policy: Policy, depth: Depth
+    ) -> Node:
+        """Asks a node all questions. Raises CouchFailure if one is not answered."""
+        membership = reader.membership()
+        connected, members = membership.connected, membership.members
+        config = config_of(reader.config())
+        if SECRET in config.identity:
+            reader.open_session()
+        history = reader.volume_history()
+        info = reader.dbs_info()  # after the traces, which must prove everything up to here
+        is_own_marker = history.marker is not None and history.marker.uuid == info.uuid
+        if known and known.uuid == info.uuid and known.name in connected:
+            name = known.name
+        else:
+            name = min(connected) if len(connected) == 1 else reader.local_name()
+        node = Node(
+            pod=pod.name,
+            address=reader.address,
+            name=name,
+            version=reader.version,
+            state=reader.setup_state(),  # unfinished if maintenance mode hides the copies of _users
+            connected=connected,
+            members=members,
+            config=config,
+            uptime=max(0.0, reader.server_time - int(info.instance_start_time) / 1e6),
+            up=reader.up(),
+            files=reader.files(),
+            maps={},
+            uuid=info.uuid,
+            edits=info.update_seq,
+            marker=history.marker if is_own_marker else None,
+            traces=history.traces,
+        )
+        if node.state.finished:
+            wanted = sorted(policy.extra_databases)
+            unreadable = [name for name in wanted if not reader.setup_state([name]).finished]
+            node = replace(node, unreadable=tuple(unreadable))
+        could_be_drained = not members <= connected
+        if config.placement or could_be_drained or depth is Depth.THOROUGH:
+            node = replace(node, member_settings=_read_member_settings(reader))
+        return node
+
+    # --- what several nodes show together ---
+
+    def _add_maps(self, observation: Observation, previous: Observation) -> Observation:
+        """Adds the shard maps of all nodes, and which databases were deleted, or are empty system
+        databases on one node only. A node that does not answer is unavailable.
+
+        Maps are read only if a node's ``_dbs`` has changed, and from one node if all are equal:
+        there can be thousands.
+        """
+        readers = Readers(observation, self.pool)
+        known = {_DbsVersion.of(node): node.maps for node in previous.nodes}
+        changed = [node for node in observation.nodes if _DbsVersion.of(node) not in known]
+        if changed and have_equal_maps(changed):
+            with contextlib.suppress(CouchFailure):  # then each node is asked
+                maps = readers.of_pod(changed[0].pod).shard_maps()
+                known |= {_DbsVersion.of(node): maps for node in changed}
+
+        # A new node lacks all databases of the others.
+        databases = {
+            file.database for node in observation.nodes for file in node.files if file.range
+        }
+        databases.difference_update(
+            *(known.get(_DbsVersion.of(node), ()) for node in observation.nodes)
+        )
+
+        def add(_: NodeReader, node: Node) -> Node:
+            reader = readers.of_pod(node.pod)  # another node can have the same name
+            maps = known.get(_DbsVersion.of(node))
+            if maps is None:
+                maps = reader.shard_maps() if node.edits else {}
+            blank = frozenset() if self.pool.access.proxied else _read_blank(reader, node, maps)
+            unmapped = databases - maps.keys() if node.edits else ()
+            deleted = reader.deleted_databases(unmapped) if unmapped else frozenset()
+            return replace(node, maps=maps, blank=blank, deleted=deleted)
+
+        answers = readers.ask(observation.nodes, lambda node: node.name, add, MAPS_SECONDS)
+        failed = {
+            node.pod: UnavailableNode(f"to answer all questions: {reason}", node.address)
+            for node, reason in answers.failures.items()
+        }
+        nodes = tuple(answers.values[node] for node in observation.nodes if node in answers.values)
+        return replace(observation, nodes=nodes, unavailable={**observation.unavailable, **failed})
+
+    def _read_other_volumes(
+        self, observation: Observation, previous: Observation
+    ) -> Mapping[str, str]:
+        """Returns ``Observation.others``. One of these members could be a clone."""
+        others = observation.members_without_pod & observation.connected
+        uuids = {name: uuid for name, uuid in previous.others.items() if name in others}
+        for name in others - uuids.keys():
+            pod = next(node.pod for node in observation.nodes if name in node.connected)
+            with contextlib.suppress(CouchFailure):
+                uuids[name] = Readers(observation, self.pool).of_pod(pod).dbs_info(name).uuid
+        return uuids
+
+    def _read_splits(self, observation: Observation) -> Mapping[str, str] | None:
+        """Returns ``Observation.splits``. CouchDB asks all connected nodes for them, and fails with
+        a stack trace if one is starting or stopping. So they are read only if all nodes answer."""
+        if observation.unavailable or not observation.nodes:
+            return None
+        return Readers(observation, self.pool).of_pod(observation.nodes[0].pod).split_jobs()
+
+    def _find_overdue(self, observation: Observation) -> frozenset[Unaware]:
+        """Returns ``Observation.overdue``, and notes since when each node has been unaware."""
+        now = self.pool.runtime.clock.now()
+        unaware = [
+            Unaware(node.pod, observation.pods[name])
+            for cluster in observation.clusters
+            for node in cluster.nodes
+            for name in observation.names & (cluster.names - node.members)
+        ]
+        self._unaware_since = {pair: self._unaware_since.get(pair, now) for pair in unaware}
+        return frozenset(
+            pair for pair, since in self._unaware_since.items() if now - since >= LEARNING_SECONDS
+        )
+
+
+class _DbsVersion(NamedTuple):
+    """Identifies the content of a node's ``_dbs``."""
+
+    uuid: str
+    edits: int
+
+    @classmethod
+    def of(cls, node: Node) -> "_DbsVersion":
+        return cls(node.uuid, node.edits)
+
+
+def _read_member_settings(reader: NodeReader) -> MemberSettings:
+    documents = reader.node_documents().items()
+    return MemberSettings(
+        {name: str(document["zone"]) for name, document in documents if document.get("zone")},
+        frozenset(name for name, document in documents if document.get("decom") in (True, "true")),
+    )
+
+
+def _read_blank(reader: NodeReader, node: Node, maps: Mapping[str, ShardMap]) -> frozenset[str]:
+    """Returns ``Node.blank``."""
+    return frozenset(
+        database
+        for database in SYSTEM_DATABASES & maps.keys()
+        if maps[database].names <= {node.name}
+        and not any(
+            reader.holds_documents(database, file)
+            for file in node.files
+            if file.database == database and file.range
+        )
+    )
+
+
+def _prior_members(observation: Observation) -> NodeNames:
+    """Returns the members of finished clusters, unless this run has made them such."""
+    memory = observation.memory
+    if memory.has_finished_cluster:
+        return frozenset()
+    finished = (cluster.names for cluster in observation.clusters if cluster.finished)
+    added = {node.name for node in observation.nodes if node.pod in memory.added}
+    return frozenset().union(*finished) - added
+
+
+def _pods_with_early_peruser(observation: Observation) -> set[str]:
+    return {
+        node.pod
+        for node in observation.nodes
+        if not node.finished and node.config.peruser == "true"
+    }
+
+
+def _exclude_misplaced_nodes(
+    topology: Topology, answer_of: dict[str, Node | UnavailableNode]
+) -> None:
+    """Marks pods as unavailable if the node of another pod answers at their address.
+
+    Kubernetes could have given the address to any other pod. But two nodes with the same name at
+    different addresses have a wrong name.
+    """
+    nodes = [node for node in answer_of.values() if isinstance(node, Node)]
+    for node in nodes:
+        host = host_of(node.name)
+        label = host.partition(".")[0]
+        parts = POD_HOST.fullmatch(host)
+        is_other_pod = label != node.pod and topology.pod(label) is not None
+        if parts is not None and len(topology.expected) > 1:
+            is_other_pod |= parts.groups() != (node.pod, topology.namespace)
+        has_twin = any(other.name == node.name and other.address != node.address for other in nodes)
+        if is_other_pod and not has_twin:
+            message = f"to get its own address: {node.name} answers at {node.address}"
+            answer_of[node.pod] = UnavailableNode(message, node.address, Unavailability.MISPLACED)

@@ -1,0 +1,112 @@
+"""Finds files that no shard map names, with documents that no other copy is known to have.
+
+If a shard map names copies instead, their revisions are compared, unless purges explain why the
+file has more documents. These copies may never have had a document, because CouchDB creates missing
+files. But if a volume is younger than the database, the former one could have had its documents,
+and the file could be as old as the last move.
+
+If the database was deleted, the checkpoints tell whether another copy had everything. A file that
+is newer than the shard map has the documents of a database that the map has replaced. Databases
+that no node serves are left out: they are known to be unreadable.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from msgspec import Struct
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.comparison import Comparison, read_copy
+from couchdiscover.cluster.copies import Readings, pushed_seq, spread_sample
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.volumes import could_be_lost
+from couchdiscover.couch.shards import Copy, ShardFile, Transfer, count_copies
+
+
+class UnnamedFiles(Struct, frozen=True):
+    """``unshared`` and ``doubtful`` are as in ``Copies``. Other copies have everything that is in
+    the ``shared`` files, so these need not be read again."""
+
+    unshared: Mapping[ShardFile, bool] = {}
+    doubtful: frozenset[Copy] = frozenset()
+    shared: frozenset[Copy] = frozenset()
+
+
+def read_unnamed_files(
+    readers: Readers, comparison: Comparison, previous: UnnamedFiles, sample: int | None
+) -> UnnamedFiles:
+    """Reads and judges the files that no shard map names: at most ``sample``, or all."""
+    observation = readers.observation
+    running = observation.names_in_use | observation.listed
+    named_instead = {
+        copy: [other for other in observation.copies_near(copy.file) if other.node in running]
+        for copy in spread_sample(_candidates(observation), sample)
+        if copy not in previous.shared
+    }
+    copies = [*named_instead, *(other for others in named_instead.values() for other in others)]
+    readings = readers.ask_copies(copies, read_copy).values
+    read = {copy: others for copy, others in named_instead.items() if copy in readings}
+    transfers = [
+        Transfer(copy, other)
+        for copy, others in read.items()
+        for other in _to_compare(copy, others, readings)
+    ]
+    lacking = comparison.compare(readers, transfers)
+    pushed = _find_pushed(readers, [copy for copy, others in read.items() if not others], readings)
+
+    shared, unshared = {*previous.shared}, dict[ShardFile, bool]()
+    for copy, others in read.items():
+        complete = [
+            other for other in others if other in readings and Transfer(copy, other) not in lacking
+        ]
+        is_covered = count_copies(tuple(other.file.range for other in complete), copy.file.range)
+        if is_covered or copy in pushed or readings[copy].is_blank:
+            shared.add(copy)
+        elif readings.keys() >= {*others}:  # otherwise the next observation asks again
+            unshared[copy.file] = any(
+                not readings[other].is_blank or could_be_lost(observation, other)
+                for other in others
+            )
+    return UnnamedFiles(unshared, frozenset(named_instead.keys() - shared), frozenset(shared))
+
+
+def _candidates(observation: Observation) -> list[Copy]:
+    """Returns the unnamed files of databases that were deleted, or that available nodes serve."""
+
+    def is_served(database: str) -> bool:
+        shard_map = observation.maps.get(database)
+        return shard_map is not None and shard_map.count_copies(observation.names) > 0
+
+    return [
+        Copy(node.name, file)
+        for node in observation.nodes
+        for file in sorted(observation.unnamed[node.pod])
+        if file.database in observation.deleted or is_served(file.database)
+    ]
+
+
+def _to_compare(copy: Copy, others: Sequence[Copy], readings: Readings) -> list[Copy]:
+    """Returns the named copies whose purges do not explain why they could lack documents."""
+    own = readings[copy].counts
+    counts = {other: readings[other].counts for other in others if other in readings}
+    total = sum({other.file.range: sum(counts[other]) for other in counts}.values())
+
+    def has_more_purges(other: Copy) -> bool:
+        is_part = other.file.range != copy.file.range  # a part only counts its own purges
+        return counts[other].purges > (0 if is_part else own.purges)
+
+    return [other for other in counts if not has_more_purges(other) or sum(own) > total]
+
+
+def _find_pushed(readers: Readers, copies: Iterable[Copy], readings: Readings) -> set[Copy]:
+    """Returns the files of deleted or replaced databases that CouchDB had pushed completely."""
+    maps = readers.observation.maps
+    changes = readers.ask(
+        [
+            copy
+            for copy in copies
+            if copy.file.suffix <= maps.get(copy.file.database, copy.file).suffix
+        ],
+        lambda copy: copy.node,
+        lambda reader, copy: reader.file_revisions(copy.file, pushed_seq(readings[copy]), 1),
+    )
+    return {copy for copy, later in changes.values.items() if not later.revisions}

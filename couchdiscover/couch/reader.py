@@ -1,0 +1,439 @@
+"""Reads from CouchDB, with a method for each endpoint. No method changes data or settings."""
+
+import json as jsonlib
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from urllib.parse import quote, urlencode
+
+from msgspec import Struct, field
+
+from couchdiscover.couch.answers import (
+    SYNC_DOCUMENTS,
+    ActiveTask,
+    Changes,
+    Document,
+    DocumentWithHistory,
+    ErrorAnswer,
+    Membership,
+    MissingRevisions,
+    MoveNote,
+    Named,
+    NoAnswer,
+    Revisions,
+    Row,
+    Rows,
+    SetUp,
+    SetupState,
+    Shards,
+    SplitJobs,
+    System,
+    Up,
+    checkpoint_of,
+    marker_of,
+    plain,
+    shard_file_of,
+    shard_map_of,
+    traces_of,
+    valid_names,
+)
+from couchdiscover.couch.shards import (
+    Checkpoint,
+    FileInfo,
+    ShardFile,
+    ShardMap,
+    Trace,
+    VolumeMarker,
+)
+from couchdiscover.couch.wire import Connection, CouchAccess, Kind, Request, Server
+from couchdiscover.net.address import Address
+from couchdiscover.net.deadline import Deadline
+from couchdiscover.net.runtime import Runtime
+from couchdiscover.settings import DEFAULT_DATABASES
+
+PAGE = 500
+"""Documents to read at once. CouchDB 3.5.2 needed 0.2 s for so many shard maps on a busy
+machine."""
+
+FIRST_DOCUMENTS = 25
+"""Documents to read to find out whether a system database has any that CouchDB did not write."""
+
+OWN_DOCUMENTS = re.compile(
+    "_users/_design/_auth|_replicator/_design/_replicator|_global_changes/(created|updated|deleted):.*"
+)
+"""The documents that CouchDB itself writes to its system databases."""
+
+CHECKPOINTS = "include_docs=true&startkey=%22_local/purge-mem3-%22&endkey=%22_local/shard-sync-~%22"
+"""The query for a file's checkpoints: these names begin with ``purge-mem3-`` or ``shard-sync-``."""
+
+VOLUME_MARKER = "_local/couchdiscover"
+"""The ID of the volume marker, a local document in a node's own ``_dbs``."""
+
+LOCAL_FILES = {"_dbs", "_nodes", "_users", "_replicator", "_metadata"}
+"""Files of a node that are not shard copies (CouchDB's default.ini)."""
+
+
+MOVE_NOTE = "/_node/_local/_dbs/_local/couchdiscover-moves"
+"""The path of a node's ``MoveNote``."""
+
+
+class VolumeHistory(Struct, frozen=True):
+    """The volume marker if there is one, and the traces of internal replication, newest first."""
+
+    marker: VolumeMarker | None
+    traces: tuple[Trace, ...]
+
+
+class ChangedDocuments(Struct, frozen=True):
+    """The leaf revisions of documents, and the sequence of the last change among them."""
+
+    revisions: Revisions
+    last_seq: int
+
+
+class FileSettings(Struct, frozen=True):
+    """What internal replication does not bring to a copy: the security object, the limit of
+    revisions, and local documents by id, such as the checkpoints of clients."""
+
+    security: object
+    revs_limit: object
+    local_documents: Mapping[str, Document]
+
+
+class NodeReader:
+    """Reads from one node. Its methods raise ``CouchFailure``."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def _read(
+        self, path: str, kind: type[Kind], query: object = None, *, patient: bool = False
+    ) -> Kind:
+        """Returns the answer to a GET, or to a POST of a ``query`` that is too long for a URL."""
+        request = Request("GET" if query is None else "POST", path, query, patient)
+        return self._connection.fetch(request, kind)
+
+    # --- the connection ---
+
+    @property
+    def address(self) -> Address:
+        """The address of the node."""
+        return self._connection.address
+
+    @property
+    def version(self) -> str | None:
+        """CouchDB's version from the last answer, None if it is hidden or nothing was asked."""
+        return self._connection.version
+
+    @property
+    def server_time(self) -> float:
+        """The node's time at its last answer, in Unix seconds."""
+        return self._connection.server_time
+
+    def open_session(self) -> None:
+        """Logs in for all further requests. A node without a session secret would create one."""
+        self._connection.open_session()
+
+    def join_session(self, other: "NodeReader") -> None:
+        """Uses the session of another node for as long as this node accepts it."""
+        self._connection.join_session(other._connection)
+
+    # --- the node ---
+
+    def welcome(self) -> None:
+        """Reads the welcome message. A node without a UUID generates one for it."""
+        self._read("/", object)
+
+    def local_name(self) -> str:
+        """Returns the node name."""
+        path = "/_node/_local"
+        name = self._read(path, Named).name
+        if "@" not in name or not name.isprintable():
+            raise NoAnswer(f"GET {path} returned an invalid node name")
+        return name
+
+    def setup_state(self, databases: Collection[str] = DEFAULT_DATABASES) -> SetupState:
+        """Returns the state of the cluster set-up. It is finished only if this node can open
+        ``databases``."""
+        query = urlencode({"ensure_dbs_exist": jsonlib.dumps(sorted(databases))})
+        return self._read(f"/_cluster_setup?{query}", SetUp).state
+
+    def membership(self) -> Membership:
+        """Returns the connected nodes and the members, as this node knows them."""
+        path = "/_membership"
+        answer = self._read(path, Membership)
+        return Membership(valid_names(answer.connected, path), valid_names(answer.members, path))
+
+    def config(self) -> Mapping[str, Mapping[str, str]]:
+        """Returns the node's configuration by section and key. It contains secrets."""
+        path = "/_node/_local/_config"
+        sections = self._read(path, dict[str, dict[str, str]])
+        if not sections:  # otherwise couchdiscover would see missing settings, and set new ones
+            raise NoAnswer(f"GET {path} returned an empty configuration")
+        return sections
+
+    def connect_to(self, name: str) -> None:
+        """Makes this node connect to another node now. Raises CouchFailure if it cannot.
+
+        Measured with 3.5.2 and 3.3.3: it needs 0.06 s, 0.01 s if the other node is down, and 7 s if
+        the network drops packets.
+        """
+        path = f"/_node/{quote(name, safe='@')}/_config/cluster"
+        self._read(path, object, patient=True)
+
+    def map_versions(self, databases: Sequence[str]) -> dict[str, str]:
+        """Returns the revisions of these databases' shard maps, "" for unknown ones."""
+        rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": databases}).rows
+        return {row.id: row.value.get("rev", "") for row in rows}
+
+    def shard_maps(self) -> dict[str, ShardMap]:
+        """Returns this node's shard maps by database."""
+        documents = self.rows_of("/_node/_local/_dbs")
+        return {row.id: shard_map_of(row.doc) for row in documents if row.doc}
+
+    def rows_of(self, database: str) -> Iterator[Row]:
+        """Yields the documents at a database's path with their conflicts, except design documents.
+        Some come twice."""
+        query = {"include_docs": "true", "conflicts": "true", "limit": PAGE}
+        while True:
+            rows = self._read(f"{database}/_all_docs?{urlencode(query)}", Rows).rows
+            yield from (row for row in rows if not row.id.startswith("_design/"))
+            if len(rows) < PAGE:
+                return
+            # Without "skip": the last document could be deleted now, and the next one be skipped.
+            query["startkey"] = jsonlib.dumps(rows[-1].id)
+
+    def up(self) -> str:
+        """Returns the status from ``/_up``: ``ok``, or why the node should not get requests."""
+        try:
+            return plain(self._read("/_up", Up).status, 64)
+        except ErrorAnswer as failure:
+            if failure.status != 404:
+                raise
+            return failure.reason or "not up"
+
+    # --- the volume ---
+
+    def files(self) -> frozenset[ShardFile]:
+        """Returns all shard files on the node's volume, also those that are in no shard map."""
+        path = "/_node/_local/_all_dbs"
+        paths = valid_names(self._read(path, list[str], patient=True), path)
+        if not paths:  # every node has _dbs
+            raise NoAnswer(f"GET {path} returned no file")
+        return frozenset(map(shard_file_of, paths - LOCAL_FILES))
+
+    def dbs_info(self, name: str = "_local") -> FileInfo:
+        """Returns UUID and counts of the ``_dbs`` of this node, or of the connected node
+        ``name``."""
+        return self._read(f"/_node/{quote(name, safe='@')}/_dbs", FileInfo)
+
+    def volume_history(self) -> VolumeHistory:
+        """Returns what the volume says about the node to which it belongs."""
+        documents = self._read("/_node/_local/_dbs/_local_docs?include_docs=true", Rows).documents
+        markers = (
+            marker_of(document) for document in documents if document.get("_id") == VOLUME_MARKER
+        )
+        traces = {trace for document in documents for trace in traces_of(document)}
+        newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
+        return VolumeHistory(next(markers, None), tuple(newest))
+
+    def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:
+        """Returns the documents of shard maps by database, with their conflicts, without those of
+        deleted databases."""
+        path = "/_node/_local/_dbs/_all_docs?include_docs=true&conflicts=true"
+        rows = self._read(path, Rows, {"keys": list(databases)}).rows
+        return {row.id: row.doc for row in rows if row.doc}
+
+    def deleted_databases(self, databases: Collection[str]) -> frozenset[str]:
+        """Returns those of these databases whose shard maps were deleted. CouchDB remembers it."""
+        rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": sorted(databases)}).rows
+        return frozenset(row.id for row in rows if row.id and row.value.get("deleted"))
+
+    def node_documents(self) -> dict[str, Document]:
+        """Returns the documents in this node's ``_nodes`` by node name."""
+        return {row.id: row.doc for row in self.rows_of("/_node/_local/_nodes") if row.doc}
+
+    def holds_documents(self, database: str, file: ShardFile | None = None) -> bool:
+        """Whether a system database, or a file of it on this node, has documents that CouchDB did
+        not write itself."""
+        path = path_of(file) if file else f"/{database}"
+        rows = self._read(f"{path}/_all_docs?limit={FIRST_DOCUMENTS}", Rows).rows
+        ids = [f"{database}/{row.id}" for row in rows]
+        return len(ids) >= FIRST_DOCUMENTS or not all(map(OWN_DOCUMENTS.fullmatch, ids))
+
+    def checkpoints(self, file: ShardFile) -> dict[str, Checkpoint]:
+        """Returns the checkpoints of internal replication in a file, by document id."""
+        return {
+            row.id: checkpoint
+            for row in self._read(f"{path_of(file)}/_local_docs?{CHECKPOINTS}", Rows).rows
+            if (checkpoint := checkpoint_of(row.id, row.doc)) is not None
+        }
+
+    def file_revisions(self, file: ShardFile, seq: int, limit: int) -> ChangedDocuments:
+        """Returns the documents that changed after a sequence. Purges and settings do not count as
+        changes."""
+        path = f"{path_of(file)}/_changes?since={seq}&limit={limit}&style=all_docs"
+        rows = self._read(path, Changes).results
+        revisions = {row.id: [change.rev for change in row.changes] for row in rows}
+        return ChangedDocuments(revisions, max((row.seq for row in rows), default=seq))
+
+    def file_lacks(self, file: ShardFile, revisions: Revisions) -> Revisions:
+        """Returns the revisions that a file on this node does not have. Both are by document id."""
+        answer = self._read(f"{path_of(file)}/_revs_diff", dict[str, MissingRevisions], revisions)
+        return {document: difference.missing for document, difference in answer.items()}
+
+    def file_info(self, file: ShardFile) -> FileInfo:
+        """Returns UUID and counts of a file on this node. Raises ErrorAnswer with status 404 if it
+        does not exist."""
+        return self._read(path_of(file), FileInfo)
+
+    def file_settings(self, file: ShardFile) -> FileSettings:
+        """Returns the settings of a file on this node."""
+        return FileSettings(
+            self._read(f"{path_of(file)}/_security", object),
+            self._read(f"{path_of(file)}/_revs_limit", object),
+            self.local_documents(file),
+        )
+
+    def local_documents(self, file: ShardFile) -> dict[str, Document]:
+        """Returns the local documents in a file by id, except CouchDB's own."""
+        rows = self._read(f"{path_of(file)}/_local_docs?include_docs=true", Rows)
+        return {
+            str(document.get("_id")): document
+            for document in rows.documents
+            if not str(document.get("_id")).startswith(SYNC_DOCUMENTS)
+        }
+
+    def file_documents_at(
+        self, file: ShardFile, revisions: Mapping[str, Sequence[str]]
+    ) -> list[Document]:
+        """Returns these revisions of documents in a file, with their history and attachments."""
+        documents = []
+        for name, names in revisions.items():
+            # CouchDB redirects requests for design documents with an encoded slash.
+            path = f"{path_of(file)}/{re.sub('^_design%2F', '_design/', quote(name, safe=''))}"
+            for revision in names:
+                query = f"rev={revision}&revs=true&attachments=true"
+                documents.append(self._read(f"{path}?{query}", Document))
+        return documents
+
+    def is_deleted(self, database: str, name: str) -> bool:
+        """Whether a document in this node's ``_nodes`` or ``_dbs`` was deleted."""
+        try:
+            self._read(f"/_node/_local/{database}/{quote(name, safe='@')}", object)
+        except ErrorAnswer as failure:
+            if failure.status != 404:
+                raise
+            return failure.reason == "deleted"
+        return False
+
+    def map_revisions(self, databases: set[str]) -> dict[str, set[str]]:
+        """Returns the last revisions of these shard maps, also deleted ones and conflicts."""
+        path = "/_node/_local/_dbs/_changes?filter=_doc_ids&style=all_docs"
+        rows = self._read(path, Changes, {"doc_ids": list(databases)}).results
+        return {row.id: {change.rev for change in row.changes} for row in rows}
+
+    def deleted_revision(self, database: str, revision: str) -> str | None:
+        """Returns the revision of a shard map that a deletion has replaced, None if ``revision``
+        is not a deletion."""
+        query = urlencode({"rev": revision, "revs": "true"})
+        path = f"/_node/_local/_dbs/{quote(database, safe='')}?{query}"
+        document = self._read(path, DocumentWithHistory)
+        earlier = document.history.ids[1:]
+        return (
+            f"{document.history.start - 1}-{earlier[0]}" if document.deleted and earlier else None
+        )
+
+    def move_note(self) -> MoveNote | None:
+        """Returns when a shard map last named fewer copies on this node, None if not known."""
+        try:
+            return self._read(MOVE_NOTE, MoveNote)
+        except ErrorAnswer as failure:
+            if failure.status != 404:
+                raise
+            return None
+
+    def local_document(self, path: str) -> Document:
+        """Returns the local document at a path. Raises ErrorAnswer with 404 if there is none."""
+        return self._read(path, Document)
+
+    def local_document_ids(self, database: str, prefix: str) -> list[str]:
+        """Returns the ids with this prefix of the local documents at a database's path."""
+        query = urlencode({"startkey": f'"{prefix}"', "endkey": f'"{prefix}~"'})
+        rows = self._read(f"{database}/_local_docs?{query}", Rows).rows
+        return [row.id for row in rows if row.id.startswith(prefix)]
+
+    # --- the cluster, through this node ---
+
+    def shards(self, database: str) -> dict[str, list[str]]:
+        """Returns the sorted node names by range that this node presently uses for a database."""
+        answer = self._read(f"/{quote(database, safe='')}/_shards", Shards)
+        return {range_: sorted(names) for range_, names in answer.shards.items()}
+
+    def purge_limit(self, database: str) -> int:
+        """Returns the number of purges that CouchDB remembers for copies that missed them."""
+        return self._read(f"/{quote(database, safe='')}/_purged_infos_limit", int)
+
+    def has_indexes(self, database: str) -> bool:
+        """Whether a design document of this database has indexes for CouchDB to build."""
+        query = {"startkey": '"_design/"', "endkey": '"_design0"', "include_docs": "true"}
+        rows = self._read(f"/{quote(database, safe='')}/_all_docs?{urlencode(query)}", Rows)
+        return any({"views", "indexes", "nouveau"} & document.keys() for document in rows.documents)
+
+    def split_jobs(self) -> dict[str, str]:
+        """Returns the databases for which CouchDB has not finished splitting shards, each with the
+        state and the id of a job."""
+        return {
+            shard_file_of(job.source).database: f"{job.job_state}, job {job.id}"
+            for job in self._read("/_reshard/jobs", SplitJobs).jobs
+            if job.job_state != "completed"
+        }
+
+    def active_tasks(self) -> list[ActiveTask]:
+        """Returns what all nodes are doing in the background."""
+        return self._read("/_active_tasks", list[ActiveTask])
+
+    def uptime(self) -> float:
+        """Returns the seconds since the node started."""
+        return self._read("/_node/_local/_system", System).uptime
+
+
+def path_of(file: ShardFile) -> str:
+    """Returns the path of a shard file in a node's own interface."""
+    return f"/_node/_local/{quote(file.path, safe='')}"
+
+
+class ReaderPool(Struct):
+    """The connections to all nodes."""
+
+    access: CouchAccess
+    deadline: Deadline
+    runtime: Runtime
+    _readers: dict[Server, NodeReader] = field(default_factory=dict)
+
+    @property
+    def patience(self) -> float:
+        """The maximum time in seconds to wait for a thread that sends requests to a node."""
+        return self.deadline.cap(6 * self.access.request_timeout)
+
+    def reader(self, server: Server) -> NodeReader:
+        """Returns the reader for one address of a pod."""
+        if server not in self._readers:
+            connection = Connection(server, self.access, self.deadline, self.runtime.transport)
+            self._readers[server] = NodeReader(connection)
+        return self._readers[server]
+
+    def share_session(self, source: NodeReader) -> None:
+        """Uses the session of one node for all nodes. That works after finishing the cluster
+        through this node, which copies its secret and password hash, and saves 90 ms of CPU per
+        node."""
+        for reader in list(self._readers.values()):
+            reader.join_session(source)
+
+    def forget(self, pod: str) -> None:
+        """Removes a pod's connections, which a blocked thread may still use."""
+        known = list(self._readers.items())
+        self._readers = {server: reader for server, reader in known if server.pod != pod}
+
+    def with_deadline(self, deadline: Deadline) -> "ReaderPool":
+        """Returns new connections, for requests that may go beyond the deadline of the run."""
+        return ReaderPool(self.access, deadline, self.runtime)

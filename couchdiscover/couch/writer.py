@@ -1,0 +1,215 @@
+"""Writes to CouchDB, with a method for each endpoint.
+
+Only the modules ``apply`` may import this one, and the lease and the write test. An import contract
+in pyproject.toml checks this.
+"""
+
+import time
+from collections.abc import Mapping, Sequence
+from urllib.parse import quote, urlencode
+
+from msgspec import to_builtins
+
+from couchdiscover.couch.answers import (
+    MARKER_FORMAT,
+    CouchFailure,
+    Document,
+    ErrorAnswer,
+    MoveNote,
+    Written,
+    plain,
+)
+from couchdiscover.couch.reader import MOVE_NOTE, VOLUME_MARKER, FileSettings, NodeReader, path_of
+from couchdiscover.couch.sessions import expiring_session
+from couchdiscover.couch.shards import Copy, ShardFile, VolumeMarker
+from couchdiscover.couch.wire import Request
+
+LOGIN_SECONDS = 5
+"""Seconds for which the login of a dangerous request is valid. A paused process cannot know that
+its lease has expired (``move/lease.py``), so CouchDB must refuse such a request if it is late."""
+
+
+class NodeWriter(NodeReader):
+    """Reads from and writes to one node, over the connection of a reader.
+
+    Its methods raise ``CouchFailure``. Only the next observation shows the effect of a write.
+    """
+
+    def __init__(self, reader: NodeReader) -> None:
+        super().__init__(reader._connection)
+
+    def _write(self, method: str, path: str, body: object = None, *, ignore: int = 0) -> None:
+        """Sends a write. An error with the status ``ignore`` means that nothing was left to do."""
+        try:
+            self._connection.send(Request(method, path, body))
+        except ErrorAnswer as failure:
+            if failure.status != ignore:
+                raise
+
+    def _expiring_login(self) -> Mapping[str, str]:
+        """Returns the headers of a login that this node refuses after ``LOGIN_SECONDS``."""
+        config, user = self.config(), self._connection.user
+        session = expiring_session(config, user, self.server_time, LOGIN_SECONDS)
+        self._connection.hide(session)
+        return {"Cookie": f"AuthSession={session}"}
+
+    # --- the node ---
+
+    def set_up(self, action: str, **arguments: object) -> None:
+        """Does a part of the cluster set-up.
+
+        ``enable_cluster`` makes the node listen on ``bind_address``, which other nodes can reach,
+        and sets ``[cluster] n`` to ``node_count``, but at most 3. ``enable_single_node`` sets the
+        node up as a cluster of one node, and ignores ``node_count``. ``finish_cluster`` creates the
+        system databases, and copies this node's shared settings to all members.
+
+        The request contains no administrator, because one exists. Otherwise CouchDB would hash the
+        password again, and the hash would differ from those of the other nodes.
+        """
+        body = {"action": action, **arguments}
+        self._connection.send(Request("POST", "/_cluster_setup", body, patient=True))
+
+    def set_config(self, section: str, key: str, value: str, *, persist: bool = True) -> None:
+        """Sets a value in the node's configuration. Without ``persist`` it is lost at a restart."""
+        path = f"/_node/_local/_config/{quote(section, safe='')}/{quote(key, safe='')}"
+        self._connection.hide(value)
+        headers = {} if persist else {"X-Couch-Persist": "false"}
+        self._connection.send(Request("PUT", path, value, headers=headers))
+
+    def restart(self) -> None:
+        """Restarts CouchDB on this node, which ends all of its requests. Takes some ten seconds."""
+        self._write("POST", "/_node/_local/_restart")
+
+    def put_marker(self, marker: VolumeMarker) -> None:
+        """Writes or replaces the marker on this node's volume."""
+        document = {"format": MARKER_FORMAT, **to_builtins(marker)}
+        self._write("PUT", f"/_node/_local/_dbs/{VOLUME_MARKER}", document)
+
+    def put_move_note(self) -> None:
+        """Notes that a shard map names fewer copies on this node from now on."""
+        self._write("PUT", MOVE_NOTE, to_builtins(MoveNote(self.uptime(), time.time())))
+
+    # --- members ---
+
+    def add_member(self, name: str, document: Document) -> None:
+        """Adds a node to this node's cluster.
+
+        ``document`` is the new node's own document about itself, which may have a ``zone``. Usually
+        an empty document is enough: internal replication replaces it by the node's own one without
+        a conflict (CouchDB's source, src/mem3/src/mem3_nodes.erl). If the document was deleted
+        here, the new one wins over the node's own, so it must have the same content, except
+        ``decom``.
+        """
+        content = {
+            key: value
+            for key, value in document.items()
+            if not key.startswith("_") and key != "decom"
+        }
+        self.put_member(name, content if content and self.is_deleted("_nodes", name) else {})
+
+    def put_member(self, name: str, document: Document) -> None:
+        """Writes the document of a member, with keys such as ``zone``."""
+        self._write("PUT", f"/_node/_local/_nodes/{quote(name, safe='@')}", document)
+
+    def delete_member(self, name: str, revision: str) -> None:
+        """Deletes a revision of the document of a member."""
+        self._write("DELETE", f"/_node/_local/_nodes/{quote(name, safe='@')}?rev={revision}")
+
+    # --- databases and shard maps ---
+
+    def create_database(self, name: str) -> None:
+        """Creates a database."""
+        self._write("PUT", f"/{quote(name, safe='')}")
+
+    def sync_shards(self, database: str) -> None:
+        """Starts the internal replication between all copies of a database, and does not wait for
+        it. Ignores a deleted database."""
+        self._write("POST", f"/{quote(database, safe='')}/_sync_shards", ignore=404)
+
+    def set_purge_limit(self, database: str, limit: int) -> None:
+        """Sets the number of purges that all copies remember. CouchDB returns 500 while a shard map
+        contains a node that does not exist."""
+        self._write("PUT", f"/{quote(database, safe='')}/_purged_infos_limit", limit)
+
+    def put_maps(self, documents: Sequence[Document]) -> None:
+        """Updates shard maps. Their documents contain the present revisions. Raises CouchFailure if
+        an update fails."""
+        path, body = "/_node/_local/_dbs/_bulk_docs", {"docs": list(documents)}
+        for row in self._connection.fetch(Request("POST", path, body, patient=True), list[Written]):
+            if row.error:
+                raise CouchFailure(
+                    f"failed to update the shard map of {row.id}: {plain(row.error, 80)}"
+                )
+
+    def delete_map(self, database: str, revision: str) -> None:
+        """Deletes a revision of a shard map."""
+        path = f"/_node/_local/_dbs/{quote(database, safe='')}"
+        self._write("DELETE", f"{path}?{urlencode({'rev': revision})}")
+
+    def put_local_document(self, path: str, document: Document) -> None:
+        """Writes a local document, which CouchDB never replicates."""
+        self._write("PUT", path, document)
+
+    def delete_local_document(self, path: str, revision: str = "") -> None:
+        """Deletes a local document if it exists. CouchDB keeps no trace of it."""
+        self._write("DELETE", f"{path}?rev={revision}" if revision else path, ignore=404)
+
+    # --- shard files on this node ---
+
+    def create_file(self, file: ShardFile) -> None:
+        """Creates an empty file, unless it exists."""
+        self._write("PUT", path_of(file), ignore=412)
+
+    def delete_empty_file(self, file: ShardFile) -> None:
+        """Deletes a shard file of an empty database, which no shard map names any more."""
+        self._write("DELETE", path_of(file))
+
+    def delete_file(self, copy: Copy) -> None:
+        """Deletes a file. The path names its node: another node could have this address by now."""
+        path = f"/_node/{quote(copy.node, safe='@')}/{quote(copy.file.path, safe='')}"
+        self._connection.send(Request("DELETE", path, headers=self._expiring_login()))
+
+    def put_revisions(self, file: ShardFile, documents: Sequence[Document]) -> bool:
+        """Writes documents to a file with the revisions that they have. Returns whether CouchDB has
+        accepted all of them."""
+        if not documents:
+            return True
+        path, body = f"{path_of(file)}/_bulk_docs", {"docs": list(documents), "new_edits": False}
+        login = self._expiring_login()  # purged documents must not come back
+        refused = self._connection.send(Request("POST", path, body, patient=True, headers=login))
+        return not refused.content
+
+    def put_file_settings(
+        self, file: ShardFile, wanted: FileSettings, present: FileSettings
+    ) -> None:
+        """Gives a file the settings of another one."""
+        login = self._expiring_login()
+
+        def send(method: str, name: str, body: object) -> None:
+            self._connection.send(Request(method, f"{path_of(file)}/{name}", body, headers=login))
+
+        if present.security != wanted.security:
+            send("PUT", "_security", wanted.security)
+        if present.revs_limit != wanted.revs_limit:
+            send("PUT", "_revs_limit", wanted.revs_limit)
+        if documents := _local_changes(wanted.local_documents, present.local_documents):
+            send("POST", "_bulk_docs", {"docs": documents})
+
+
+def _local_changes(
+    wanted: Mapping[str, Document], present: Mapping[str, Document]
+) -> list[Document]:
+    """Returns the writes after which a file has the wanted local documents.
+
+    CouchDB only counts the revisions of local documents, and does not compare them. So each is
+    written with the revision before its own.
+    """
+    documents = list[Document]()
+    for name, document in wanted.items():
+        if present.get(name) != document:
+            number = int(str(document["_rev"]).rpartition("-")[2])
+            documents.append({**document, "_rev": f"0-{number - 1}"})
+    for name, document in present.items():
+        if name not in wanted:
+            documents.append({"_id": name, "_rev": document["_rev"], "_deleted": True})
+    return documents

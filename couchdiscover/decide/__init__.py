@@ -1,1 +1,0 @@
-"""The decision: pure functions from frozen values to frozen values, without I/O."""

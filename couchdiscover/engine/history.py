@@ -1,0 +1,66 @@
+"""What a run has seen and done. The report at its end is made from this."""
+
+import math
+from collections.abc import Iterator, Sequence
+
+from msgspec import Struct
+
+from couchdiscover.cluster.nodes import host_of
+from couchdiscover.cluster.observation import Memory, Observation
+from couchdiscover.cluster.problems import FoundProblem
+from couchdiscover.engine.steps import Step
+from couchdiscover.kube.topology import Topology
+
+
+class Attempts(Struct, frozen=True):
+    """How often a step was tried, when last (seconds on the program's clock), why the last try
+    failed, and whether any try has changed something."""
+
+    count: int = 0
+    last_at: float = -math.inf
+    failure: str = ""
+    changed: bool = False
+
+
+class History(Struct):
+    """What a run has seen and done. What is not known yet is None."""
+
+    command: str | None
+    """The command's name, None if the command line is invalid."""
+    namespace: str | None = None
+    statefulset: str | None = None
+    topology: Topology | None = None
+    observation: Observation | None = None
+    """The last complete one."""
+    memory: Memory = Memory()
+    problems: Sequence[FoundProblem] = ()
+    """What ``check`` has found."""
+    planned: Sequence[Step] = ()
+    """The steps of a dry run."""
+    attempts: dict[Step, Attempts] = {}
+    """The steps that were tried, the last one at the end."""
+    warnings: list[str] = []
+
+    @property
+    def completed(self) -> list[Step]:
+        """The steps that have changed something."""
+        return [step for step, attempts in self.attempts.items() if attempts.changed]
+
+    def public_names(self) -> Iterator[str]:
+        """Yields names that are certainly not secret, for ``Redactor``: Kubernetes has them.
+
+        Node names come from CouchDB, which may answer anything. So they count only if their host is
+        that of a pod.
+        """
+        yield self.namespace or ""
+        yield self.statefulset or ""
+        if self.topology is None:
+            return
+        yield from (self.topology.service, *self.topology.excess_pods)
+        hosts = set[str]()
+        for pod in self.topology.expected:
+            hosts |= {pod.name, pod.host_name, *(address.host for address in pod.addresses)}
+            yield from (pod.host_name.partition(".")[2], *map(str, pod.addresses))
+        yield from hosts
+        names = self.observation.names if self.observation is not None else ()
+        yield from (name for name in names if host_of(name) in hosts)

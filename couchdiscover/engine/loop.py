@@ -1,0 +1,439 @@
+"""The two ways to run a command: ``inspect`` describes the present state, ``converge`` changes it.
+
+Both observe, ask the planner for a verdict, and repeat. A run can be stopped at any time: the next
+one continues from what it observes.
+
+**When a command gives up.** Only this module changes the deadline. ``converge`` gives up after
+``--timeout`` without progress (``_Patience``), and on a step that has no effect ``TRIES`` times.
+``inspect`` ends as soon as two observations agree.
+"""
+
+import math
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Generic
+
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Unavailability
+from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.engine.history import Attempts
+from couchdiscover.engine.planner import Applier, OwnStep, Pending, Planner
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome, Step
+from couchdiscover.engine.verdicts import (
+    Apply,
+    Confirm,
+    Done,
+    Refuse,
+    Remaining,
+    Unit,
+    Verdict,
+    Wait,
+    unconfirmed,
+)
+from couchdiscover.errors import Incomplete, NotReadyYet, TimedOut
+from couchdiscover.kube.client import DeniedForNow
+from couchdiscover.output.listing import counted, first_of
+from couchdiscover.output.log import LOGGER
+from couchdiscover.output.progress import Progress
+from couchdiscover.settings import CommandName, Via
+
+OBSERVATION_PAUSE = (0.25, 0.45)
+"""The shortest and longest pause between two observations, in seconds: short enough to see a new
+node within 0.3 s, long enough to send at most three requests per second to an unavailable one. It
+is random, so that pods do not send their requests at the same moments."""
+
+SPREAD_SECONDS = 2.0
+"""Seconds in which CouchDB's nodes learn what one of them knows, also on busy machines."""
+
+RETRY_SECONDS = 2.0
+"""Seconds to wait after a request to CouchDB has failed."""
+
+CONFIRMATION_SECONDS = 30.0
+"""Seconds after which a command without a deadline ends, although its observations still differ."""
+
+EFFECT_SECONDS = 1.5
+"""Seconds in which the effect of a step becomes visible."""
+
+SHORTEST_POLL, LONGEST_POLL = 0.1, 5.0
+"""Seconds between two questions of an applier. The pause grows to a twentieth of the wait."""
+
+REPEAT_SECONDS = 60.0
+"""Seconds after which the log says again what the run waits for."""
+
+TRIES = 3
+"""After this many tries without a visible change, the command gives up on a step."""
+
+STEP_LINES = 10
+"""Steps of one kind that get a line each in the log."""
+
+OUTSIDE = (
+    "No pod answers. Outside the Kubernetes cluster, `plan` and `check` need --via api-proxy, and "
+    "the other commands run in a Job."
+)
+
+
+def inspect(session: Session, planner: Planner[OwnStep]) -> str:
+    """Describes the present state in a sentence. It cannot write.
+
+    Raises Incomplete if anything is left to do or to wait for, and the other errors in ``errors``.
+    """
+    previous: Wait | None = None
+    while True:
+        verdict = _ask_planner(session, planner)
+        session.warn([OUTSIDE] if _seems_outside(session) else [])
+        match verdict:
+            case Done() | Refuse():
+                return _end(session, verdict)
+            case Confirm():
+                _confirm(session, verdict)
+            case Apply():
+                _report_plan(session, verdict)
+            case Wait() if verdict.planned is not None:
+                _report_plan(session, verdict.planned)
+            case Wait():
+                if _is_same(verdict, previous) or session.elapsed > CONFIRMATION_SECONDS:
+                    starts = "The cluster is not ready. Expected", "The cluster is not ready:"
+                    raise Incomplete(f"{verdict.describe(*starts, _known_cause(session))}.")
+                previous = verdict
+                session.deadline.sleep(SPREAD_SECONDS)
+
+
+def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnStep]) -> str:
+    """Applies steps and waits until nothing is left. Returns the result in a sentence.
+
+    Raises the errors in ``errors``.
+    """
+    patience = _Patience(session)
+    steps = _StepRunner(session, planner, applier, patience)
+    while True:
+        verdict = _ask_planner(session, planner)
+        if isinstance(verdict, Apply):
+            verdict = steps.reason_to_wait(verdict.steps) or verdict
+        if isinstance(verdict, Wait) and patience.is_over(verdict):
+            verdict = patience.give_up(planner, verdict)
+        match verdict:
+            case Apply():
+                steps.apply(verdict)
+            case Wait():
+                patience.wait(verdict)
+            case Confirm():
+                _confirm(session, verdict)
+            case Done() | Refuse():
+                message = _end(session, verdict)
+                steps.close(verdict.closing if isinstance(verdict, Done) else ())
+                return message
+
+
+# --- what both ways share ---
+
+
+def _ask_planner(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep]:
+    """Observes, and returns the planner's verdict. What cannot be read now is a reason to wait."""
+    try:
+        if session.history.topology is None:
+            _announce(session, planner)
+        observation = session.observe(planner.depth)
+        verdict = planner.plan(observation)
+        if isinstance(verdict, Apply) and session.pods_changed(observation):
+            return Wait(reason="The pods of the StatefulSet have changed.", pause=0)
+    except NotReadyYet as missing:
+        if isinstance(missing, DeniedForNow) and session.deadline.passed:
+            return Refuse(missing.denial)
+        return Wait(reason=str(missing), pause=missing.retry_after)
+    except CouchFailure as failure:
+        return Wait(reason=str(failure), pause=RETRY_SECONDS)
+    return verdict
+
+
+def _announce(session: Session, planner: Planner[OwnStep]) -> None:
+    topology = session.topology()
+    statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
+    LOGGER.info(planner.announce(counted(len(topology.expected), "node"), statefulset))
+
+
+def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
+    session.warn(verdict.warnings)
+    if isinstance(verdict, Refuse):
+        raise verdict.error
+    return verdict.message
+
+
+def _confirm(session: Session, verdict: Confirm) -> None:
+    """Notes the doubts, and pauses. Raises TimedOut if there is no time for another observation."""
+    deadline = session.deadline
+    if deadline.passed if deadline.allows_waiting else session.elapsed > CONFIRMATION_SECONDS:
+        raise TimedOut(
+            "Timed out before a second check could confirm the result. Run the command again."
+        )
+    session.history.memory = replace(session.history.memory, doubts=verdict.doubts)
+    deadline.sleep(SPREAD_SECONDS)
+
+
+def _is_same(wait: Wait, other: Wait | None) -> bool:
+    return other is not None and (wait.pods, wait.reason) == (other.pods, other.reason)
+
+
+def _known_cause(session: Session) -> str | None:
+    """Returns why the pods cannot start or have no DNS names, None if nothing is known."""
+    observation = session.history.observation
+    return observation.topology.service_problem if observation else None
+
+
+# --- inspect ---
+
+
+def _report_plan(session: Session, plan: Apply[Step]) -> None:
+    """Records the planned steps and raises Incomplete. But if nodes are unavailable, their answers
+    could change the plan. Then it first returns for a second observation."""
+    history = session.history
+    if history.observation and (
+        verdict := unconfirmed(history.observation, history.observation.unavailable)
+    ):
+        _confirm(session, verdict)
+        return
+    session.warn(plan.warnings)
+    history.planned = [*plan.steps, *plan.later]
+    actions = first_of([step.describe().action for step in history.planned], ", ", shown=1)
+    command = CommandName.RUN if history.command == CommandName.PLAN else history.command
+    raise Incomplete(f"Changes needed: {actions}. Run `couchdiscover {command}`.")
+
+
+def _seems_outside(session: Session) -> bool:
+    """Whether no pod answers, and this process runs outside of Kubernetes."""
+    observation, settings = session.history.observation, session.settings
+    if observation is None or observation.nodes or settings.via is not Via.DIRECT:
+        return False
+    causes = {node.kind for node in observation.unavailable.values()}
+    in_kubernetes = "KUBERNETES_SERVICE_HOST" in settings.environment
+    return causes == {Unavailability.NO_ANSWER} and not in_kubernetes
+
+
+# --- converge ---
+
+
+class _Patience:
+    """Waits, and owns the deadline. The deadline starts again with each progress:
+
+    * a step succeeds whose class has ``is_progress``,
+    * an amount that remains (``Remaining``) reaches a new minimum since the last such step,
+    * the same happens in the wait of an applier (``Pending``), unless this wait is within another
+      one, or follows a failed step. Work that is repeated must time out.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._lowest = dict[Unit, float]()
+        self._has_failed = False
+        self._is_waiting = False
+        self._last_wait: Wait | None = None
+        self._logged_at = -math.inf
+        self._most_copies = 0
+        self._restart_deadline()
+
+    def _restart_deadline(self) -> None:
+        self._session.deadline.restart(self._session.settings.timeout)
+
+    # progress
+
+    def note(self, remaining: Remaining) -> None:
+        if remaining.amount < self._lowest.get(remaining.unit, math.inf):
+            self._lowest[remaining.unit] = remaining.amount
+            self._restart_deadline()
+
+    def note_outcome(self, outcome: Outcome) -> None:
+        self._last_wait = None
+        if outcome.failure:
+            if not self._has_failed:  # for the first retry, a countdown may begin again
+                self._lowest.pop(Unit.SECONDS, None)
+            self._has_failed = True
+        elif outcome.step.is_progress:
+            self._has_failed = False
+            self._lowest.clear()
+            self._restart_deadline()
+
+    def _note_refill(self) -> None:
+        """Every command waits for as long as CouchDB completes more shard copies."""
+        observation = self._session.history.observation
+        left = len(observation.copies.incomplete) if observation else 0
+        self._most_copies = total = max(self._most_copies, left)
+        if left:
+            self.note(Remaining(left, Unit.COPIES))
+            progress = Progress("Refilling", total - left, total, "shard copies")
+            self._session.progress.show(progress)
+
+    # waiting between two observations
+
+    def is_over(self, wait: Wait) -> bool:
+        """Notes the progress that a wait shows, and returns whether the deadline has passed."""
+        self._note_refill()
+        if wait.remaining is not None:
+            self.note(wait.remaining)
+        return self._session.deadline.passed
+
+    def wait(self, wait: Wait) -> None:
+        self._session.warn(wait.warnings)
+        self._log(wait)
+        pause = random.uniform(*OBSERVATION_PAUSE) if wait.pause is None else wait.pause  # noqa: S311
+        self._session.deadline.sleep(min(pause, self._session.settings.timeout / 2))
+
+    def give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
+        # The deadline has cut the last observation short, so the wait before it has the reason.
+        wait = self._last_wait or wait
+        return planner.at_timeout(wait) or Refuse(self._timed_out(wait), wait.warnings)
+
+    def _timed_out(self, wait: Wait) -> TimedOut:
+        text = wait.describe("Timed out waiting for", "Timed out:", _known_cause(self._session))
+        return TimedOut(f"{text}. {wait.advice}".rstrip())
+
+    def _log(self, wait: Wait) -> None:
+        """Logs a new wait. One that only counts down is repeated once a minute."""
+        last, now = self._last_wait, self._session.runtime.clock.now()
+        counts_down = (
+            last
+            and last.remaining
+            and wait.remaining
+            and last.remaining.unit is wait.remaining.unit
+        )
+        if not (counts_down or _is_same(wait, last)) or now - self._logged_at >= REPEAT_SECONDS:
+            LOGGER.info(wait.describe("Waiting for", "Waiting:"))
+            self._logged_at = now
+        self._last_wait = wait
+
+    # waiting within a step
+
+    def until_done(self, poll: Callable[[], Pending | None]) -> None:
+        is_inner, self._is_waiting = self._is_waiting, True
+        try:
+            self._poll(poll, counts_as_progress=not is_inner and not self._has_failed)
+        finally:
+            self._is_waiting = is_inner
+
+    def _poll(self, poll: Callable[[], Pending | None], *, counts_as_progress: bool) -> None:
+        clock, deadline = self._session.runtime.clock, self._session.deadline
+        started, lowest = clock.now(), math.inf
+        pending: Pending | None = None
+        while True:
+            if deadline.passed and pending is not None:
+                raise self._timed_out(Wait(pending.pods))
+            pending = poll()
+            amount = -math.inf if pending is None else pending.amount
+            if counts_as_progress and amount < lowest:
+                lowest = amount
+                self._restart_deadline()
+            if pending is None:
+                return
+            waited = clock.now() - started
+            if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
+                self._log(Wait(pending.pods))
+            clock.sleep(min(LONGEST_POLL, max(SHORTEST_POLL, waited / 20)))
+
+
+class _StepRunner(Generic[OwnStep]):
+    """Applies steps, and records their outcomes."""
+
+    def __init__(
+        self,
+        session: Session,
+        planner: Planner[OwnStep],
+        applier: Applier[OwnStep],
+        patience: _Patience,
+    ) -> None:
+        self._session = session
+        self._planner = planner
+        self._applier = applier
+        self._patience = patience
+        self._attempts = session.history.attempts
+        self._log_lines = Counter[str]()
+
+    def reason_to_wait(self, steps: Sequence[Step]) -> Wait | None:
+        """Returns why a stage cannot be applied (again) now, None if one of its steps is due.
+
+        Raises Incomplete if a step was applied often enough without any effect.
+        """
+        due = next(filter(self._is_due, steps), None)
+        if due is None:
+            return self._wait_after_last_try(steps)
+        attempts = self._attempts.get(due, Attempts())
+        if attempts.count >= TRIES:
+            self._skip_or_give_up(due, attempts.failure)
+        if self._session.deadline.passed:
+            return Wait(reason=f"No time is left to {due.describe().action}.")
+        return None
+
+    def _is_due(self, step: Step) -> bool:
+        """Whether a step is new, or the pause after its last try is over."""
+        attempts = self._attempts.get(step, Attempts())
+        pause = min(5.0, 0.4 * attempts.count**2) if attempts.failure else EFFECT_SECONDS
+        return self._session.runtime.clock.now() - attempts.last_at >= pause
+
+    def _wait_after_last_try(self, steps: Sequence[Step]) -> Wait:
+        for step in steps:
+            if failure := self._attempts[step].failure:
+                return Wait(reason=_failed(step, failure))
+        return Wait({step.pod: "to show the effect of the last step" for step in steps})
+
+    def _skip_or_give_up(self, step: Step, failure: str) -> None:
+        """Handles a step after several tries. One that fails is tried until the deadline."""
+        reason = failure or f"{step.pod} accepted it {TRIES} times, but nothing changed"
+        if self._planner.try_to_skip(step):
+            self._session.warn([_failed(step, reason)])
+        elif not failure:
+            raise Incomplete(f"{_failed(step, reason)} Read the log of CouchDB.")
+
+    def apply(self, verdict: Apply[OwnStep]) -> None:
+        """Applies steps. Raises Incomplete if one failed and another try cannot help."""
+        if any(step.is_irreversible for step in verdict.steps):
+            self._session.warn(verdict.warnings)
+        for step in self._attempts.keys() - verdict.steps:
+            # It had its effect, so it is a new step if it is needed again.
+            self._attempts[step] = replace(self._attempts[step], count=0)
+        for outcome in self._outcomes(verdict.steps):
+            self._record(outcome)
+
+    def close(self, steps: Sequence[OwnStep]) -> None:
+        """Applies the closing steps of ``Done``, unless ``--timeout 0`` forbids all changes."""
+        if steps and self._session.deadline.allows_waiting:
+            failed = [outcome for outcome in self._outcomes(steps) if outcome.failure]
+            self._session.warn(
+                f"{_failed(outcome.step, outcome.failure)} The next run tries again."
+                for outcome in failed
+            )
+
+    def _outcomes(self, steps: Sequence[OwnStep]) -> Iterator[Outcome]:
+        """Yields what the applier yields. After a failure, the steps that are left have failed,
+        too: otherwise the stage would start again at once."""
+        observation = self._session.history.observation
+        assert observation is not None, "steps are planned from an observation"  # noqa: S101
+        ended, failure = set[Step](), ""
+        try:
+            for outcome in self._applier(steps, observation, self._patience):
+                ended.add(outcome.step)
+                failure = outcome.failure or failure
+                yield outcome
+        except CouchFailure as error:
+            failure = str(error)
+        if failure:
+            yield from (Outcome(step, failure) for step in steps if step not in ended)
+
+    def _record(self, outcome: Outcome) -> None:
+        step, failure, history = outcome.step, outcome.failure, self._session.history
+        previous = self._attempts.pop(step, Attempts())  # so that the last step is at the end
+        changed = previous.changed or (outcome.changed and not failure)
+        now = self._session.runtime.clock.now()
+        self._attempts[step] = Attempts(previous.count + 1, now, failure, changed)
+        self._patience.note_outcome(outcome)
+        if outcome.final:
+            raise Incomplete(_failed(step, failure))
+        if not failure:
+            history.memory = step.remember(history.memory)
+        if outcome.changed and not failure:
+            self._log_lines[step.key] += 1
+            if self._log_lines[step.key] <= STEP_LINES:
+                LOGGER.info(step.describe().completed)
+
+
+def _failed(step: Step, reason: str) -> str:
+    return f"Failed to {step.describe().action}: {reason.rstrip('.')}."

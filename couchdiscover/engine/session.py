@@ -1,0 +1,146 @@
+"""One run of a command: its options, its connections, and what it has seen."""
+
+import math
+from collections.abc import Iterable
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.observe import Observer
+from couchdiscover.cluster.suspects import Depth
+from couchdiscover.couch.reader import ReaderPool
+from couchdiscover.engine.connect import connect
+from couchdiscover.engine.history import History
+from couchdiscover.errors import NotReadyYet
+from couchdiscover.kube.client import Kube
+from couchdiscover.kube.discovery import Discovery
+from couchdiscover.kube.target import find_target
+from couchdiscover.kube.topology import Topology
+from couchdiscover.net.deadline import Deadline
+from couchdiscover.net.runtime import Runtime
+from couchdiscover.output.log import LOGGER
+from couchdiscover.output.progress import ProgressDisplay
+from couchdiscover.output.redaction import Redactor
+from couchdiscover.settings import Settings
+
+TOPOLOGY_SECONDS = 1.0
+"""The lowest number of seconds between two reads of the StatefulSet and its endpoints."""
+
+
+class Session:
+    """Reads Kubernetes and the nodes for a command. It cannot write to them.
+
+    Its methods raise the errors in ``errors``, and CouchFailure.
+    """
+
+    def __init__(
+        self, settings: Settings, runtime: Runtime, history: History, redactor: Redactor
+    ) -> None:
+        self.settings = settings
+        self.runtime = runtime
+        self.history = history
+        self.deadline = Deadline(0, runtime.clock)
+        self.progress = ProgressDisplay(runtime.clock.now)
+        self._redactor = redactor
+        self._started = runtime.clock.now()
+        self._topology_read_at = -math.inf
+        self._refused_logins = 0
+
+    @property
+    def elapsed(self) -> float:
+        """Seconds since the start of the run."""
+        return self.runtime.clock.now() - self._started
+
+    def warn(self, warnings: Iterable[str]) -> None:
+        """Logs and reports warnings, each once."""
+        for warning in warnings:
+            if warning not in self.history.warnings:
+                self.history.warnings.append(warning)
+                LOGGER.warning(warning)
+
+    # --- Kubernetes ---
+
+    @cached_property
+    def discovery(self) -> Discovery:
+        """Reads the Kubernetes API."""
+        kube = Kube(self.deadline, self.settings, self.runtime)
+        target = find_target(self.settings, kube)
+        self.history.namespace, self.history.statefulset = target.namespace, target.statefulset
+        return Discovery(kube, self.settings, target)
+
+    def topology(self) -> Topology:
+        """Returns the StatefulSet as it was at most a second ago."""
+        age = self.runtime.clock.now() - self._topology_read_at
+        if self.history.topology is None or age >= TOPOLOGY_SECONDS:
+            return self._read_topology()
+        return self.history.topology
+
+    def pods_changed(self, observation: Observation) -> bool:
+        """Whether the StatefulSet has other pods now than at the time of the observation."""
+        return self._read_topology().pod_names != observation.topology.pod_names
+
+    def _read_topology(self) -> Topology:
+        topology = self.history.topology = self.discovery.topology()
+        self._topology_read_at = self.runtime.clock.now()
+        self.warn(topology.warnings)
+        return topology
+
+    # --- the nodes ---
+
+    @cached_property
+    def observer(self) -> Observer:
+        """Asks the nodes."""
+        return Observer(self._connect())
+
+    def readers(self, observation: Observation) -> Readers:
+        """Returns the readers of the nodes that have answered."""
+        return Readers(observation, self.observer.pool)
+
+    def observe(self, depth: Depth) -> Observation:
+        """Observes the StatefulSet and all nodes."""
+        previous = self.history.observation
+        observation = self._observe_nodes(depth)
+        if observation.members_without_pod and self.pods_changed(observation):
+            observation = self._observe_nodes(depth)  # another run has added the node of a new pod
+        is_cut_short = self.deadline.allows_waiting and self.deadline.passed
+        if is_cut_short and observation.unavailable and previous is not None:
+            raise NotReadyYet("The deadline passed before all nodes had answered.")
+        _log_changes(observation, previous)
+        self.history.observation = observation
+        return observation
+
+    def _observe_nodes(self, depth: Depth) -> Observation:
+        blank = Observation(
+            self.topology(),
+            (),
+            {},
+            own_pod=self.discovery.own_pod,
+            policy=self.settings,
+            memory=self.history.memory,
+        )
+        if not blank.topology.expected:
+            return replace(blank, own_pod=None)
+        if blank.topology.rollout and self.observer.refused_logins != self._refused_logins:
+            self._refused_logins = self.observer.refused_logins
+            self.observer.use(self._connect(reread=True))  # the password could have been changed
+        return self.observer.observe(blank, self.history.observation, depth)
+
+    def _connect(self, *, reread: bool = False) -> ReaderPool:
+        credentials = self.discovery.credentials(reread=reread)
+        self._redactor.hide(credentials.password, f"{credentials.user}:{credentials.password}")
+        return connect(self.discovery, credentials, self.settings, self.deadline, self.runtime)
+
+
+def _log_changes(observation: Observation, previous: Observation | None) -> None:
+    """Logs each node whose state has changed since the previous observation."""
+
+    def line(node: Node) -> str:
+        return f"{node.pod} at {node.address}: {node.summary}"
+
+    logged = set(map(line, previous.nodes if previous else ()))
+    for text in map(line, observation.nodes):
+        if text not in logged:
+            LOGGER.info(text)

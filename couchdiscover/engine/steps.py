@@ -1,0 +1,98 @@
+"""What all steps have in common. Each command has its own steps, in its ``steps.py``."""
+
+from collections.abc import Sequence
+from enum import Enum
+from typing import ClassVar
+
+from msgspec import Struct
+
+from couchdiscover.cluster.observation import Memory
+
+
+class Verb(Enum):
+    """The verbs of steps. The value is the past tense."""
+
+    ADD = "added"
+    COPY = "copied"
+    CREATE = "created"
+    DELETE = "deleted"
+    ENABLE = "enabled"
+    FINISH = "finished"
+    REMOVE = "removed"
+    RESTART = "restarted"
+    RESUME = "resumed"
+    SET = "set"
+    START = "started"
+    STOP = "stopped"
+    TELL = "told"
+    UPDATE = "updated"
+    WRITE = "wrote"
+
+
+class Description(Struct, frozen=True):
+    """A step in words: a verb, the rest of the sentence, and the reason if it is not obvious."""
+
+    verb: Verb
+    rest: str
+    reason: str = ""
+
+    @property
+    def action(self) -> str:
+        """For example "add couchdb-1 to the cluster", as in "Failed to …"."""
+        return f"{self.verb.name.lower()} {self.rest}"
+
+    @property
+    def planned(self) -> str:
+        """The sentence for a step that is still to do."""
+        reason = f": {self.reason}" if self.reason else ""
+        return f"{self.verb.name.capitalize()} {self.rest}{reason}."
+
+    @property
+    def completed(self) -> str:
+        """The sentence for a step that is done."""
+        return f"{self.verb.value.capitalize()} {self.rest}."
+
+
+class Step(Struct, frozen=True):
+    """One change. ``pod`` is the pod whose node changes, or through which the cluster changes."""
+
+    key: ClassVar[str]
+    """The name in the JSON output (docs/output.md)."""
+    is_progress: ClassVar[bool] = False
+    """Whether its success extends the deadline. A move can have any number of steps."""
+    is_irreversible: ClassVar[bool] = False
+    """Whether warnings are logged before it, and not only at the end."""
+
+    pod: str
+
+    def describe(self) -> Description:
+        """Says what the step does."""
+        raise AssertionError(f"{type(self).__name__} must describe itself")
+
+    @property
+    def source_pod(self) -> str | None:
+        """For the JSON output: the pod from which settings, members or shards come."""
+        return None
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        """For the JSON output: the databases, settings, files or node names concerned."""
+        return ()
+
+    def remember(self, memory: Memory) -> Memory:
+        """Returns what the run remembers after this step has succeeded."""
+        return memory
+
+
+class Outcome(Struct, frozen=True):
+    """The result of a step.
+
+    ``failure`` says why it failed, and is empty if it succeeded. ``final`` is true if another try
+    cannot help. ``changed`` is false if there was nothing to change, because another run was
+    faster.
+    """
+
+    step: Step
+    failure: str = ""
+    final: bool = False
+    changed: bool = True

@@ -1,0 +1,172 @@
+"""What a plan tells the loop, and the building blocks of plans. Pure.
+
+A plan is a chain of these blocks. Each returns a verdict, or None if the next one decides:
+
+    refusal(observation, problems) or next_stage(stages, problems) or final_check(…) or Done(…)
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum, auto
+from typing import Generic, Never, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import FoundProblem, warnings_of
+from couchdiscover.engine.steps import Step
+from couchdiscover.errors import CouchdiscoverError
+from couchdiscover.output.listing import join_names, shorten
+
+AnyStep = TypeVar("AnyStep", bound=Step, covariant=True)  # noqa: PLC0105
+
+TRY_AGAIN = "Run the command again to continue."
+
+
+class Unit(Enum):
+    """What is counted while a command waits or works."""
+
+    SECONDS = auto()
+    COPIES = auto()
+    SHARD_MAPS = auto()
+    DATABASES = auto()
+    NODES = auto()
+
+
+class Remaining(Struct, frozen=True):
+    """How much is left. It is progress if the amount is lower than ever before."""
+
+    amount: float
+    unit: Unit
+
+
+class Apply(Struct, Generic[AnyStep], frozen=True):
+    """Apply these steps together, then observe again. A dry run also lists the ``later`` ones."""
+
+    steps: Sequence[AnyStep]
+    later: Sequence[Step] = ()
+    warnings: Sequence[str] = ()
+
+
+class Wait(Struct, frozen=True):
+    """Wait, then observe again. Either ``pods`` or ``reason`` says for what."""
+
+    pods: Mapping[str, str] = {}
+    """By pod, what it must do, as in "waiting for POD to answer"."""
+    reason: str = ""
+    """A sentence that is not about single pods."""
+    remaining: Remaining | None = None
+    pause: float | None = None
+    """The seconds until the next observation, None for the usual short pause."""
+    advice: str = TRY_AGAIN
+    """The last sentence of the message if the command times out."""
+    warnings: Sequence[str] = ()
+    planned: Apply[Step] | None = None
+    """The steps that would follow, for a dry run."""
+
+    def describe(self, before_pods: str, before_reason: str, cause: str | None = None) -> str:
+        """Returns a text without a final period, for example "Waiting for couchdb-1 to answer".
+
+        A known ``cause`` in the StatefulSet or its Service replaces all other reasons.
+        """
+        if cause or not self.pods:
+            return f"{before_reason} {cause or self.reason}".rstrip(".")
+        pods_by_task: dict[str, list[str]] = {}
+        for pod, task in self.pods.items():
+            pods_by_task.setdefault(task, []).append(pod)
+
+        def sentence(shown: int) -> str:
+            parts = [
+                f"{join_names(pods, shown=shown)} {task}" for task, pods in pods_by_task.items()
+            ]
+            return f"{before_pods} {join_names(parts, '; ', shown=shown)}"
+
+        return shorten(sentence)
+
+
+class Confirm(Struct, frozen=True):
+    """Observe again after a pause. While a change spreads between the nodes, it can look like a
+    problem. So two observations in a row must show the same ``doubts``."""
+
+    doubts: tuple[str, ...]
+
+
+class Done(Struct, Generic[AnyStep], frozen=True):
+    """End with exit code 0. The ``closing`` steps leave evidence for later runs. If they fail, that
+    is only a warning."""
+
+    message: str
+    warnings: Sequence[str] = ()
+    closing: Sequence[AnyStep] = ()
+
+
+class Refuse(Struct, frozen=True):
+    """End with the exit code of an error."""
+
+    error: CouchdiscoverError
+    warnings: Sequence[str] = ()
+
+
+Verdict = Apply[AnyStep] | Wait | Confirm | Done[AnyStep] | Refuse
+
+
+class Stage(Struct, Generic[AnyStep], frozen=True):
+    """Steps that may be applied together, once there is nothing to wait for."""
+
+    steps: Sequence[AnyStep] = ()
+    wait: Wait | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self.steps or self.wait)
+
+
+def waiting_for(pods: Mapping[str, str]) -> Stage[Never]:
+    """Returns a stage that waits for these pods, if there are any. See ``Wait.pods``."""
+    return Stage(wait=Wait(pods) if pods else None)
+
+
+def next_stage(
+    stages: Iterable[Stage[AnyStep]], problems: Sequence[FoundProblem]
+) -> Apply[AnyStep] | Wait | None:
+    """Returns the verdict for the first stage that is left, None if nothing is left."""
+    left = [stage for stage in stages if stage]
+    if not left:
+        return None
+    first, *others = left
+    later = [step for stage in others for step in stage.steps]
+    planned = Apply(first.steps, later, warnings_of(problems))
+    if first.wait is not None:
+        return replace(first.wait, planned=planned if first.steps or later else None)
+    return planned
+
+
+def unconfirmed(observation: Observation, doubts: Iterable[str]) -> Confirm | None:
+    """Asks for another observation, unless the previous one has shown the same doubts."""
+    verdict = Confirm(tuple(sorted(doubts)))
+    return None if verdict.doubts == observation.memory.doubts else verdict
+
+
+def refusal(observation: Observation, problems: Sequence[FoundProblem]) -> Confirm | Refuse | None:
+    """Refuses if a problem forbids all writes."""
+    for problem in problems:
+        if problem.effect.stops and problem.error is not None:
+            return unconfirmed_conflict(observation, problem) or Refuse(problem.error)
+    return None
+
+
+def unconfirmed_conflict(observation: Observation, problem: FoundProblem) -> Confirm | None:
+    """Asks for another observation if shard maps differ. They do so for a moment while another run
+    joins a node."""
+    return unconfirmed(observation, [problem.text]) if observation.join_conflicts else None
+
+
+def final_check(
+    observation: Observation, problems: Sequence[FoundProblem], doubts: Iterable[str] = ()
+) -> Confirm | Refuse | None:
+    """Judges the problems that are left when there is nothing more to do. Errors, doubtful files
+    and other ``doubts`` must be confirmed first."""
+    errors = [problem.error for problem in problems if problem.error is not None]
+    doubts = [*map(str, errors), *map(str, observation.copies.doubtful), *doubts]
+    if verdict := unconfirmed(observation, doubts):
+        return verdict
+    return Refuse(errors[0], warnings_of(problems)) if errors else None

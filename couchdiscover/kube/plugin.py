@@ -1,0 +1,68 @@
+"""Runs a kubeconfig's credential plugin (``exec``), as EKS, GKE and AKS have.
+
+pykube does not know plugins of version v1. It runs older plugins for each request, without a time
+limit. Source: Kubernetes documentation, "Authenticating", "client-go credential plugins".
+"""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from couchdiscover.errors import Denied
+from couchdiscover.kube.objects import Json, Variable
+from couchdiscover.output.redaction import Confidential
+
+PLUGIN_SECONDS = 120.0
+"""The longest time for a credential plugin, in seconds. A person may have to log in."""
+
+
+class Login(Confidential, Struct, frozen=True, rename="camel"):
+    """A token, or a client certificate and its key in PEM format. All may be empty."""
+
+    token: str = ""
+    client_certificate_data: str = ""
+    client_key_data: str = ""
+
+
+class _Answer(Confidential, Struct):
+    status: Login
+
+
+class Plugin(Confidential, Struct, frozen=True, rename="camel"):
+    """The ``exec`` entry of a kubeconfig's user."""
+
+    api_version: str
+    command: str
+    args: list[str] = []
+    env: list[Variable] = []
+
+    def run(self, folder: Path, cluster: Json) -> Login:
+        """Runs the plugin as client-go does. Its stderr is that of this process.
+
+        A relative path starts at ``folder``. ``cluster`` is the kubeconfig's entry. Raises Denied
+        if the plugin returns no credentials.
+        """
+        command = str(folder / self.command) if "/" in self.command else self.command
+        spec = {"interactive": sys.stdin.isatty(), "cluster": cluster}
+        info = {"apiVersion": self.api_version, "kind": "ExecCredential", "spec": spec}
+        variables = {variable.name: variable.value for variable in self.env}
+        variables["KUBERNETES_EXEC_INFO"] = msgspec.json.encode(info).decode()
+        try:
+            answer = subprocess.run(  # noqa: S603 - of the user's own kubeconfig
+                [command, *self.args],
+                env=os.environ | variables,
+                stdout=subprocess.PIPE,
+                timeout=PLUGIN_SECONDS,
+                check=True,
+            )
+            return msgspec.json.decode(answer.stdout, type=_Answer).status
+        except (OSError, subprocess.SubprocessError, msgspec.MsgspecError) as error:
+            raise Denied(
+                f"Cannot log in to Kubernetes: credential plugin {command} failed "
+                f"({type(error).__name__}). Install it or log in again, until `kubectl get pods` "
+                "works."
+            ) from None

@@ -1,0 +1,70 @@
+"""Finds out why the headless Service does not give each pod a DNS name."""
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from couchdiscover.kube.client import Forbidden, Kube, Missing
+from couchdiscover.kube.objects import ServiceSpec
+from couchdiscover.kube.statefulset import StatefulSet
+
+
+class ServiceProblem(Struct, frozen=True):
+    """Why the pods have no DNS names. If ``hides_pods``, their addresses are not published."""
+
+    text: str
+    hides_pods: bool = False
+
+
+def check_service(
+    kube: Kube, namespace: str, name: str, statefulset: StatefulSet
+) -> ServiceProblem | None:
+    """Returns the problem of a Service, None if no problem is known.
+
+    Raises NotReadyYet if the API does not answer.
+    """
+    template = statefulset.spec.template
+    pod = template.spec
+    if pod.dns_policy == ("ClusterFirst" if pod.host_network else "Default"):
+        policy = "ClusterFirstWithHostNet" if pod.host_network else "ClusterFirst"
+        return ServiceProblem(
+            "The pods use the DNS of their host, so nodes cannot resolve each other's names. "
+            f"Set dnsPolicy: {policy}"
+        )
+    try:
+        return _judge(name, kube.service(namespace, name).spec, statefulset)
+    except Forbidden:
+        return None
+    except Missing:
+        return ServiceProblem(
+            f"Service {name} (spec.serviceName) does not exist in namespace {namespace}. Create it "
+            f"with clusterIP: None and the selector {_selector(template.metadata.labels)}",
+            hides_pods=True,
+        )
+
+
+def _judge(name: str, spec: ServiceSpec, statefulset: StatefulSet) -> ServiceProblem | None:
+    labels = statefulset.spec.template.metadata.labels
+    if not (spec.selector and spec.selector.items() <= labels.items()):
+        return ServiceProblem(
+            f"Service {name} selects no pod. Change its selector ({_selector(spec.selector)}) to "
+            f"the labels of the pod template ({_selector(labels)})",
+            hides_pods=True,
+        )
+    if spec.cluster_ip != "None":
+        return ServiceProblem(
+            f"Service {name} is not headless, so the pods have no DNS names. Delete it, and create "
+            "it again with clusterIP: None"
+        )
+    if not statefulset.spec.service_name:
+        return ServiceProblem(
+            f"StatefulSet {statefulset.metadata.name} has no spec.serviceName, so the pods have no "
+            "DNS names. Delete it with `kubectl delete --cascade=orphan`, and create it again with "
+            f"serviceName: {name}"
+        )
+    return None
+
+
+def _selector(labels: Mapping[str, str]) -> str:
+    """Returns labels in the form of ``kubectl -l``."""
+    return ",".join(f"{key}={value}" for key, value in sorted(labels.items())) or "none"

@@ -1,0 +1,123 @@
+"""The data from Kubernetes: the StatefulSet, its pods and their addresses."""
+
+import re
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from couchdiscover.net.address import Address
+
+POD_HOST = re.compile(r"([\w-]+)\.[\w-]+\.([\w-]+)\.svc(?:\..+)?")
+"""The host name of a pod behind a headless Service: pod, Service, namespace, cluster domain
+(Kubernetes documentation, "DNS for Services and Pods")."""
+
+
+class Pod(Struct, frozen=True):
+    """An expected pod of the StatefulSet, which may not exist yet.
+
+    ``host_name`` is the fully qualified name from the headless Service. ``addresses`` are tried in
+    this order. They are empty until Kubernetes publishes one: while the pod does not exist, and
+    while its postStart hook runs. ``obscure`` is true if the pod may run without a published
+    address, because the Service does not exist, selects other pods, or cannot be read.
+    """
+
+    name: str
+    ordinal: int
+    host_name: str
+    addresses: tuple[Address, ...] = ()
+    obscure: bool = False
+
+
+class Volume(Struct, frozen=True):
+    """A volume that is mounted in CouchDB's container.
+
+    ``persistent`` says whether the data stays if the pod is replaced, None if that is not known.
+    ``shared`` is the kind of the volume if several pods can have the same folder of it, else "".
+    """
+
+    persistent: bool | None = None
+    shared: str = ""
+    read_only: bool = False
+
+
+class Topology(Struct, frozen=True):
+    """The StatefulSet as it was last read.
+
+    ``expected`` has the expected pods, ordered by ordinal; it is empty if the StatefulSet is scaled
+    to 0. ``excess_pods`` are the names of pods above ``--size``. ``leaving`` are the names of pods
+    that still have an address after a scale-down. ``unpublished`` is true if the headless Service
+    hides pods that are not ready. ``service_problem`` says why the pods cannot start or have no DNS
+    names, None if nothing is known.
+
+    ``replicas`` is ``spec.replicas``. ``created_pods`` is the number of existing pods, None until
+    the controller has counted them. ``rollout`` is true while Kubernetes replaces pods, but never
+    with ``OnDelete`` or a partition. ``age`` is in seconds, None if not known.
+
+    ``secret_intended`` is true if CouchDB's container has COUCHDB_SECRET, or if that could not be
+    read. ``volumes`` are those of CouchDB's container by mount path. ``lacks_cookie`` is true if
+    the template certainly sets no Erlang cookie. ``ipv6_only`` is true if the pods have no IPv4
+    address. ``named_namespaces`` are the namespaces in the template's host names.
+    """
+
+    namespace: str
+    statefulset: str
+    service: str
+    expected: tuple[Pod, ...]
+    excess_pods: tuple[str, ...] = ()
+    leaving: tuple[str, ...] = ()
+    unpublished: bool = False
+    warnings: tuple[str, ...] = ()
+    service_problem: str | None = None
+    replicas: int | None = None
+    created_pods: int | None = None
+    rollout: bool = False
+    age: float | None = None
+    secret_intended: bool = False
+    volumes: Mapping[str, Volume] = {}
+    ipv6_only: bool = False
+    lacks_cookie: bool = False
+    named_namespaces: frozenset[str] = frozenset()
+
+    @property
+    def pod_names(self) -> list[str]:
+        """The names of the expected pods, by ordinal."""
+        return [pod.name for pod in self.expected]
+
+    @property
+    def first(self) -> str | None:
+        """The expected pod with the lowest ordinal, None if the StatefulSet is scaled to 0."""
+        return next(iter(self.pod_names), None)
+
+    def absent_because(self, name: str) -> str:
+        """Returns why a pod has no published address, "" if not known."""
+        if self.service_problem:
+            return self.service_problem
+        if self.replicas is not None and name in self.pod_names[self.replicas :]:
+            return f"StatefulSet {self.statefulset} has only {self.replicas} replicas"
+        if self.created_pods is not None and name in self.pod_names[self.created_pods :]:
+            return (
+                "the pod does not exist yet. With OrderedReady, the previous pod must be Ready "
+                "first. If it never is, create the StatefulSet with podManagementPolicy: Parallel"
+            )
+        return ""
+
+    def pod(self, name: str) -> Pod | None:
+        """Returns the expected pod with this name, or None."""
+        return next((pod for pod in self.expected if pod.name == name), None)
+
+    def volume(self, folder: str) -> Volume:
+        """Returns the volume that contains a folder of CouchDB's container."""
+        return volume_at(self.volumes, folder) or Volume(persistent=False)
+
+    def is_elsewhere(self, host: str) -> bool:
+        """Whether a host name belongs to a pod in another namespace that the template does not
+        mention."""
+        match = POD_HOST.fullmatch(host)
+        return match is not None and match[2] not in {self.namespace, *self.named_namespaces}
+
+
+def volume_at(volumes: Mapping[str, Volume], path: str) -> Volume | None:
+    """Returns the volume that contains a path, from the innermost mount. None if the path is in the
+    container's own file system."""
+    mounts = [mount for mount in volumes if f"{path}/".startswith(f"{mount.rstrip('/')}/")]
+    return volumes[max(mounts, key=len)] if mounts else None

@@ -1,0 +1,94 @@
+"""Sends the steps of ``rebalance`` and ``drain``.
+
+``copies.py`` fills and finishes new copies, with the help of ``pushes.py``, ``file_settings.py``
+and ``indexes.py``. ``maps.py`` edits shard maps, ``files.py`` deletes old files, and
+``workplace.py`` has what all of them need.
+"""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import assert_never
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.engine.loop import SPREAD_SECONDS
+from couchdiscover.engine.planner import Waiter
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome
+from couchdiscover.engine.verdicts import Remaining, Unit
+from couchdiscover.move.apply.copies import create_copies, finish_moves
+from couchdiscover.move.apply.files import delete_unused
+from couchdiscover.move.apply.pushes import copy_documents
+from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.journal import Journal
+from couchdiscover.move.lease import Lease
+from couchdiscover.move.steps import (
+    CopyLateWrites,
+    CopyShard,
+    CordonNode,
+    DeleteAgain,
+    DeleteFile,
+    FinishMoves,
+    MoveStep,
+    RestartNode,
+    UncordonNode,
+)
+
+
+def apply_moves(
+    session: Session,
+    journal: Journal,
+    lease: Lease,
+    steps: Sequence[MoveStep],
+    observation: Observation,
+    waiter: Waiter,
+) -> Iterator[Outcome]:
+    """Applies the steps of a stage. Raises CouchFailure.
+
+    The first call only takes the lease, and applies nothing: another run could have moved copies
+    since the observation.
+    """
+    copies = [step for step in steps if isinstance(step, CopyShard)]
+    deletions = [step for step in steps if isinstance(step, DeleteFile)]
+    databases = {step.move.file.database for step in copies}
+    databases |= {step.copy.file.database for step in deletions}
+    databases |= {name for name, shard_map in observation.maps.items() if shard_map.moving}
+    work = Workplace(
+        session.readers(observation), journal, lease, waiter, session.progress, databases
+    )
+    if not work.renew_lease():
+        return
+    if copies:
+        yield from map(Outcome, create_copies(work, copies))
+    if deletions:
+        yield from map(Outcome, delete_unused(work, deletions))
+    for step in steps:
+        if not isinstance(step, CopyShard | DeleteFile):
+            _apply_one(work, step)
+            yield Outcome(step)
+
+
+def _apply_one(
+    work: Workplace,
+    step: CordonNode | UncordonNode | RestartNode | FinishMoves | CopyLateWrites | DeleteAgain,
+) -> None:
+    match step:
+        case CordonNode() | UncordonNode():
+            document = work.editor.node_documents().get(step.name, {})
+            work.editor.put_member(step.name, {**document, "decom": isinstance(step, CordonNode)})
+        case RestartNode():
+            work.lease.forget()
+            with contextlib.suppress(NoAnswer):  # the connection can end before the answer comes
+                work.writer(step.name).restart()
+            work.waiter.note(Remaining(step.following, Unit.NODES))
+        case FinishMoves():
+            finish_moves(work, step.databases)
+        case CopyLateWrites():
+            if not copy_documents(work, step.transfer, step.since):
+                raise CouchFailure("a validate_doc_update function has refused a document")
+            work.journal.late_writes_copied.add(step)
+        case DeleteAgain():
+            work.editor.delete_map(step.database, step.revision)
+            work.clock.sleep(SPREAD_SECONDS)
+        case _:
+            assert_never(step)

@@ -1,0 +1,65 @@
+"""Copies what internal replication does not: ``_security``, ``_revs_limit`` and local documents."""
+
+from collections.abc import Collection, Mapping
+
+from msgspec import Struct
+
+from couchdiscover.couch.reader import FileSettings, NodeReader
+from couchdiscover.couch.shards import Transfer
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.planner import Pending
+from couchdiscover.move.apply.workplace import Workplace
+
+
+class _Difference(Struct, frozen=True):
+    wanted: FileSettings
+    present: FileSettings
+
+
+def copy_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Gives targets that no shard map names yet the settings of their sources."""
+    _correct(work, _find_differences(work, transfers))
+
+
+def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Copies settings that have changed until the shard maps named the new copies. From then on,
+    clients change both copies. So only a difference that lasts is corrected."""
+    left, previous = transfers, dict[Transfer, _Difference]()
+
+    def poll() -> Pending | None:
+        nonlocal left, previous
+        found = _find_differences(work, left)
+        _correct(
+            work,
+            {
+                transfer: found[transfer]
+                for transfer in found
+                if previous.get(transfer) == found[transfer]
+            },
+        )
+        left = previous = found
+        targets = (transfer.target.node for transfer in found)
+        return work.pending(targets, "to have the settings of its shard copies", len(found))
+
+    if transfers:
+        work.wait(poll)
+
+
+def _find_differences(
+    work: Workplace, transfers: Collection[Transfer]
+) -> dict[Transfer, _Difference]:
+    copies = {copy for transfer in transfers for copy in transfer}
+    settings = work.readers.ask_copies(copies, NodeReader.file_settings).complete()
+    return {
+        transfer: _Difference(settings[transfer.source], settings[transfer.target])
+        for transfer in transfers
+        if settings[transfer.source] != settings[transfer.target]
+    }
+
+
+def _correct(work: Workplace, differences: Mapping[Transfer, _Difference]) -> None:
+    def put(reader: NodeReader, transfer: Transfer) -> None:
+        difference = differences[transfer]
+        NodeWriter(reader).put_file_settings(transfer.file, difference.wanted, difference.present)
+
+    work.readers.ask(differences, lambda transfer: transfer.target.node, put).complete()

@@ -1,0 +1,72 @@
+"""Edits shard maps."""
+
+from collections.abc import Callable, Sequence
+
+from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
+from couchdiscover.couch.shards import ShardMap
+from couchdiscover.engine.planner import Pending
+from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.internals import MapChange
+from couchdiscover.move.journal import MapRevision
+from couchdiscover.move.observe import find_undeleted
+from couchdiscover.move.phases import editor_of
+
+LEARN = "to use the new shard maps"
+
+
+def edit_maps(
+    work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+) -> None:
+    """Changes shard maps, and waits until all members use them. Raises CouchFailure."""
+    work.renew_lease()
+    for shard_map in find_undeleted(work.editor, work.journal):
+        work.editor.delete_map(shard_map.database, shard_map.revision)
+        raise CouchFailure(f"{shard_map.database} was deleted")
+    documents = list[Document]()
+    for document in work.editor.map_documents(databases).values():
+        shard_map = shard_map_of(document)
+        work.journal.replaced_maps.add(MapRevision.of(shard_map))
+        changed = change(shard_map)
+        if updated := update_document(document, changed.by_range, changed.moving):
+            documents.append(updated)
+    if not documents:
+        return
+    # Nodes apply changes in their order. So a node that uses the last map uses all of them.
+    *others, last = documents
+    try:
+        if others:
+            work.editor.put_maps(others)
+            _wait_until_replicated(work, [document["_id"] for document in others])
+        _put_and_wait_until_used(work, last)
+    finally:  # also if an answer is lost, or if a member does not answer
+        work.journal.maps_changed_at = work.clock.now()
+
+
+def _wait_until_replicated(work: Workplace, databases: Sequence[str]) -> None:
+    def poll() -> Pending | None:
+        versions = work.readers.ask_nodes(
+            work.observation.names, lambda reader: reader.map_versions(databases)
+        ).complete()
+        written = versions[editor_of(work.observation)]
+        behind = [name for name in versions if versions[name] != written]
+        return work.pending(behind, LEARN, len(behind))
+
+    work.wait(poll)
+
+
+def _put_and_wait_until_used(work: Workplace, document: Document) -> None:
+    wanted = {range_: sorted(names) for range_, names in document["by_range"].items()}
+    behind = [*work.observation.names]
+
+    def used_maps() -> dict[str, dict[str, list[str]]]:
+        return work.readers.ask_nodes(
+            behind, lambda reader: reader.shards(document["_id"])
+        ).complete()
+
+    def poll() -> Pending | None:
+        behind[:] = [name for name, used in used_maps().items() if used != wanted]
+        return work.pending(behind, LEARN, len(behind))
+
+    used_maps()  # so that each node answers from its cache, which follows the order of the changes
+    work.editor.put_maps([document])
+    work.wait(poll)

@@ -1,0 +1,140 @@
+"""Brings documents from sources to targets: by CouchDB's internal replication, or one by one."""
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from itertools import cycle
+
+from couchdiscover.cluster.comparison import REVISIONS, Comparison
+from couchdiscover.cluster.copies import Seqs
+from couchdiscover.couch.answers import CouchFailure, shard_map_of
+from couchdiscover.couch.shards import NewCopy, ShardFile, Transfer
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.planner import Pending
+from couchdiscover.move.apply.maps import edit_maps
+from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.internals import REDIRECTS, fill_placeholder, with_new_copies
+from couchdiscover.move.journal import TransferState
+from couchdiscover.move.phases import without_old_copies
+
+FIRST_PAUSE = 0.5
+"""Seconds after which a push that does not advance is started again. The pause doubles."""
+
+PLACEHOLDER_SECONDS = 4.0
+"""The longest time for which a shard map names a placeholder, so that CouchDB begins to push."""
+
+Start = Callable[[Workplace, Collection[Transfer], float], None]
+"""Starts pushes, and may take some seconds for that."""
+
+
+def copy_documents(work: Workplace, transfer: Transfer, since: int) -> bool:
+    """Copies the few documents that were changed in the source after a sequence.
+
+    Returns False if a ``validate_doc_update`` function has refused one. CouchDB can push it.
+    """
+    work.renew_lease()
+    source, target = work.readers.of_node(transfer.source.node), work.writer(transfer.target.node)
+    changed = source.file_revisions(transfer.file, since, REVISIONS)
+    missing = target.file_lacks(transfer.file, changed.revisions)
+    return target.put_revisions(transfer.file, source.file_documents_at(transfer.file, missing))
+
+
+def push_to_named(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
+    """Has sources push what they have now to copies that the shard maps name, until that is
+    verified. ``states`` tell how much this is."""
+    if states:
+        work.wait(_Push(work, states, _sync, last_seqs={}).poll)
+
+
+def push_to_unnamed(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
+    """Does the same for files that no shard map names. CouchDB never starts these pushes."""
+    if states:
+        work.wait(_Push(work, states, _redirect, last_seqs=dict.fromkeys(states, 0)).poll)
+
+
+class _Push:
+    """Watches pushes. Some are lost, so those that do not advance are started again.
+
+    ``last_seqs`` is how far they had come at the last start: one that is still there is stuck.
+    """
+
+    def __init__(
+        self,
+        work: Workplace,
+        states: Mapping[Transfer, TransferState],
+        start: Start,
+        last_seqs: Seqs,
+    ) -> None:
+        self._work = work
+        self._states = states
+        self._start = start
+        self._last_seqs = last_seqs
+        self._seqs = dict.fromkeys(states, 0)
+        self._comparison = Comparison(purges=True)
+        self._pause = FIRST_PAUSE
+        self._start_at = work.clock.now()
+
+    def poll(self) -> Pending | None:
+        work = self._work
+        seconds = min(self._pause, PLACEHOLDER_SECONDS)
+        can_end_in_time = work.readers.pool.deadline.seconds_left > 2 * seconds
+        if work.clock.now() >= self._start_at and can_end_in_time:
+            stuck = [
+                transfer
+                for transfer, seq in self._seqs.items()
+                if self._last_seqs.get(transfer) == seq
+            ]
+            if stuck:
+                _refuse_deleted(work, stuck)
+                self._start(work, stuck, seconds)
+            self._last_seqs, self._pause = self._seqs, self._pause * 2
+            self._start_at = work.clock.now() + self._pause
+        self._seqs = self._comparison.compare(work.readers, self._seqs.keys())
+        changes = sum(
+            max(1, self._states[transfer].source.update_seq - seq)
+            for transfer, seq in self._seqs.items()
+        )
+        targets = (transfer.target.node for transfer in self._seqs)
+        return work.pending(targets, "to get all documents by internal replication", changes)
+
+
+def _refuse_deleted(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Raises CouchFailure if a database was deleted: its pushes would never end."""
+    documents = work.editor.map_documents([transfer.file.database for transfer in transfers])
+    suffixes = {database: shard_map_of(document).suffix for database, document in documents.items()}
+    for transfer in transfers:
+        if suffixes.get(transfer.file.database) != transfer.file.suffix:
+            raise CouchFailure(f"{transfer.file.database} was deleted")
+
+
+def _sync(work: Workplace, transfers: Collection[Transfer], _seconds: float) -> None:
+    """Starts internal replication. Any node can do this for all copies, so they share the work."""
+    databases = {transfer.file.database for transfer in transfers}
+    node_for = dict(zip(databases, cycle(work.observation.names), strict=False))
+    work.readers.ask(
+        databases,
+        node_for.__getitem__,
+        lambda reader, database: NodeWriter(reader).sync_shards(database),
+    ).complete()
+
+
+def _redirect(work: Workplace, transfers: Collection[Transfer], seconds: float) -> None:
+    """Starts pushes to files that no shard map names.
+
+    For some ``seconds`` the map names a placeholder, and ``REDIRECTS`` tells the source to send its
+    data to the target instead. A push that has begun continues by itself.
+    """
+    notes, redirected = dict[ShardFile, NewCopy](), set[str]()
+    for transfer in transfers:
+        placeholder = fill_placeholder(transfer)
+        if placeholder not in redirected:
+            redirected.add(placeholder)
+            source = work.writer(transfer.source.node)
+            source.set_config(REDIRECTS, placeholder, transfer.target.node, persist=False)
+        notes[transfer.file] = NewCopy(transfer.source.node, placeholder)
+    databases = sorted({file.database for file in notes})
+    try:
+        edit_maps(work, databases, partial(with_new_copies, notes=notes))
+        _sync(work, transfers, seconds)
+        work.clock.sleep(seconds)
+    finally:
+        edit_maps(work, databases, without_old_copies)

@@ -1,0 +1,78 @@
+"""What all writes of a move need: the nodes, the lease, and a way to wait."""
+
+from collections.abc import Callable, Collection, Iterable
+
+from msgspec import Struct
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.planner import Pending, Waiter
+from couchdiscover.move.journal import Journal
+from couchdiscover.move.lease import Lease
+from couchdiscover.move.phases import editor_of
+from couchdiscover.net.deadline import Clock
+from couchdiscover.output.progress import Progress, ProgressDisplay
+
+
+class Workplace(Struct):
+    """Exists for the steps of one stage. Its methods raise CouchFailure."""
+
+    readers: Readers
+    journal: Journal
+    lease: Lease
+    waiter: Waiter
+    display: ProgressDisplay
+    databases: Collection[str]
+    """The databases whose copies are moving, or whose files these steps copy or delete."""
+    progress: Progress | None = None
+
+    @property
+    def observation(self) -> Observation:
+        """The observation from which the steps were planned."""
+        return self.readers.observation
+
+    @property
+    def clock(self) -> Clock:
+        """The program's clock."""
+        return self.readers.pool.runtime.clock
+
+    @property
+    def editor(self) -> NodeWriter:
+        """The node through which shard maps are edited."""
+        return self.writer(editor_of(self.observation))
+
+    def writer(self, name: str) -> NodeWriter:
+        """Returns the writer for the node with this name."""
+        return NodeWriter(self.readers.of_node(name))
+
+    def show(self, progress: Progress) -> None:
+        """Shows this from now on, also during waits."""
+        self.progress = progress
+        self.display.show(progress)
+
+    def renew_lease(self) -> bool:
+        """Renews the lease if it is time. Returns whether this run had it before. Raises
+        CouchFailure if another run has it, or if CouchDB is splitting one of the databases."""
+        if not self.lease.is_due:
+            return True
+        if splitting := self.editor.split_jobs().keys() & self.databases:
+            raise CouchFailure(f"CouchDB is splitting the shards of {min(splitting)}")
+        if self.progress is not None:
+            self.display.show(self.progress)
+        return self.lease.renew(self.editor)
+
+    def wait(self, poll: Callable[[], Pending | None]) -> None:
+        """Polls until nothing is pending, and keeps the lease. Raises TimedOut."""
+
+        def poll_with_lease() -> Pending | None:
+            self.renew_lease()
+            return poll()
+
+        self.waiter.until_done(poll_with_lease)
+
+    def pending(self, nodes: Iterable[str], task: str, amount: float) -> Pending | None:
+        """Returns that the nodes with these names must still do a task, None if there are none."""
+        pods = {self.observation.pods[name]: task for name in nodes}
+        return Pending(pods, amount) if pods else None

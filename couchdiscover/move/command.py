@@ -1,0 +1,178 @@
+"""Ties ``rebalance`` and ``drain`` to the loop."""
+
+import contextlib
+from collections.abc import Sequence
+from functools import partial
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.observation import Observation, describe_cluster
+from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.cluster.suspects import Depth
+from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.shards import NodeNames, ShardFile
+from couchdiscover.engine.loop import converge, inspect
+from couchdiscover.engine.planner import Planner
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.verdicts import Apply, Done, Refuse, Stage, Verdict, next_stage, refusal
+from couchdiscover.errors import Incomplete
+from couchdiscover.move.apply import apply_moves
+from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
+from couchdiscover.move.journal import Journal, MapRevision
+from couchdiscover.move.lease import Lease
+from couchdiscover.move.observe import (
+    find_late_writes,
+    find_undeleted,
+    find_unknown_file,
+    read_departures,
+    read_sizes,
+)
+from couchdiscover.move.phases import continue_moves, editor_of, wait_for_requests
+from couchdiscover.move.placement import needed_moves
+from couchdiscover.move.plan import (
+    copy_shards,
+    cordon_nodes,
+    delete_files,
+    describe_balance,
+    describe_drain,
+    final_doubts,
+    find_leaving,
+    judge_problems,
+    old_copies,
+    refuse_immovable,
+    refuse_unknown_file,
+    save_late_writes,
+    wait_until_ready,
+)
+from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
+from couchdiscover.output.listing import join_names
+
+
+def rebalance(session: Session) -> str:
+    """Moves shard copies until all nodes have about the same amount of data."""
+    return _move(session, Rebalance(session.settings.tolerance))
+
+
+def drain(session: Session) -> str:
+    """Moves all shard copies off some pods, or takes an earlier drain back."""
+    settings = session.settings
+    kind = CancelDrain if settings.cancel else Drain
+    return _move(session, kind(settings.pods, settings.replicas))
+
+
+def _move(session: Session, goal: Goal) -> str:
+    journal = Journal(maps_changed_at=session.runtime.clock.now())
+    planner = Mover(session, goal, journal)
+    if session.settings.dry_run:
+        return inspect(session, planner)
+    lease = Lease(session.runtime.clock)
+    result = converge(session, planner, partial(apply_moves, session, journal, lease))
+    if observation := session.history.observation:
+        with contextlib.suppress(CouchFailure):  # otherwise it expires by itself
+            lease.release(session.readers(observation).of_node(editor_of(observation)))
+    return result
+
+
+class Mover(Planner[MoveStep]):
+    """Plans in four parts: wait for the cluster, continue moves, begin moves, verify."""
+
+    depth = Depth.THOROUGH
+
+    def __init__(self, session: Session, goal: Goal, journal: Journal) -> None:
+        super().__init__(session)
+        self._goal = goal
+        self._journal = journal
+        self._sizes = dict[ShardFile, int]()
+        self._seen_moves = set[MapRevision]()
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        match self._goal:
+            case Rebalance():
+                return f"Balancing the data on {nodes} of {statefulset}."
+            case Drain():
+                return f"Draining pods of {statefulset}."
+            case CancelDrain():
+                return f"Cancelling the drain of {statefulset}."
+
+    def plan(self, observation: Observation) -> Verdict[MoveStep]:
+        if not observation.topology.expected:
+            return Refuse(Incomplete(describe_cluster(observation)))
+        readers, problems = self.session.readers(observation), find_problems(observation, Role.WAIT)
+        if verdict := (
+            refusal(observation, problems)
+            or self._delete_again(readers)
+            or wait_until_ready(observation, problems)
+        ):
+            return verdict
+        leaving = find_leaving(observation, self._goal)
+        self._sizes = read_sizes(readers, self._sizes)
+        # This comes first, so that nothing is written if too few nodes would remain.
+        moves = needed_moves(observation, self._goal, self._sizes, leaving, self._journal.kept)
+        begun = continue_moves(observation, leaving, self._seconds_since_change(observation))
+        return (
+            next_stage([*cordon_nodes(observation, leaving), *begun], problems)
+            or next_stage([self._begin(readers, leaving, moves)], problems)
+            or judge_problems(
+                observation,
+                problems,
+                final_doubts(observation, leaving, self.session.history.completed),
+            )
+            or self._verify(readers, leaving, problems)
+        )
+
+    def _delete_again(self, readers: Readers) -> Apply[MoveStep] | None:
+        """Respects deletions before all else: a database that came back could lack copies."""
+        observation = readers.observation
+        if observation.unavailable:
+            return None
+        editor = editor_of(observation)
+        steps = [
+            DeleteAgain(observation.pods[editor], shard_map.database, shard_map.revision)
+            for shard_map in find_undeleted(readers.of_node(editor), self._journal)
+        ]
+        return Apply(steps) if steps else None
+
+    def _seconds_since_change(self, observation: Observation) -> float:
+        """Returns how long the shard maps have certainly been as they are. Another run could have
+        named a new copy right before this observation."""
+        now = self.session.runtime.clock.now()
+        maps = observation.maps.values()
+        moving = {MapRevision.of(shard_map) for shard_map in maps if shard_map.moving is not None}
+        if moving - self._seen_moves:
+            self._journal.maps_changed_at = now
+        self._seen_moves = moving
+        return now - self._journal.maps_changed_at
+
+    def _begin(
+        self, readers: Readers, leaving: NodeNames, moves: Sequence[Move]
+    ) -> Stage[MoveStep]:
+        """Deletes unused files, or else begins moves, or else waits for the last old requests."""
+        observation = readers.observation
+        departures = read_departures(readers, {copy.node for copy in old_copies(observation)})
+        stage = delete_files(observation, self._goal, self._journal, departures, self._sizes)
+        if stage := stage or copy_shards(observation, moves):
+            return stage
+        is_in_use = any(departures[name].is_recent for name in leaving & departures.keys())
+        if is_in_use and not observation.policy.dry_run:
+            return Stage(wait=wait_for_requests(self._seconds_since_change(observation)))
+        return Stage()
+
+    def _verify(
+        self, readers: Readers, leaving: NodeNames, problems: Sequence[FoundProblem]
+    ) -> Verdict[MoveStep]:
+        """Verifies that other nodes have everything that is on the emptied ones."""
+        observation, journal = readers.observation, self._journal
+        self.session.warn(warnings_of(problems))
+        if isinstance(self._goal, CancelDrain):
+            pods = [node.pod for node in observation.nodes if node.name not in leaving]
+            return Done(f"These pods get new databases: {join_names(pods)}.")
+        if not leaving & observation.names:
+            return Done(describe_balance(observation, self._sizes))
+        if refused := refuse_immovable(observation, leaving):
+            return refused
+        emptied = {copy for copy in old_copies(observation) if copy.node in leaving}
+        unsaved = find_late_writes(readers, journal, emptied)
+        return (
+            next_stage([save_late_writes(observation, journal, unsaved)], problems)
+            or refuse_unknown_file(observation, find_unknown_file(readers, journal, leaving))
+            or Done(describe_drain(observation, self._goal, leaving))
+        )

@@ -1,0 +1,70 @@
+"""What one ``rebalance`` or ``drain`` reads and remembers. The next run is safe without it."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from couchdiscover.cluster.copies import Counts
+from couchdiscover.couch.answers import Document
+from couchdiscover.couch.shards import Copy, ShardMap, Transfer
+from couchdiscover.move.steps import CopyLateWrites
+
+
+class SourceState(Struct, frozen=True):
+    """What changes whenever a client writes to a file."""
+
+    uuid: str
+    counts: Counts
+    update_seq: int
+    is_tiny: bool
+    """Whether couchdiscover can copy the file itself, which is faster than CouchDB's push."""
+    local_documents: Mapping[str, Document]
+
+
+class TransferState(Struct, frozen=True):
+    """If this is unchanged, a target that had everything still has everything."""
+
+    source: SourceState
+    target_volume: str | None
+
+
+class Departure(Struct, frozen=True):
+    """What has happened on a node since a shard map last named fewer copies there."""
+
+    has_restarted: bool
+    """If so, no request can use its old files."""
+    is_recent: bool
+    """Whether requests with the older map could still run."""
+
+
+class MapRevision(NamedTuple):
+    """A revision of a shard map. A new database with the same name has another suffix."""
+
+    database: str
+    suffix: str
+    revision: str
+
+    @classmethod
+    def of(cls, shard_map: ShardMap) -> "MapRevision":
+        """Returns the revision of this shard map."""
+        return cls(shard_map.database, shard_map.suffix, shard_map.revision)
+
+
+class Journal(Struct):
+    """The applier writes it, and the planner reads it."""
+
+    maps_changed_at: float
+    """When this run has last changed a shard map or seen a new move, on the program's clock."""
+    replaced_maps: set[MapRevision] = field(default_factory=set)
+    """The revisions that this run has edited."""
+    filled: set[Copy] = field(default_factory=set)
+    """The new copies that this run has begun to fill."""
+    sources: dict[Copy, str] = field(default_factory=dict)
+    """The copies from which it did, with the UUIDs of their files."""
+    copied: dict[Transfer, TransferState] = field(default_factory=dict)
+    """The state of each transfer when its target got everything."""
+    kept: set[Copy] = field(default_factory=set)
+    """Old files with documents that other copies lack. They stay, and block new copies there."""
+    late_writes_copied: set[CopyLateWrites] = field(default_factory=set)
+    bytes_copied: int = 0

@@ -1,0 +1,140 @@
+"""How one shard copy moves, and what comes next for a move that has begun. Pure.
+
+Only one copy of a range moves at a time, so the old and the new shard map share a majority of
+copies. Requests with either map see every acknowledged write. The next change waits until requests
+with the old map have ended.
+
+The shard map stores the move in a *note* (``NewCopy``), so any run can continue it. The note has no
+time: the clocks of two runs can differ, and a map can reach a node long after it was written. So
+each run measures the wait itself, from the moment at which it has first seen the map.
+"""
+
+import math
+from collections.abc import Collection, Iterator
+from enum import IntEnum, auto
+
+from msgspec import Struct
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.shards import NewCopy, NodeNames, ShardMap
+from couchdiscover.engine.verdicts import Remaining, Stage, Unit, Wait
+from couchdiscover.move.internals import MapChange
+from couchdiscover.move.steps import FinishMoves, MoveStep, RestartNode
+
+REQUEST_SECONDS = 60.0
+"""Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
+
+
+class Phase(IntEnum):
+    """The phases of a move, in their order."""
+
+    FILLING = auto()
+    """CouchDB fills a file on the target. No shard map names it, so no client uses it. If this is
+    interrupted, the note is removed from the map, and the move is planned again."""
+    WAITING_FOR_REQUESTS = auto()
+    """The map names both copies. Requests that began before write to the old copies only."""
+    RESTARTING_SOURCE = auto()
+    """Only for a node that is emptied: its restart ends requests that are still running."""
+    FINISHING = auto()
+    """When the new copy has everything, the old one leaves the map, and the move is done. Its file
+    stays: CouchDB itself brings late writes from there to the new copy."""
+
+
+class BegunMove(Struct, frozen=True):
+    """A move that a shard map stores."""
+
+    note: NewCopy
+    phase: Phase
+
+
+def find_begun_moves(
+    observation: Observation, leaving: NodeNames, seconds_since_change: float
+) -> list[BegunMove]:
+    """Returns the moves in the shard maps. ``seconds_since_change`` is how long these have
+    certainly been unchanged, and ``leaving`` are the nodes that are emptied."""
+    # A node counts as restarted if it started at least 30 s after the maps changed. This margin
+    # covers differences between the clocks, and the age of the observation.
+    restarted = {
+        node.name
+        for node in observation.nodes
+        if node.uptime < seconds_since_change - REQUEST_SECONDS / 2
+    }
+    to_restart = (leaving & observation.names) - restarted
+
+    def phase_of(note: NewCopy, owners: Collection[str]) -> Phase:
+        if note.target not in owners:
+            return Phase.FILLING
+        if not note.removes_source:
+            return Phase.FINISHING  # no copy leaves the map, so no request can miss one
+        if seconds_since_change < REQUEST_SECONDS:
+            return Phase.WAITING_FOR_REQUESTS
+        return Phase.RESTARTING_SOURCE if note.source in to_restart else Phase.FINISHING
+
+    return [
+        BegunMove(note, phase_of(note, shard_map.by_range.get(range_, ())))
+        for shard_map in observation.maps.values()
+        for range_, note in (shard_map.moving or {}).items()
+    ]
+
+
+def continue_moves(
+    observation: Observation, leaving: NodeNames, seconds_since_change: float
+) -> Iterator[Stage[MoveStep]]:
+    """Yields what is left of the moves that have begun. All of them go through a phase together."""
+    moves = find_begun_moves(observation, leaving, seconds_since_change)
+    waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
+    if waiting:
+        yield Stage(wait=wait_for_requests(seconds_since_change))
+    to_restart = {move.note.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
+    # These are not due yet. They are listed so that a dry run shows their restart.
+    to_restart |= {move.note.source for move in waiting} & leaving
+    nodes = [node for node in observation.nodes if node.name in to_restart]
+    for number, node in enumerate(nodes, 1):  # one after the other
+        yield Stage([RestartNode(node.pod, node.name, following=len(nodes) - number)])
+    databases = sorted(
+        shard_map.database
+        for shard_map in observation.maps.values()
+        if shard_map.moving is not None or _has_dead_names(observation, shard_map)
+    )
+    if databases:
+        yield Stage([FinishMoves(observation.pods[editor_of(observation)], tuple(databases))])
+
+
+def wait_for_requests(seconds_since_change: float) -> Wait | None:
+    """Waits while requests could run that began before the last change of a shard map."""
+    seconds = REQUEST_SECONDS - seconds_since_change
+    if seconds <= 0:
+        return None
+    return Wait(
+        reason=f"Requests that use old shard maps could still run for {math.ceil(seconds)} s.",
+        remaining=Remaining(seconds, Unit.SECONDS),
+        pause=min(seconds, 15.0),
+    )
+
+
+def editor_of(observation: Observation) -> str:
+    """Returns the node through which shard maps are edited: the one that CouchDB's own resharder
+    uses. Two of them would leave conflicts."""
+    return min(observation.names)
+
+
+def without_old_copies(shard_map: ShardMap, dead_names: Collection[str] = ()) -> MapChange:
+    """Returns a map without the copies that have moved away, without placeholders, and without
+    ``dead_names``. These stay if only they have some range."""
+    others_suffice = shard_map.count_copies(shard_map.names.difference(dead_names))
+    removed = dead_names if others_suffice else ()
+    by_range = {
+        range_: [name for name in names if name not in removed]
+        for range_, names in shard_map.by_range.items()
+    }
+    for range_, note in (shard_map.moving or {}).items():
+        has_new_copy = note.target in by_range.get(range_, ()) and note.target not in dead_names
+        if note.removes_source and has_new_copy:
+            by_range[range_] = [name for name in by_range[range_] if name != note.source]
+    return MapChange({range_: names for range_, names in by_range.items() if names})
+
+
+def _has_dead_names(observation: Observation, shard_map: ShardMap) -> bool:
+    """Whether a map names nodes that do not exist, and available nodes have all ranges."""
+    has_dead = not shard_map.names.isdisjoint(observation.dead_names)
+    return has_dead and shard_map.count_copies(observation.names) > 0

@@ -1,0 +1,266 @@
+"""What ``rebalance`` and ``drain`` do next. Pure.
+
+``Mover.plan`` in ``command.py`` has the order of these decisions, because it must read from the
+nodes between them. ``phases.py`` decides how moves continue once they have begun.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Never
+
+from couchdiscover.check.plan import wait_for_fix, wait_for_run
+from couchdiscover.cluster.copies import Seqs
+from couchdiscover.cluster.nodes import have_equal_maps
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import FoundProblem
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.engine.steps import Step
+from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
+from couchdiscover.errors import Incomplete, InvalidConfig
+from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
+from couchdiscover.move.internals import OLDEST_FOR_MOVES
+from couchdiscover.move.journal import Departure, Journal
+from couchdiscover.move.placement import immovable_databases
+from couchdiscover.move.steps import (
+    CopyLateWrites,
+    CopyShard,
+    CordonNode,
+    DeleteFile,
+    Move,
+    MoveStep,
+    UncordonNode,
+)
+from couchdiscover.output.listing import describe_size, join_names
+
+REPORTED_LAST = frozenset({"files_unmapped", "shards_lost"})
+"""Problems that do not stop the moves, but end the command with an error afterwards."""
+
+NOTABLE_BYTES = 10_000_000
+"""The size of old files from which ``rebalance`` says how to delete them."""
+
+
+def wait_until_ready(
+    observation: Observation, problems: Sequence[FoundProblem]
+) -> Verdict[Never] | None:
+    """Returns what must happen before data can be moved, None if the cluster is ready."""
+    has_errors = any(problem.error and problem.key not in REPORTED_LAST for problem in problems)
+    if (observation.unavailable or not has_errors) and (
+        wait := wait_for_run(observation, for_clients=True)
+    ):
+        return wait
+    return judge_problems(observation, problems) if has_errors else None
+
+
+def judge_problems(
+    observation: Observation, problems: Sequence[FoundProblem], doubts: Iterable[str] = ()
+) -> Verdict[Never] | None:
+    """Like ``final_check``, but waits for a fix where ``check --wait`` would."""
+    verdict = final_check(observation, problems, doubts)
+    if not isinstance(verdict, Refuse) or observation.policy.dry_run:
+        return verdict
+    return verdict if verdict.error.reason in REPORTED_LAST else wait_for_fix(verdict)
+
+
+def find_leaving(observation: Observation, goal: Goal) -> NodeNames:
+    """Returns the nodes that are to be empty: the chosen ones, and those of earlier drains.
+
+    Raises InvalidConfig, or Incomplete if copies cannot be moved in this cluster.
+    """
+    chosen = frozenset() if isinstance(goal, Rebalance) else _chosen_nodes(observation, goal)
+    _refuse_unsupported(observation)
+    if isinstance(goal, CancelDrain):
+        return observation.leaving - chosen if chosen else frozenset()
+    return observation.leaving | chosen
+
+
+def _chosen_nodes(observation: Observation, goal: Drain | CancelDrain) -> NodeNames:
+    pods = observation.topology.pod_names
+    replicas = goal.replicas or len(pods)
+    chosen = {*goal.pods, *pods[replicas:]}
+    if chosen - {*pods} or replicas > len(pods):
+        raise InvalidConfig(
+            f"Invalid --pod or --replicas. The StatefulSet has these pods: {join_names(pods)}."
+        )
+    return frozenset(node.name for node in observation.nodes if node.pod in chosen)
+
+
+def _refuse_unsupported(observation: Observation) -> None:
+    old = {
+        f"{node.pod} ({node.version or 'hidden version'})"
+        for node in observation.nodes
+        if node.release < OLDEST_FOR_MOVES
+    }
+    if old:
+        raise InvalidConfig(
+            "Cannot move data: all nodes must report CouchDB 3.5.1 or newer. These do not: "
+            f"{join_names(old)}. Upgrade them, or stop hiding the Server header."
+        )
+    others = observation.listed - observation.names
+    if others:
+        raise Incomplete(
+            "Cannot move data: members have no pod in this StatefulSet: "
+            f"{join_names(others)}. If you drained them, run `couchdiscover run` to remove "
+            "them. If their pods are missing, start them again.",
+            "members_external",
+        )
+
+
+def cordon_nodes(observation: Observation, leaving: NodeNames) -> list[Stage[MoveStep]]:
+    """Keeps new databases away from nodes that are emptied, and from no others.
+
+    One node is told. Then this waits until replication has told all.
+    """
+    editor = min(observation.nodes, key=lambda node: node.name)
+    steps = list[MoveStep]()
+    for node in sorted(observation.nodes, key=lambda node: node.name):
+        if node.name in leaving and not editor.knows_as_leaving(node.name):
+            steps.append(CordonNode(node.pod, node.name))
+        elif node.name not in leaving and editor.knows_as_leaving(node.name):
+            steps.append(UncordonNode(node.pod, node.name))
+    unsettled = [observation.pods[name] for name in leaving ^ observation.leaving]
+    return [
+        Stage(steps),
+        waiting_for(dict.fromkeys(unsettled, "to have the same drain status on all nodes")),
+    ]
+
+
+def old_copies(observation: Observation) -> list[Copy]:
+    """Returns files that no shard map names any more, or that were never filled completely,
+    although their range exists."""
+    named = frozenset[ShardFile]().union(*observation.named.values())
+    return [
+        Copy(node.name, file)
+        for node in observation.nodes
+        for file in sorted(observation.unnamed[node.pod] & named)
+        if file.database not in immovable_databases(observation)
+    ]
+
+
+def delete_files(
+    observation: Observation,
+    goal: Goal,
+    journal: Journal,
+    departures: Mapping[str, Departure],
+    sizes: Mapping[ShardFile, int],
+) -> Stage[MoveStep]:
+    """Deletes files that no request can use any more.
+
+    These are copies whose database was deleted while this run moved them: CouchDB does not know
+    them, and a push that had begun can create them again. ``rebalance`` also deletes old files on
+    nodes that have restarted, unless ``_global_changes`` would report their database as deleted.
+    """
+    files = {node.name: node.files for node in observation.nodes}
+    unused = [
+        copy
+        for copy in sorted(journal.filled | journal.sources.keys())
+        if is_deleted(observation, copy.file) and copy.file in files.get(copy.node, ())
+    ]
+    if isinstance(goal, Rebalance) and "_global_changes" not in observation.maps:
+        unused += [copy for copy in old_copies(observation) if departures[copy.node].has_restarted]
+    return Stage(
+        [
+            DeleteFile(observation.pods[copy.node], copy, sizes.get(copy.file, 0))
+            for copy in unused
+            if copy not in journal.kept
+        ]
+    )
+
+
+def is_deleted(observation: Observation, file: ShardFile) -> bool:
+    """Whether a file's database was deleted, or replaced by a new one with the same name."""
+    shard_map = observation.maps.get(file.database)
+    return shard_map is None or shard_map.suffix != file.suffix
+
+
+def copy_shards(observation: Observation, moves: Iterable[Move]) -> Stage[MoveStep]:
+    """Begins these moves."""
+    pods = observation.pods
+    return Stage([CopyShard(pods[move.target], pods[move.source], move) for move in moves])
+
+
+def final_doubts(
+    observation: Observation, leaving: NodeNames, completed: Iterable[Step]
+) -> list[str]:
+    """Returns what a second observation must confirm.
+
+    A database could just have been created on a node that is emptied. Or it was deleted while its
+    copies moved, and not all nodes know.
+    """
+    if have_equal_maps(observation.nodes):
+        return [*leaving]
+    return [*leaving, *(step.describe().action for step in completed)]
+
+
+def describe_balance(observation: Observation, sizes: Mapping[ShardFile, int]) -> str:
+    """Describes a balanced cluster, and how to delete old files if they are large."""
+    copies = old_copies(observation)
+    size = sum(sizes[copy.file] for copy in copies)
+    if size < NOTABLE_BYTES:
+        return "The data is balanced."
+    pods = join_names({observation.pods[copy.node] for copy in copies})
+    stay = f"The data is balanced. Old files stay on {pods} ({describe_size(size)})"
+    if "_global_changes" in observation.maps:
+        return f"{stay}, because `_global_changes` exists."
+    return f"{stay}. To delete them, restart these pods and run `couchdiscover rebalance` again."
+
+
+def refuse_immovable(observation: Observation, leaving: NodeNames) -> Refuse | None:
+    """Refuses to call a drain complete while a database is stuck on an emptied node."""
+    stuck = {
+        f"{database} ({reason})"
+        for database, reason in immovable_databases(observation).items()
+        if observation.maps[database].names & leaving
+    }
+    if not stuck:
+        return None
+    return Refuse(
+        Incomplete(
+            "Do not remove the drained pods. These databases cannot be moved yet: "
+            f"{join_names(stuck, shown=2)}. Fix this, then drain again."
+        )
+    )
+
+
+def save_late_writes(observation: Observation, journal: Journal, unsaved: Seqs) -> Stage[MoveStep]:
+    """Makes sure that other copies have what is in the old files of emptied nodes.
+
+    Usually CouchDB's own checkpoints prove it. But a write that ended right before its node was
+    restarted could be in the old file only. It is copied. Documents that no checkpoint covers are
+    not: they could have been purged since.
+    """
+    pods = observation.pods
+    steps = [
+        CopyLateWrites(pods[transfer.target.node], pods[transfer.source.node], transfer, seq)
+        for transfer, seq in unsaved.items()
+        if seq > 0
+    ]
+    if untried := [step for step in steps if step not in journal.late_writes_copied]:
+        return Stage(untried)
+    for transfer in unsaved:
+        reason = (
+            f"{pods[transfer.source.node]} has documents in {transfer.file.path} that other copies "
+            "could lack."
+        )
+        return Stage(wait=Wait(reason=reason, pause=2.0))
+    return Stage()
+
+
+def refuse_unknown_file(observation: Observation, copy: Copy | None) -> Refuse | None:
+    """Refuses to call a drain complete if an emptied node has a file of an unknown database."""
+    if copy is None:
+        return None
+    return Refuse(
+        Incomplete(
+            f"{observation.pods[copy.node]} has a file that no shard map names: {copy.file.path}. "
+            "Check what it contains, and delete it if it is not needed."
+        )
+    )
+
+
+def describe_drain(observation: Observation, goal: Goal, leaving: NodeNames) -> str:
+    """Describes a cluster whose ``leaving`` nodes are empty."""
+    emptied = [node.pod for node in observation.nodes if node.name in leaving]
+    result = f"All data is on other pods, so you can remove these: {join_names(emptied)}."
+    if isinstance(goal, Drain) and goal.replicas and leaving == observation.leaving:
+        statefulset = observation.topology.statefulset
+        result += f" It is safe to scale StatefulSet {statefulset} to {goal.replicas}."
+    return result

@@ -1,0 +1,38 @@
+"""Lists of names, numbers and sizes in sentences."""
+
+from collections.abc import Callable, Collection, Sequence
+
+SHOWN = 5
+"""The highest number of names in a sentence. It only counts the rest."""
+
+LONGEST = 300
+"""The highest number of characters in a message, which may be the termination message."""
+
+
+def shorten(sentence: Callable[[int], str]) -> str:
+    """Returns a sentence with as many names as fit, at least one. ``sentence`` takes the number of
+    names. 30 characters remain for words that a command adds."""
+    texts = map(sentence, (SHOWN, 3, 2))
+    return next((text for text in texts if len(text) <= LONGEST - 30), sentence(1))
+
+
+def join_names(names: Collection[str], between: str = ", ", *, shown: int = SHOWN) -> str:
+    """Sorts names and joins the first ones, for example "couchdb-0, couchdb-1 and 7 more". Shorter
+    names come first, so that couchdb-2 precedes couchdb-10."""
+    return first_of(sorted(names, key=lambda name: (len(name), name)), between, shown=shown)
+
+
+def first_of(texts: Sequence[str], between: str, last: str = " and ", *, shown: int = SHOWN) -> str:
+    """Joins the first texts. ``last`` precedes the number of the remaining ones."""
+    more = len(texts) - shown
+    return between.join(texts[:shown]) + (f"{last}{more} more" if more > 0 else "")
+
+
+def counted(number: int, noun: str, plural: str = "") -> str:
+    """Returns a number with its noun, for example "1 node" or "3 nodes"."""
+    return f"{number:,} {noun if number == 1 else plural or f'{noun}s'}"
+
+
+def describe_size(size: float) -> str:
+    """Returns a number of bytes as "12.3 MB", or as "20 kB" if it is small."""
+    return f"{size / 1e6:,.1f} MB" if size >= 1e6 else f"{size / 1e3:.0f} kB"

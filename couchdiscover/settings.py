@@ -1,0 +1,139 @@
+"""The settings of a run."""
+
+import re
+from collections.abc import Mapping
+from enum import StrEnum
+
+from msgspec import Struct
+
+from couchdiscover.output.redaction import Confidential
+
+MAX_SIZE = 1000
+"""The highest number of nodes."""
+
+
+TIMEOUT, REQUEST_TIMEOUT, TOLERANCE = 300.0, 5.0, 0.1
+"""The defaults of these options: seconds, seconds, and a share of the average."""
+
+DEFAULT_DATABASES = ("_users", "_replicator")
+"""Databases that ``finish_cluster`` creates by default."""
+
+
+class CommandName(StrEnum):
+    """The commands that work on a cluster."""
+
+    RUN = "run"
+    PLAN = "plan"
+    CHECK = "check"
+    ADOPT = "adopt"
+    REBALANCE = "rebalance"
+    DRAIN = "drain"
+
+
+class Scope(StrEnum):
+    """The nodes that a run adds to the cluster: only this pod's node, or all nodes. ``AUTO`` means
+    ``POD`` in a pod of the StatefulSet."""
+
+    AUTO = "auto"
+    POD = "pod"
+    STATEFULSET = "statefulset"
+
+
+class Scheme(StrEnum):
+    """The protocol of CouchDB."""
+
+    HTTP = "http"
+    HTTPS = "https"
+
+
+class ClusterState(StrEnum):
+    """Whether ``run`` may form a new cluster."""
+
+    AUTO = "auto"
+    EXISTING = "existing"
+
+
+class Via(StrEnum):
+    """How to reach the nodes: directly, or through the API server's pod proxy."""
+
+    DIRECT = "direct"
+    API_PROXY = "api-proxy"
+
+
+class ReplicationChoice(StrEnum):
+    """What ``adopt`` does with the replications in adopted ``_replicator`` databases."""
+
+    START = "start"
+    HOLD = "hold"
+
+
+class Policy(Struct, frozen=True):
+    """The options on which decisions depend.
+
+    ``sync_settings_from`` is the pod whose shared settings all nodes get. ``pods_by_former_name``
+    maps an old node name to the pod that has its volume now. ``extra_databases`` are created if
+    they do not exist. ``undelete`` are deleted databases that ``adopt`` makes readable again.
+    ``docs/options.md`` describes the other fields.
+    """
+
+    sync_settings: bool = True
+    sync_settings_from: str | None = None
+    allow_one_copy: bool = False
+    cluster_state: ClusterState = ClusterState.AUTO
+    wait_for_copies: bool = True
+    accept_data_loss: bool = False
+    pods_by_former_name: Mapping[str, str] = {}
+    extra_databases: tuple[str, ...] = ()
+    undelete: tuple[str, ...] = ()
+    dry_run: bool = False
+
+    @property
+    def databases(self) -> tuple[str, ...]:
+        """The databases that every node must be able to open."""
+        return (*DEFAULT_DATABASES, *self.extra_databases)
+
+
+class Settings(Confidential, Policy, frozen=True):
+    """All options after validation. None means not given. Durations are in seconds."""
+
+    statefulset: str | None = None
+    namespace: str | None = None
+    container: str | None = None
+    scope: Scope = Scope.AUTO
+    size: int | None = None
+    timeout: float = TIMEOUT
+    request_timeout: float = REQUEST_TIMEOUT
+    scheme: Scheme = Scheme.HTTP
+    port: int | None = None
+    ca_file: str | None = None
+    insecure_skip_tls_verify: bool = False
+    cluster_domain: str | None = None
+    kubeconfig: str | None = None
+    context: str | None = None
+    wait: bool = False
+    write_test: bool = False
+    via: Via = Via.DIRECT
+    replications: ReplicationChoice | None = None
+    tolerance: float = TOLERANCE
+    replicas: int | None = None
+    pods: tuple[str, ...] = ()
+    cancel: bool = False
+    environment: Mapping[str, str] = {}
+
+    @property
+    def ca_bundle(self) -> str | None:
+        """The CA certificates that the environment names for all Python programs."""
+        return self.environment.get("REQUESTS_CA_BUNDLE") or self.environment.get("SSL_CERT_FILE")
+
+    @property
+    def verify(self) -> bool | str:
+        """The ``verify`` argument for ``requests``: a CA file, or whether to check certificates."""
+        return False if self.insecure_skip_tls_verify else self.ca_file or self.ca_bundle or True
+
+
+def parse_number(text: str, highest: int = MAX_SIZE) -> int:
+    """Parses a number from 1 to ``highest``. Raises ValueError."""
+    text = text.strip()
+    if not re.fullmatch(r"[0-9]{1,9}", text) or not 1 <= int(text) <= highest:
+        raise ValueError(f"Use a number from 1 to {highest}.")
+    return int(text)

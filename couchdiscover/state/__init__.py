@@ -1,1 +1,0 @@
-"""Frozen data types: topology, nodes, volumes, settings, steps and reasons."""

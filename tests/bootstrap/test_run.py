@@ -1,0 +1,280 @@
+"""``run`` for a whole set, as a Job does it."""
+
+from pathlib import Path
+
+import pytest
+
+from couchdiscover.sandbox.http import Request, Response
+from tests.support.nodes import (
+    ANN,
+    USER,
+    Make,
+    ask,
+    assert_ready,
+    finish_setup,
+    intercept,
+    put,
+)
+from tests.support.processes import PASSWORD
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+
+CONDITIONS = ["Reachable", "Enabled", "Joined", "Connected", "Finished", "Consistent"]
+
+
+def settled(sandbox: Sandbox) -> None:
+    """Every node is a member, and another run takes no step and writes nothing."""
+    assert_ready(sandbox)
+    ended = run(sandbox)
+    assert (ended.code, ended.steps, ended.written) == (0, [], set()), ended.err
+
+
+# --- what it makes of a set ---
+
+
+@pytest.mark.parametrize(
+    ("nodes", "options", "steps"),
+    [
+        (1, {}, ["finish_cluster"]),
+        (3, {}, ["add_node", "add_node", "finish_cluster"]),
+        (3, {"secret": False}, ["add_node", "add_node", "finish_cluster", "set_session_secret"]),
+    ],
+)
+def test_a_fresh_set(
+    any_sandbox: Make, nodes: int, options: dict[str, bool], steps: list[str]
+) -> None:
+    sandbox = any_sandbox(nodes, **options)
+    ended = run(sandbox)
+    assert (ended.code, ended.reason) == (0, None), ended.err
+    assert sorted(ended.step_kinds) == steps
+    assert ended.conditions == dict.fromkeys(CONDITIONS, "True")
+    assert list(ended.conditions) == CONDITIONS
+    assert ended.json["coordinator"] == "couchdb-0"
+    put(sandbox, "couchdb-0", "/orders")
+    put(sandbox, "couchdb-0", "/orders/first", {"amount": 1})
+    assert {ask(sandbox, pod, "/orders/first")["amount"] for pod in sandbox.pods} == {1}
+    settled(sandbox)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -> None:
+    """Where news of members are spread at once, so that nothing is waited for."""
+    sandbox = make_sandbox(nodes, pace=0.0)
+    assert len(run(sandbox).requests) <= 28 * nodes + 12
+    assert len(run(sandbox).requests) <= 12 * nodes + 8
+
+
+def test_shard_maps_are_read_from_one_node(make_sandbox: Make) -> None:
+    """CouchDB's checkpoints prove that the other nodes have the same ones."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.network.skip(60)
+    for asked in (1, 3):
+        ended = run(sandbox, "check")
+        assert ended.code == 0, ended.err
+        paths = [request.request.target for request in ended.requests]
+        assert sum("_dbs/_all_docs?" in path for path in paths) == asked
+        sandbox.node("couchdb-1").dbs.local.clear()
+
+
+def test_nodes_that_are_not_enabled(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3, ini={"chttpd": {"bind_address": "127.0.0.1"}})
+    assert run(sandbox).step_kinds[:3] == ["enable_cluster"] * 3
+    settled(sandbox)
+
+
+def test_a_node_that_is_set_up_as_a_single_one(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1, ini={"cluster": {"n": "1"}})
+    assert run(sandbox).step_kinds == ["enable_single_node"]
+    assert run(sandbox).steps == []
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_scale_up(any_sandbox: Make, nodes: int) -> None:
+    """From one node on the system databases get the copies that they lack."""
+    sandbox = form_cluster(any_sandbox(nodes))
+    put(sandbox, "couchdb-0", "/orders")
+    sandbox.scale(nodes + 2)
+    checked = run(sandbox, "check")
+    assert (checked.code, checked.problems) == (3, {})
+    assert "have not joined the cluster. Run `couchdiscover run`." in checked.last_line
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert ended.step_kinds.count("add_node") == 2
+    assert "finish_cluster" not in ended.step_kinds
+    assert ended.step_kinds.count("add_copies") == (2 if nodes == 1 else 0)
+    settled(sandbox)
+
+
+def test_a_cluster_that_was_finished_too_early(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    finish_setup(sandbox, "couchdb-1")
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert "finish_cluster" not in ended.step_kinds
+    settled(sandbox)
+
+
+def test_empty_system_databases_on_each_node(any_sandbox: Make) -> None:
+    """Scripts create them before the nodes are joined. Joining loses nothing."""
+    sandbox = any_sandbox(3)
+    for pod in sandbox.pods:
+        put(sandbox, pod, "/_users")
+        put(sandbox, pod, "/_replicator")
+    assert run(sandbox, "check").code == 3
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert ended.step_kinds.count("delete_empty_databases") == 2
+    put(sandbox, "couchdb-0", ANN, USER)
+    assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
+    settled(sandbox)
+    checked = run(sandbox, "check")
+    assert (checked.code, checked.problems) == (0, {}), checked.err
+    for pod in sandbox.pods:
+        files = ask(sandbox, pod, "/_node/_local/_all_dbs")
+        assert len({file.partition(".")[2] for file in files if "/_users." in file}) == 1, files
+
+
+def test_a_user_on_one_node_before_it_joins(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    for pod in sandbox.pods:
+        put(sandbox, pod, "/_users")
+    put(sandbox, "couchdb-2", ANN, USER)
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
+
+
+def test_peruser_is_enabled_again(make_sandbox: Make) -> None:
+    """CouchDB disables it if ``_users`` does not exist 5 s after its start."""
+    sandbox = make_sandbox(2, ini={"couch_peruser": {"enable": "true"}})
+
+    def disable() -> None:
+        for pod in sandbox.pods:
+            sandbox.node(pod).config.set("couch_peruser", "enable", "false")
+
+    call_after_requests(sandbox, "/_cluster_setup", disable, times=4)
+    assert run(sandbox).step_kinds.count("enable_peruser") == 2
+    sandbox.intercept = None
+    disable()
+    assert run(sandbox).steps == [], "somebody could have disabled it on purpose"
+
+
+def test_databases_that_are_asked_for(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    named = {"COUCHDISCOVER_ENSURE_DB": "b,a"}
+    for command in ("plan", "run"):
+        steps = run(sandbox, command, **named).json["steps"]
+        assert [(step["step"], step["subjects"]) for step in steps] == [
+            ("create_database", ["a"]),
+            ("create_database", ["b"]),
+        ]
+    assert run(sandbox, "--ensure-db", "a", "--ensure-db", "b").steps == []
+
+
+def test_other_names_ordinals_and_domain(make_sandbox: Make) -> None:
+    names = {"statefulset": "my-couch-db", "namespace": "data", "domain": "k8s.example.org"}
+    sandbox = form_cluster(make_sandbox(3, **names, ordinals_start=9))
+    assert (
+        sandbox.pods
+        == run(sandbox).json["expected_pods"]
+        == [f"my-couch-db-{n}" for n in (9, 10, 11)]
+    )
+    settled(sandbox)
+
+
+def test_options_that_leave_something_out(make_sandbox: Make) -> None:
+    fewer = run(make_sandbox(3), "--size", "2")
+    assert (fewer.code, fewer.json["expected_pods"]) == (0, ["couchdb-0", "couchdb-1"])
+    single = make_sandbox(2, ini={"cluster": {"n": "1"}})
+    assert run(single).reason == "single_node_configured"
+    assert run(single, "--allow-one-copy").code == 0
+
+
+# --- what it waits for ---
+
+
+def test_a_node_that_stays_down(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    sandbox.stop("couchdb-1")
+    for timeout in ("0", "10s"):
+        ended = run(sandbox, "--timeout", timeout)
+        assert (ended.code, ended.written) == (4, set()), ended.err
+        assert "couchdb-1" in ended.json["message"]
+        assert "couchdb-2" not in ended.json["message"]
+        assert ended.termination == ended.last_line == ended.json["message"]
+        assert ended.err.count(" INFO ") < 8  # a line for each change, and not for each look
+    call_after_requests(
+        sandbox, "/statefulsets/couchdb", lambda: sandbox.start("couchdb-1"), times=2
+    )
+    assert run(sandbox).code == 0
+    settled(sandbox)
+
+
+def test_a_scale_down_ends_the_wait(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    sandbox.stop("couchdb-2")
+    call_after_requests(sandbox, "/statefulsets/couchdb", lambda: sandbox.scale(2), times=2)
+    assert run(sandbox).code == 0
+    settled(sandbox)
+
+
+def test_a_node_with_another_cookie(any_sandbox: Make) -> None:
+    """It never connects, and the cluster is not finished without it."""
+    sandbox = any_sandbox(2, pod_options={"couchdb-1": {"cookie": "another"}})
+    ended = run(sandbox, "--timeout", "6s")
+    assert ended.code == 4, ended.err
+    assert "couchdb-1" in ended.json["message"]
+    assert ended.conditions["Connected"] == "False"
+    assert ask(sandbox, "couchdb-0", "/_cluster_setup")["state"] == "cluster_enabled"
+
+
+# --- credentials ---
+
+WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not it"}
+
+
+def test_whose_credentials_are_taken(make_sandbox: Make, tmp_path: Path) -> None:
+    """Our own ones, before those of CouchDB's container."""
+    sandbox = make_sandbox(1)
+    file = tmp_path / "password"
+    file.write_text(PASSWORD)
+    own = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD_FILE": str(file)}
+    assert run(sandbox, "plan", **own).code == 3
+    assert not [each for each in sandbox.api.requests if "/secrets/" in each.path]
+    first = {"COUCHDB_ADMIN_USER": "admin", "COUCHDB_ADMIN_PASS": PASSWORD}
+    assert run(sandbox, "plan", **WRONG, **first).code == 3
+
+
+def test_a_wrong_password_locks_nobody_out(any_sandbox: Make) -> None:
+    """CouchDB locks an account after five refusals."""
+    sandbox = any_sandbox(2)
+    ended = run(sandbox, **WRONG)
+    assert (ended.code, ended.reason, ended.written) == (5, "credentials_refused", set())
+    for pod in sandbox.pods:
+        assert len([each for each in ended.requests if each.pod == pod and each.status == 401]) <= 3
+    assert run(sandbox).code == 0
+
+
+def test_a_locked_account_is_not_asked_again(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1)
+    for _ in range(2):
+        run(sandbox, **WRONG)
+    ended = run(sandbox)
+    assert (ended.code, ended.reason) == (5, "credentials_refused")
+    assert len([each for each in ended.requests if each.status in (401, 403)]) == 1
+
+
+def test_a_first_boot_that_refuses_the_right_password(make_sandbox: Make) -> None:
+    """For a moment, until CouchDB has hashed it."""
+    sandbox = make_sandbox(2)
+    left = ["couchdb-0", "couchdb-1"]
+
+    def refuse(pod: str, _request: Request) -> Response | None:
+        if pod not in left:
+            return None
+        left.remove(pod)
+        return Response(401, {"error": "unauthorized", "reason": "Name or password is incorrect."})
+
+    intercept(sandbox, refuse)
+    assert run(sandbox).code == 0
+    assert_ready(sandbox)

@@ -1,0 +1,146 @@
+"""The parsing of options. ``test_process.py`` has more invalid ones."""
+
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+import trustme
+import typer
+from msgspec.structs import replace
+
+from couchdiscover.cli import command, parsers
+from couchdiscover.cli.common import Format
+from couchdiscover.cli.main import exit_code, read_outputs
+from couchdiscover.net.runtime import Runtime
+from couchdiscover.settings import Scheme, Settings
+from tests.support.nodes import Make
+from tests.support.runs import fork_server, run
+
+Parse = Callable[..., Settings]
+
+
+@pytest.fixture
+def parse(monkeypatch: pytest.MonkeyPatch) -> Parse:
+    """Returns the settings for a command line, without running the command."""
+    found = list[Settings]()
+    monkeypatch.setattr(command, "run_command", lambda _, settings, *__: found.append(settings))
+
+    def parse_words(*words: str, **variables: str) -> Settings:
+        with patch.dict(os.environ, variables, clear=True):
+            assert exit_code(words, Runtime()) == 0
+        return replace(found.pop(), environment={})
+
+    return parse_words
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        *(("90", 90), ("90s", 90), (" 5m ", 300), ("1.5h", 5400), ("250ms", 0.25), ("0", 0)),
+        *dict.fromkeys(
+            ["", "m", "-1", "5 m", "5d", "1h30m", "1e3", "nan", ".5", "\u0665", "1000000"]
+        ).items(),
+    ],
+)
+def test_durations(text: str, seconds: float | None) -> None:
+    if seconds is not None:
+        assert parsers.duration(text) == seconds
+    else:
+        with pytest.raises(typer.BadParameter, match="Use a duration"):
+            parsers.duration(text)
+
+
+def test_defaults(parse: Parse) -> None:
+    """They also apply if a value is empty, or comes from a Service called couchdiscover."""
+    empty = {f"COUCHDISCOVER_{name}": "" for name in ("STATEFULSET", "TIMEOUT", "CA_FILE", "SCOPE")}
+    assert parse("run", "--size=", **empty, COUCHDISCOVER_PORT="tcp://10.96.0.7:80") == Settings()
+    assert "secret" not in repr(Settings(environment={"A": "secret"}))
+
+
+def test_values_get_their_types(parse: Parse) -> None:
+    settings = parse(
+        "--scheme=HTTPS",
+        "--timeout=0",
+        "--ensure-db=b,_users",
+        "--ensure-db=a,b",
+        COUCHDB_CLUSTER_SIZE="4",
+    )
+    assert settings == Settings(scheme=Scheme.HTTPS, timeout=0, extra_databases=("b", "a"), size=4)
+    assert parse("rebalance", "--tolerance=25%").tolerance == 0.25
+    assert parse("drain", "--pod=a-0,a-1").pods == ("a-0", "a-1")
+    former = parse("adopt", COUCHDISCOVER_FORMER_NAME="c@x=a-0, c@y=a-1").pods_by_former_name
+    assert former == {"c@x": "a-0", "c@y": "a-1"}
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "run --container=a/b",
+        "run --scope=cluster",
+        "run --request-timeout=0",
+        "run --ensure-db=a,_orders",
+        f"run --ensure-db={'a' * 239}",
+        "run --cluster-state=new",
+        "run --scheme=ftp",
+        "run --port=65536",
+        "run --ca-file=/dev/null",
+        "run --cluster-domain=a_b",
+        "check --via=tunnel",
+        "adopt --former-name=couchdb=couchdb-0",
+        "adopt --former-name=a@b=couchdb-0,a@b=couchdb-1",
+        "adopt --replications=perhaps",
+        "drain --replicas=0",
+    ],
+)
+def test_the_message_names_the_invalid_option(make_sandbox: Make, words: str) -> None:
+    ended = run(make_sandbox(0), *words.split())
+    assert ended.code == 2
+    assert re.findall("--[a-z-]+", words)[0] in ended.json["message"]
+
+
+def test_ca_certificates(parse: Parse, tmp_path: Path) -> None:
+    path = str(tmp_path / "ca.pem")
+    trustme.CA().cert_pem.write_to_path(path)
+    assert parse("--ca-file", path).verify == path
+    assert parse("--ca-file", path, "--insecure-skip-tls-verify").verify is False
+
+
+@pytest.mark.parametrize(("level", "has_info"), [("trace", True), ("warning", False)])
+def test_log_level_may_be_meant_for_another_program(
+    make_sandbox: Make, level: str, has_info: bool
+) -> None:
+    ended = run(make_sandbox(1), COUCHDISCOVER_LOG_LEVEL="", LOG_LEVEL=level)
+    assert (ended.code, " INFO " in ended.err) == (0, has_info)
+
+
+def test_the_usual_options_come_first_in_the_help() -> None:
+    text = fork_server()("run", "--help", environment={"COLUMNS": "200"}).out
+    panels = re.split(r"\n[╭+]", text)[1:]
+    assert len(panels) == 5
+    usual = re.findall(r"^[│|] +(--[a-z-]+)", panels[0], re.MULTILINE)
+    assert usual == [
+        "--statefulset",
+        "--namespace",
+        "--output",
+        "--timeout",
+        "--dry-run",
+        "--ensure-db",
+        "--help",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("words", "as_json"),
+    [
+        ("run --no-such -o json", True),
+        ("run -ojson --no-such=x", True),
+        ("chekc --output JSON extra", True),
+        ("run -o yaml --no-such", False),
+        ("run --statefulset -o json", False),  # -o is the name of the StatefulSet
+    ],
+)
+def test_the_output_format_in_an_invalid_command_line(words: str, as_json: bool) -> None:
+    assert (read_outputs(words.split()).result_format is Format.JSON) == as_json

@@ -1,0 +1,150 @@
+"""The process: invalid options, signals, closed streams and the final message."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from couchdiscover import __version__
+from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover.sandbox.testbed import Proceed
+from tests.support.nodes import Make
+from tests.support.processes import MAX_SECONDS
+from tests.support.runs import fork_server, form_cluster, run, start
+from tests.support.sandbox import Sandbox
+
+COMMAND = [sys.executable, "-m", "couchdiscover"]
+
+
+# --- options ---
+
+
+INVALID = {
+    # the command line and variables, and a word that the message must contain
+    "--no-such": "--no-such",
+    "chekc": "chekc",
+    "run extra": "extra",
+    "--size": "--size",
+    "--size 0": "--size",
+    "--timeout soon": "--timeout",
+    "--statefulset ../x": "--statefulset",
+    "--namespace A": "--namespace",
+    "--container nobody": "nobody",
+    "--ensure-db UPPER": "UPPER",
+    "--ca-file /nowhere": "/nowhere",
+    "--kubeconfig /nowhere": "/nowhere",
+    "--context nobody": "nobody",
+    "--log-format yaml": "--log-format",
+    "--sync-settings-from couchdb-7": "couchdb-7",
+    "--scope pod": "--scope",
+    "plan --wait": "--wait",
+    "check --dry-run": "--dry-run",
+    "COUCHDB_CLUSTER_SIZE=three": "three",
+    "COUCHDISCOVER_SYNC_SETTINGS=perhaps": "perhaps",
+    "COUCHDISCOVER_LOG_LEVEL=loud": "loud",
+    "COUCHDISCOVER_STATEFULSET=": "--statefulset",
+    "COUCHDB_USER=admin COUCHDB_PASSWORD_FILE=/nowhere": "/nowhere",
+}
+
+
+@pytest.mark.parametrize("words", INVALID)
+def test_invalid_options(make_sandbox: Make, words: str) -> None:
+    """They are reported like other errors, and no node gets a request."""
+    options = [word for word in words.split() if "=" not in word]
+    variables = dict(word.split("=") for word in words.split() if "=" in word)
+    ended = run(make_sandbox(1), *options, **variables)
+    assert (ended.code, ended.requests) == (2, []), ended.err
+    assert (ended.json["result"], ended.json["exit_code"]) == ("invalid_config", 2)
+    assert INVALID[words] in ended.json["message"]
+
+
+@pytest.mark.parametrize("content", ["", "{", "[]", "null", "clusters: 5", "\x00"])
+def test_a_malformed_kubeconfig(tmp_path: Path, content: str) -> None:
+    path = tmp_path / "kubeconfig"
+    path.write_text(content)
+    ended = fork_server()("-s", "couchdb", environment={"KUBECONFIG": str(path)})
+    assert ended.code == 2
+    assert str(path) in ended.json["message"]
+
+
+def test_help_and_version() -> None:
+    for words in (["--help"], ["-h"], ["run", "--help"], ["check", "-h"]):
+        assert fork_server()(*words, environment={}).out.lstrip().startswith("Usage: couchdiscover")
+    assert fork_server()("--version", environment={}).out == f"couchdiscover {__version__}\n"
+
+
+# --- the end ---
+
+
+def test_a_log_in_json(make_sandbox: Make) -> None:
+    ended = run(make_sandbox(1), COUCHDISCOVER_LOG_FORMAT="json", COUCHDISCOVER_LOG_LEVEL="INFO")
+    lines = [json.loads(line) for line in ended.err.splitlines()]
+    assert lines[-1]["message"] == ended.json["message"] == ended.termination
+
+
+def test_the_last_line_is_the_termination_message(make_sandbox: Make) -> None:
+    ended = run(make_sandbox(12, running=False), "--timeout", "1s")
+    assert ended.code == 4
+    assert ended.termination == ended.last_line == ended.json["message"]
+    assert len(ended.last_line) <= 300
+
+
+def block(sandbox: Sandbox, path: str) -> threading.Event:
+    """Makes GET requests for paths with this prefix hang. The event is set at the first one."""
+    arrived = threading.Event()
+
+    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if request.method == "GET" and request.path.startswith(path):
+            arrived.set()
+            time.sleep(MAX_SECONDS)
+        return proceed()
+
+    sandbox.intercept = intercept
+    return arrived
+
+
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
+def test_a_signal_ends_a_run_while_a_node_does_not_answer(
+    make_sandbox: Make, number: signal.Signals, code: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    arrived = block(sandbox, "/_up")
+    process = start(sandbox, "check")
+    assert arrived.wait(MAX_SECONDS)
+    process.send_signal(number)
+    ended = process.wait(10)
+    assert (ended.code, ended.json["result"]) == (code, "interrupted")
+
+
+def test_as_the_first_process_of_a_container(make_sandbox: Make) -> None:
+    """Signals have no default handler for PID 1."""
+    namespace = ["unshare", "--fork", "--pid", "--mount-proc"]
+    if not shutil.which("unshare") or subprocess.run([*namespace, "true"], check=False).returncode:
+        pytest.skip("needs unshare and the right to use it (root): no PID namespace here")
+    sandbox = make_sandbox(1)
+    arrived = block(sandbox, "/")
+    process = subprocess.Popen([*namespace, *COMMAND], env={**os.environ, **sandbox.environment()})
+    assert arrived.wait(MAX_SECONDS)
+    children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
+    os.kill(int(children), signal.SIGTERM)
+    assert process.wait(10) == 143
+
+
+FULL = [">/dev/full 2>&1"] if Path("/dev/full").exists() else []
+
+
+@pytest.mark.parametrize("streams", ["| true", "<&- >&- 2>&-", *FULL])
+def test_closed_streams_do_not_change_the_exit_code(make_sandbox: Make, streams: str) -> None:
+    environment = {**os.environ, **form_cluster(make_sandbox(1)).environment()}
+    for words, code in (["check", "-o", "json"], 0), (["--no-such"], 2), (["--help"], 0):
+        script = f'set -o pipefail; "$@" {streams}'
+        command = ["bash", "-c", script, "bash", *COMMAND, *words]
+        ended = subprocess.run(command, env=environment, timeout=MAX_SECONDS, check=False)
+        assert ended.returncode == code, words

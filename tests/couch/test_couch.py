@@ -1,0 +1,150 @@
+"""CouchDB's client over real HTTP: invalid answers, secrets and sessions."""
+
+import json
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from couchdiscover.cluster.logins import LOCKOUT_SECONDS, Logins
+from couchdiscover.couch import wire
+from couchdiscover.couch.answers import ErrorAnswer, NoAnswer
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.wire import Connection, Server
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.kube.topology import Pod
+from couchdiscover.net.address import Address, Credentials
+from couchdiscover.net.deadline import Clock, Deadline
+from couchdiscover.sandbox.http import Response, Wire
+from tests.support.api import Answer, Api
+
+ADMIN = Credentials("ädmin", "pässwörd€ and:colon", "the test")
+HOST = "couchdb-0.couchdb.db.svc.cluster.local"
+
+Ask = Callable[[NodeWriter], Any]
+
+
+def client(api: Api, *answers: Answer, seconds: float = 30) -> NodeWriter:
+    """A client for a server that returns these answers, and then repeats the last one."""
+    api.answers = list(answers)
+    access = wire.CouchAccess(ADMIN, request_timeout=seconds)
+    address = Address("127.0.0.1", api.server.port)
+    connection = Connection(Server("couchdb-0", HOST, address), access, Deadline(60, Clock()))
+    return NodeWriter(NodeReader(connection))
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        Response(200, "<html>Welcome to nginx!</html>"),
+        Response(200, "null"),
+        Response(200, "[" * 100_000),
+        Response(200, b'{"name": "couchdb@\xff"}'),
+        Response(200, {"name": "a@\ud800"}),
+        Response(302, "", {"location": "http://127.0.0.1:1/"}),
+        Response(502, "<html>Bad Gateway</html>"),
+        Wire(reset=True),
+        Wire((60.0,)),
+    ],
+)
+@pytest.mark.parametrize(
+    "ask", [lambda c: c.local_name(), lambda c: c.put_member("b@x", {})], ids=["read", "write"]
+)
+def test_answers_that_couchdb_never_sends(api: Api, answer: Answer, ask: Ask) -> None:
+    with pytest.raises(NoAnswer) as caught:
+        ask(client(api, answer, seconds=0.3))
+    assert str(caught.value).isprintable()
+    assert len(api.requests) == 1
+
+
+@pytest.mark.parametrize("name", ["couchdb", "a@b\nINFO done"])
+def test_invalid_node_names(api: Api, name: str) -> None:
+    with pytest.raises(NoAnswer, match="invalid node name"):
+        client(api, Response(200, {"name": name})).local_name()
+
+
+@pytest.mark.parametrize("before", [0, 190])
+def test_an_error_repeats_no_secret(api: Api, before: int) -> None:
+    """Nor a part of a secret at the end of a shortened text."""
+    value = "a-new-secret"
+    reason = (
+        f"{'x' * before}{ADMIN.password}\x1b[31m\n{json.dumps(ADMIN.password)} {value}{'!' * 999}"
+    )
+    with pytest.raises(ErrorAnswer) as caught:
+        client(api, Response(500, {"error": value, "reason": reason})).set_config("a", "b", value)
+    text = str(caught.value)
+    assert text.isprintable()
+    assert len(text) < 400
+    assert "päss" not in text
+    assert "a-new" not in text
+
+
+def test_sessions(api: Api) -> None:
+    """After an expired session, the request is sent again with user and password."""
+    opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=c00kie; Path=/"})
+    ended = Response(401, {"error": "unauthorized", "reason": "c00kie"})
+    up = Response(200, {"status": "ok"})
+    node = client(api, opened, up, ended, up)
+    node.open_session()
+    assert (node.up(), node.up()) == ("ok", "ok")
+    headers = [request.headers for request in api.requests]
+    assert ["cookie" in header for header in headers] == [False, True, True, False]
+    assert ["authorization" in header for header in headers] == [True, False, False, True]
+    node.join_session(client(api, up))  # which has no session
+    assert node.up() == "ok"
+    assert "authorization" in api.requests[-1].headers
+    with pytest.raises(NoAnswer, match="returned no session cookie"):
+        client(api, Response(200, {"ok": True})).open_session()
+
+
+def test_conflicts_during_the_password_check(api: Api) -> None:
+    """CouchDB may even return 409 to a GET if 3.3 and a newer release run in one cluster."""
+    conflict = Response(409, {"error": "conflict", "reason": "Document update conflict."})
+    assert client(api, conflict, conflict, Response(200, ["_dbs", "a"])).files()
+    with pytest.raises(ErrorAnswer, match="409 conflict"):
+        client(api, conflict).files()
+    assert len(api.requests) == 3 + wire.CONFLICT_TRIES
+
+
+def test_documents_are_read_in_pages(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("couchdiscover.couch.reader.PAGE", 2)
+    """The last document of a page could be deleted before the next page is read."""
+    pages = [["_design/x", "a"], ["b", "c"], ["c"]]
+    answers = [
+        Response(200, {"rows": [{"key": key, "doc": {"_id": key}} for key in page]})
+        for page in pages
+    ]
+    assert [*client(api, *answers).node_documents()] == ["a", "b", "c"]
+    starts = [request.query.get("startkey") for request in api.requests]
+    assert starts == [None, '"a"', '"c"']
+
+
+@pytest.mark.parametrize(
+    ("status", "rollout", "tries"), [(401, False, 3), (403, False, 1), (401, True, 9)]
+)
+def test_refused_logins(status: int, rollout: bool, tries: int) -> None:
+    """The login is tried each second for 15 minutes. CouchDB locks an account after five refused
+    logins within five minutes."""
+    clock: Any = SimpleNamespace(moment=0.0, monotonic=lambda: clock.moment)
+    address = Address("10.0.0.1", 5984)
+    logins, pod, times = Logins(Clock(clock)), Pod("couchdb-0", 0, HOST, (address,)), []
+    for clock.moment in map(float, range(900)):
+        if logins.refusal(pod) is None:
+            failure = ErrorAnswer("GET /", status, "unauthorized", "no")
+            logins.refuse(address, failure, ADMIN, tries=3, rollout=rollout)
+            times.append(clock.moment)
+    assert len(times) == tries
+    assert all(times[n + 3] - times[n] >= LOCKOUT_SECONDS for n in range(len(times) - 3))
+    moved = Pod("couchdb-0", 0, HOST, (Address("10.0.0.2", 5984),))
+    assert logins.refusal(moved) is None, "it is another node"
+
+
+def test_an_error_has_no_stack_trace(api: Api) -> None:
+    reason = (
+        "{badmatch,{error,not_running}}, [{mem3_reshard_api,'-get_jobs/0-fun-0-',1,"
+        '[{file,"src/mem3_reshard_api.erl"},{line,160}]},{lists,flatmap_1,2,[{file,"lists.erl"}]}]'
+    )
+    with pytest.raises(ErrorAnswer) as caught:
+        client(api, Response(500, {"error": "unknown_error", "reason": reason})).split_jobs()
+    assert caught.value.reason == "{badmatch,{error,not_running}} ..."

@@ -1,0 +1,85 @@
+"""HTTPS: connections to addresses, with certificates for the pods' host names."""
+
+import ssl
+from pathlib import Path
+
+import pytest
+import trustme
+
+from tests.support.nodes import Make
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+
+DOMAIN = "couchdb.default.svc.cluster.local"
+NAMES = [f"couchdb-{n}.{DOMAIN}" for n in range(3)]
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> trustme.CA:
+    """A CA, whose certificate is in ``ca.pem``."""
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    return authority
+
+
+def encrypted(make: Make, authority: trustme.CA, names: list[str]) -> Sandbox:
+    """Two nodes with a certificate for these names."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(*names).configure_cert(context)
+    return make(2, tls=context)
+
+
+def test_a_cluster_with_https(make_sandbox: Make, authority: trustme.CA, tmp_path: Path) -> None:
+    sandbox = encrypted(make_sandbox, authority, NAMES)
+    trusting = {"COUCHDISCOVER_CA_FILE": str(tmp_path / "ca.pem")}
+    assert run(sandbox, **trusting).code == 0
+    sandbox.scale(3)
+    assert run(sandbox, pod="couchdb-2", **trusting).code == 0
+    assert run(sandbox, "check", **trusting).code == 0
+
+
+def test_a_ca_from_the_environment(
+    make_sandbox: Make, authority: trustme.CA, tmp_path: Path
+) -> None:
+    sandbox = encrypted(make_sandbox, authority, NAMES)
+    right, missing = str(tmp_path / "ca.pem"), str(tmp_path / "missing.pem")
+    ended = run(sandbox, SSL_CERT_FILE=missing)
+    assert ended.code == 2
+    assert f"Cannot read CA certificates from {missing}" in ended.json["message"]
+    assert run(sandbox, SSL_CERT_FILE=right).code == 0
+    assert run(sandbox, REQUESTS_CA_BUNDLE=right, SSL_CERT_FILE=missing).code == 0
+    assert run(sandbox, "--ca-file", right, REQUESTS_CA_BUNDLE=missing).code == 0
+
+
+def test_plain_http_needs_no_ca(make_sandbox: Make) -> None:
+    assert run(make_sandbox(1), SSL_CERT_FILE="/missing").code == 0
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("names", [NAMES, [NAMES[1]]], ids=["no ca", "another pod's"])
+def test_invalid_certificates(
+    make_sandbox: Make, authority: trustme.CA, tmp_path: Path, names: list[str]
+) -> None:
+    """A node with an invalid certificate gets no password."""
+    sandbox = encrypted(make_sandbox, authority, names)
+    words = [] if names == NAMES else ["--ca-file", str(tmp_path / "ca.pem")]
+    ended = run(sandbox, "--timeout", "5s", *words)
+    assert (ended.code, ended.steps) == (4, [])
+    assert "couchdb-0" in ended.json["message"]
+    assert "couchdb-0" not in {request.pod for request in ended.requests}
+    assert run(sandbox, "--insecure-skip-tls-verify").code == 0
+
+
+@pytest.mark.proof
+def test_each_node_with_its_own_certificate(
+    real_sandbox: Make, authority: trustme.CA, tmp_path: Path
+) -> None:
+    def certificate(host: str) -> Path:
+        path = tmp_path / f"{host}.pem"
+        authority.issue_cert(host).private_key_and_cert_chain_pem.write_to_path(path)
+        return path
+
+    sandbox = real_sandbox(2, certificates=certificate)
+    trusting = {"COUCHDISCOVER_CA_FILE": str(tmp_path / "ca.pem")}
+    assert run(sandbox, **trusting).code == 0
+    assert run(sandbox, "check", **trusting).code == 0

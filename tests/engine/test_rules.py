@@ -1,0 +1,104 @@
+"""The rules of the design: who may write, and who owns the deadline."""
+
+import ast
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import couchdiscover
+from tests.support.nodes import Make, create_documents, pretend_uptime
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+PACKAGE = Path(couchdiscover.__file__).parent
+
+
+def modules_with(is_wanted: Callable[[ast.AST], bool]) -> set[str]:
+    paths = [
+        path for path in PACKAGE.rglob("*.py") if "sandbox" not in path.relative_to(PACKAGE).parts
+    ]
+    return {
+        str(path.relative_to(PACKAGE))
+        for path in paths
+        if any(map(is_wanted, ast.walk(ast.parse(path.read_text()))))
+    }
+
+
+def test_only_the_loop_changes_the_deadline() -> None:
+    def is_restart(node: ast.AST) -> bool:  # the restart of a CouchDB node has no argument
+        return (
+            isinstance(node, ast.Call)
+            and getattr(node.func, "attr", "") == "restart"
+            and bool(node.args)
+        )
+
+    assert modules_with(is_restart) == {"net/deadline.py", "engine/loop.py"}
+
+
+def test_only_reader_and_writer_use_a_connection() -> None:
+    """The import contracts say who may have a writer."""
+    users = modules_with(lambda node: getattr(node, "attr", "") == "_connection")
+    assert users == {"couch/reader.py", "couch/writer.py"}
+
+
+def with_data(make: Make, nodes: int = 3) -> Sandbox:
+    sandbox = form_cluster(make(nodes))
+    create_documents(sandbox, "couchdb-0", "orders")
+    return sandbox
+
+
+def scaled_up(make: Make) -> Sandbox:
+    sandbox = with_data(make)
+    sandbox.scale(4)
+    return form_cluster(sandbox)
+
+
+def restored(make: Make) -> Sandbox:
+    sandbox = with_data(make)
+    sandbox.rename(namespace="restored")
+    pretend_uptime(sandbox, sandbox.pods)
+    return sandbox
+
+
+def with_a_lost_volume(make: Make) -> Sandbox:
+    sandbox = with_data(make)
+    sandbox.lose_volume("couchdb-1")
+    return sandbox
+
+
+def drained(make: Make) -> Sandbox:
+    sandbox = with_data(make, 4)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    return sandbox
+
+
+READING = [
+    "plan",
+    "check",
+    "check --wait --timeout=1s",
+    "run --dry-run",
+    "adopt --dry-run",
+    "rebalance --dry-run",
+    "drain --replicas=3 --dry-run",
+    "drain --cancel --dry-run",
+]
+
+
+@pytest.mark.parametrize(
+    "situation",
+    [
+        scaled_up,
+        *(
+            pytest.param(situation, marks=pytest.mark.proof)
+            for situation in (lambda make: make(3), restored, with_a_lost_volume, drained)
+        ),
+    ],
+)
+def test_commands_that_only_read(make_sandbox: Make, situation: Callable[[Make], Sandbox]) -> None:
+    """They take no lease either. Logins and POSTs that only read do not count."""
+    sandbox = situation(make_sandbox)
+    for words in READING:
+        ended = run(sandbox, *words.split())
+        assert ended.requests, words
+        assert ended.written == set(), words

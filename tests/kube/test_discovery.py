@@ -1,0 +1,525 @@
+"""Discovery with recorded objects of a real API server. ``tests/field`` has more StatefulSets."""
+
+import re
+import socket
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from couchdiscover.errors import CouchdiscoverError, InvalidConfig
+from couchdiscover.kube import statefulset, target
+from couchdiscover.kube.client import Kube
+from couchdiscover.kube.discovery import REHEARSAL_VARIABLE, Discovery
+from couchdiscover.kube.names import PodIdentity
+from couchdiscover.kube.objects import Container, parse
+from couchdiscover.kube.target import Target, find_target
+from couchdiscover.kube.topology import Topology
+from couchdiscover.sandbox.http import Loop, Response
+from couchdiscover.sandbox.kubernetes import kubeconfig
+from couchdiscover.settings import Scope, Settings
+from tests.support.api import connect_kube
+from tests.support.kubernetes import KubernetesApi
+from tests.support.recorded import recorded
+
+PASSWORD = "s3cret-Pa$$ wörd"
+OWN = PodIdentity("couchdb-1", "couchdb", 1)
+PUBLISHED = {"couchdb-0": "10.244.0.12", "couchdb-1": "10.244.0.11", "couchdb-2": "10.244.0.13"}
+
+Object = dict[str, Any]
+
+
+class Environment:
+    """A simulated API server with the recorded objects."""
+
+    def __init__(self, loop: Loop, folder: Path) -> None:
+        self.api = KubernetesApi()
+        for name in ("statefulset-5-all-ready", "secret", "configmap"):
+            self.api.put(recorded(name))
+        self.publish(recorded("endpointslices-5-all-ready"))
+        spec = {"clusterIP": "None", "selector": {"app": "couchdb"}}
+        self.put("Service", "couchdb", spec=spec)
+        self.put("ConfigMap", "couchdb-env")
+        self.config = folder / "kubeconfig"
+        self.config.write_text(kubeconfig(self.api.serve(loop), "couch"))
+
+    def put(self, kind: str, name: str, **more: Any) -> None:
+        self.api.put({"kind": kind, "metadata": {"name": name, "namespace": "couch"}, **more})
+
+    def publish(self, slices: Object) -> None:
+        for part in slices["items"]:
+            self.api.put({"kind": "EndpointSlice", **part})
+
+    def change(self, *, env: list[Object] | None = None, **patch: Any) -> None:
+        """Merges a patch into the StatefulSet, and replaces its container's variables. An empty
+        ``env`` also removes ``envFrom``."""
+        changed = merged(self.api.get("StatefulSet", "couch", "couchdb"), patch)
+        container = changed["spec"]["template"]["spec"]["containers"][0]
+        if env is not None:
+            container["env"] = env
+            if not env:
+                del container["envFrom"]
+        self.api.put(changed)
+
+    def kube(self) -> Kube:
+        return connect_kube(Settings(kubeconfig=str(self.config), request_timeout=30))
+
+    def discover(self, *, own: bool = False, **options: Any) -> Discovery:
+        selected = Target("couch", "couchdb", OWN if own else None, "cluster.local")
+        return Discovery(self.kube(), Settings(**options), selected)
+
+
+def merged(obj: Object, patch: Object) -> Object:
+    deep = {k: merged(obj.get(k) or {}, v) for k, v in patch.items() if isinstance(v, dict)}
+    return {**obj, **patch, **deep}
+
+
+@pytest.fixture
+def kubernetes(loop: Loop, tmp_path: Path) -> Iterator[Environment]:
+    environment = Environment(loop, tmp_path)
+    yield environment
+    environment.api.stop()
+
+
+def addresses(discovery: Discovery) -> dict[str, str]:
+    return {pod.name: ", ".join(map(str, pod.addresses)) for pod in discovery.topology().expected}
+
+
+def literals(**values: str) -> list[Object]:
+    return [{"name": name, "value": value} for name, value in values.items()]
+
+
+def from_secret(variable: str, key: str = "cookieAuthSecret", **more: Any) -> Object:
+    return {
+        "name": variable,
+        "valueFrom": {"secretKeyRef": {"name": "couchdb", "key": key, **more}},
+    }
+
+
+# --- the StatefulSet ---
+
+
+def rolling(strategy: Object, **status: Any) -> Object:
+    """A rollout in which one of three pods has the new revision."""
+    default = {"observedGeneration": 1, "updateRevision": "new", "updatedReplicas": 1}
+    return {"status": default | status, "spec": {"updateStrategy": strategy}}
+
+
+def init(*command: str) -> Object:
+    """An initContainer with couchdiscover's image, which runs in the pod itself."""
+    container = {"name": "setup", "image": "example.com/couchdiscover:1", "command": command}
+    return {"own": True, "spec": {"template": {"spec": {"initContainers": [container]}}}}
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, {"service": "couchdb", "warnings": (), "rollout": False}),
+        ({"size": 2}, {"first": "couchdb-0", "excess_pods": ("couchdb-2",)}),
+        ({"env": literals(COUCHDB_CLUSTER_SIZE="2")}, {"excess_pods": ("couchdb-2",)}),
+        ({"env": literals(COUCHDB_CLUSTER_SIZE="${N}")}, "Invalid value of COUCHDB_CLUSTER_SIZE"),
+        ({"spec": {"replicas": 2, "ordinals": {"start": 1}}}, {"leaving": ("couchdb-0",)}),
+        ({"spec": {"replicas": -1}}, "has -1 replicas"),
+        ({"spec": {"replicas": "three"}}, "invalid StatefulSet"),
+        ({"spec": {"serviceName": "../x"}}, "spec.serviceName"),
+        ({"env": []}, {"secret_intended": False, "lacks_cookie": True}),
+        ({"env": [from_secret("COUCHDB_SECRET", "no", optional=True)]}, {"secret_intended": False}),
+        (rolling({}), {"rollout": True, "created_pods": 3}),
+        (rolling({"rollingUpdate": {"partition": 1}}), {"rollout": False}),
+        (rolling({}, observedGeneration=None), {"rollout": False, "created_pods": None}),
+        (init("sh", "-c", "until /opt/bin/couchdiscover; do sleep 1; done"), "would wait forever"),
+        (init("cp", "/usr/local/bin/couchdiscover", "/shared"), {"service": "couchdb"}),
+        (init("couchdiscover", "check", "--wait"), {"service": "couchdb"}),
+    ],
+)
+def test_the_statefulset(kubernetes: Environment, changes: Object, expected: Object | str) -> None:
+    """``expected`` has values of the topology, or a part of the error message."""
+    patch = {key: value for key, value in changes.items() if key in ("env", "spec", "status")}
+    kubernetes.change(**patch)
+    discovery = kubernetes.discover(**{key: changes[key] for key in changes.keys() - patch})
+    if isinstance(expected, str):
+        with pytest.raises(CouchdiscoverError, match=expected):
+            discovery.topology()
+    else:
+        topology = discovery.topology()
+        assert {key: getattr(topology, key) for key in expected} == expected
+
+
+def test_a_template_with_which_no_pod_can_start(kubernetes: Environment) -> None:
+    """If a pod is Ready, the template works, unless it was changed later."""
+    container = {"name": "couchdb", "image": "couchdb", "securityContext": {"runAsNonRoot": True}}
+    template = {"spec": {"containers": [container]}}
+    kubernetes.change(spec={"template": template}, status={"readyReplicas": 0})
+    assert "runAsUser: 5984" in str(kubernetes.discover().topology().service_problem)
+    kubernetes.change(status={"readyReplicas": 1})
+    assert kubernetes.discover().topology().service_problem is None
+    kubernetes.change(**rolling({}, readyReplicas=2))
+    assert "runAsUser: 5984" in str(kubernetes.discover().topology().service_problem)
+
+
+# --- addresses ---
+
+
+def test_a_pod_with_the_same_name_in_another_namespace(kubernetes: Environment) -> None:
+    """Manually written Endpoints may contain one, and Kubernetes mirrors them to slices."""
+    assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
+    slices = recorded("endpointslices-5-all-ready")
+    slices["items"][0]["endpoints"][0]["targetRef"]["namespace"] = "elsewhere"
+    kubernetes.publish(slices)
+    assert addresses(kubernetes.discover())["couchdb-1"] == ""
+
+
+def only_endpoints(kubernetes: Environment, name: str) -> Object:
+    """Forbids what a Role for 0.2.4 does not grant. Puts recorded Endpoints, and returns them."""
+    kubernetes.api.forbid("list", "endpointslices")
+    kubernetes.api.forbid("get", "services")
+    endpoints: Object = recorded(name)
+    endpoints["metadata"] = {"name": "couchdb", "namespace": "couch"}
+    kubernetes.api.put(endpoints)
+    return endpoints
+
+
+@pytest.mark.parametrize(
+    ("name", "unpublished"),
+    [
+        ("endpoints-2-init-running", False),
+        ("endpoints-5-all-ready", False),
+        ("endpoints-nopublish-2-init-running", True),
+        ("endpoints-nopublish-4-one-ready", True),
+    ],
+)
+def test_endpoints_if_slices_are_forbidden(
+    kubernetes: Environment, name: str, unpublished: bool
+) -> None:
+    only_endpoints(kubernetes, name)
+    assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
+    topology = kubernetes.discover().topology()
+    assert (topology.warnings, topology.unpublished) == ((), unpublished)
+    assert not any(pod.obscure for pod in topology.expected)
+
+
+def test_endpoints_if_the_api_has_no_slices(kubernetes: Environment) -> None:
+    only_endpoints(kubernetes, "endpoints-5-all-ready")
+    missing = Response(404, recorded("status-404-group"))
+    kubernetes.api.intercept = lambda request, handle: (
+        missing if "discovery.k8s.io" in request.path else handle(request)
+    )
+    assert addresses(kubernetes.discover())["couchdb-0"] == "10.244.0.12:5984"
+
+
+def test_endpoints_with_several_subsets(kubernetes: Environment) -> None:
+    endpoints = only_endpoints(kubernetes, "variant-endpoints-two-subsets")
+    for ordinal, subset in enumerate(endpoints["subsets"]):
+        subset["addresses"][0]["targetRef"] |= {"namespace": "couch", "name": f"couchdb-{ordinal}"}
+    kubernetes.api.put(endpoints)
+    found = list(addresses(kubernetes.discover()).values())
+    assert found == ["10.244.0.32:8002", "10.244.0.31:8001", ""]
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "obscure"),
+    [
+        ("endpoints-1-pending", {"readyReplicas": 0}, False),
+        ("endpoints-0-noset", {"readyReplicas": 3}, True),  # the selector misses the pods
+        ("endpoints-nopublish-8-one-terminating", {"readyReplicas": 2}, False),  # pending
+        ("endpoints-nopublish-8-one-terminating", {"readyReplicas": 2, "updatedReplicas": 2}, True),
+    ],
+)
+def test_a_pod_that_endpoints_omit_may_run(
+    kubernetes: Environment, name: str, status: Object, obscure: bool
+) -> None:
+    only_endpoints(kubernetes, name)
+    kubernetes.change(status=status)
+    pods = kubernetes.discover().topology().expected
+    assert {pod.obscure for pod in pods if not pod.addresses} == {obscure}
+
+
+def test_endpoints_omit_the_pod_of_a_scale_down(kubernetes: Environment) -> None:
+    only_endpoints(kubernetes, "endpoints-nopublish-5-all-ready")
+    kubernetes.api.put(recorded("statefulset-9-scaling-down"))
+    assert kubernetes.discover().topology().leaving == ("couchdb-3",)
+
+
+def test_endpoints_list_a_published_terminating_pod(kubernetes: Environment) -> None:
+    only_endpoints(kubernetes, "endpoints-8-one-terminating")
+    kubernetes.change(status={"updatedReplicas": 2})
+    pods = kubernetes.discover().topology().expected
+    assert all(pod.addresses and not pod.obscure for pod in pods)
+
+
+@pytest.mark.parametrize("is_forbidden", [True, False], ids=["403", "404"])
+def test_dns_names_are_the_last_resort(kubernetes: Environment, is_forbidden: bool) -> None:
+    kubernetes.api.forbid("list", "endpointslices")
+    if is_forbidden:
+        kubernetes.api.forbid("get", "endpoints")
+    topology = kubernetes.discover().topology()
+    address = str(topology.expected[2].addresses[0])
+    assert address == "couchdb-2.couchdb.couch.svc.cluster.local:5984"
+    assert all(pod.obscure for pod in topology.expected)
+    assert any("DNS names" in warning for warning in topology.warnings)
+
+
+@pytest.mark.parametrize(
+    ("ports", "options", "expected"),
+    [
+        ({"metrics": 9100, "http": 80, "couchdb": 15984}, {}, 80),
+        ({"a": 6984, "b": 5984}, {"scheme": "https"}, 6984),
+        ({"couchdb": 1}, {"port": 7000}, 7000),
+    ],
+)
+def test_the_port(
+    kubernetes: Environment, ports: Mapping[str, int], options: Object, expected: int
+) -> None:
+    slices = recorded("endpointslices-5-all-ready")
+    slices["items"][0]["ports"] = [{"name": name, "port": port} for name, port in ports.items()]
+    kubernetes.publish(slices)
+    assert addresses(kubernetes.discover(**options))["couchdb-0"].endswith(f":{expected}")
+
+
+# --- the administrator ---
+
+OFFICIAL = {"COUCHDB_USER": "image", "COUCHDB_PASSWORD": "image-pw"}
+OURS = {"COUCHDB_ADMIN_USER": "ours", "COUCHDB_ADMIN_PASS": "ours-pw"}
+ADMIN = from_secret("COUCHDB_USER", "adminUsername")
+
+
+@pytest.mark.parametrize(
+    ("own", "env", "expected"),
+    [
+        (OURS | OFFICIAL, [], "ours:ours-pw"),
+        (OFFICIAL, literals(**OURS), "image:image-pw"),
+        ({}, literals(**OFFICIAL, COUCHDB_ADMIN_USER="half"), "image:image-pw"),
+        (OFFICIAL | {"COUCHDB_PASSWORD": ""}, literals(**OURS), "ours:ours-pw"),
+        ({}, None, f"admin:{PASSWORD}"),  # as recorded, from a Secret
+        # as the kubelet resolves variables
+        ({}, [ADMIN, *literals(COUCHDB_PASSWORD="$1-$$-")], "admin:$1-$-"),
+        (
+            {},
+            [*literals(**OFFICIAL), from_secret("COUCHDB_USER", "no", optional=True)],
+            "image:image-pw",
+        ),
+        ({}, [], re.compile("neither couchdiscover nor container couchdb has")),
+        ({"COUCHDB_USER": "a:b", "COUCHDB_PASSWORD": "x"}, None, re.compile("no colon")),
+        ({}, [from_secret("COUCHDB_USER", "no")], re.compile("Secret couchdb has no key 'no'")),
+        ({}, [from_secret("COUCHDB_USER", name="../x")], re.compile("Invalid Secret name '../x'")),
+        ({}, [from_secret("COUCHDB_USER", name="later")], re.compile("Cannot find secrets/later")),
+    ],
+)
+def test_the_administrator(
+    kubernetes: Environment,
+    own: Mapping[str, str],
+    env: list[Object] | None,
+    expected: str | re.Pattern[str],
+) -> None:
+    kubernetes.change(env=env)
+    discovery = kubernetes.discover(environment=own)
+    if isinstance(expected, re.Pattern):
+        with pytest.raises(CouchdiscoverError, match=expected):
+            discovery.credentials()
+        return
+    credentials = discovery.credentials()
+    assert f"{credentials.user}:{credentials.password}" == expected
+    assert credentials.password not in repr(credentials)
+    if credentials.user in own.values():
+        assert kubernetes.api.requests == []
+
+
+def from_field(variable: str, path: str) -> Object:
+    return {"name": variable, "valueFrom": {"fieldRef": {"fieldPath": path}}}
+
+
+def password(value: str) -> Object:
+    return {"name": "COUCHDB_PASSWORD", "value": value}
+
+
+@pytest.mark.parametrize(
+    ("env", "expected"),
+    [
+        ([*literals(A="a", B="$(A)b"), password("$(B)-$(A)")], "ab-a"),
+        ([*literals(A="a"), password("x$$(A)$$$(A)")], "x$(A)$a"),
+        ([*literals(A="$$(B)", B="b"), password("x$(A)")], "x$(B)"),  # replaced only once
+        ([password("x$(A)"), *literals(A="later")], "x$(A)"),
+        ([*literals(A="1"), password("$(A)"), *literals(A="2")], "1"),
+        ([password("a"), password("$(COUCHDB_PASSWORD)b")], "ab"),
+        ([*literals(A=""), password("x$(A)$()$(A$$")], "x$()$(A$"),
+        ([from_secret("A", "adminPassword"), password("$(A)!")], f"{PASSWORD}!"),
+        ([from_secret("A", "no", optional=True), password("x$(A)")], "x$(A)"),
+        ([password("$(FROM_KEY)")], "a$(COUCHDB_USER)$$"),
+        ([from_field("A", "metadata.namespace"), password("$(A)")], "couch"),
+        ([from_field("A", "status.podIP"), password("a")], "a"),
+        ([from_field("A", "status.podIP"), password("$(A)")], re.compile("on status.podIP")),
+        ([from_field("A", "metadata.name"), password("$(A)")], re.compile("on metadata.name")),
+        ([password("$(DB_SERVICE_HOST)")], re.compile("variable of a Service")),
+        ([password("$(DB_PORT_5984_TCP_ADDR)")], re.compile("variable of a Service")),
+        ([*literals(DB_PORT="1"), password("$(DB_PORT)")], "1"),
+    ],
+)
+def test_references_to_other_variables(
+    kubernetes: Environment, env: list[Object], expected: str | re.Pattern[str]
+) -> None:
+    """The Secret ``unused`` does not exist, so a request for it would fail."""
+    kubernetes.put("ConfigMap", "values", data={"KEY": "a$(COUCHDB_USER)$$"})
+    container = {
+        "name": "couchdb",
+        "envFrom": [
+            {"prefix": "FROM_", "configMapRef": {"name": "values"}},
+            {"prefix": "UNUSED_", "secretRef": {"name": "unused"}},
+        ],
+        "env": [from_secret("UNUSED", name="unused"), ADMIN, *env],
+    }
+    kubernetes.change(spec={"template": {"spec": {"containers": [container]}}})
+    if isinstance(expected, str):
+        assert kubernetes.discover().credentials().password == expected
+    else:
+        with pytest.raises(InvalidConfig, match=expected):
+            kubernetes.discover().credentials()
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "${HIDDEN}",
+        "prod-${HIDDEN:-x}",
+        "$(HIDDEN)",
+        "{{ .Values.HIDDEN }}",
+        "ENC[AES256_GCM,data:HIDDEN,type:str]",
+        "vault:secret/data/db#HIDDEN",
+        "ref+awssecrets://db/HIDDEN",
+        "<path:db#HIDDEN>",
+    ],
+)
+def test_a_placeholder_for_a_password(kubernetes: Environment, value: str) -> None:
+    kubernetes.change(env=[ADMIN, password(value)])
+    discovery = kubernetes.discover()
+    (warning,) = discovery.topology().warnings
+    assert "COUCHDB_PASSWORD of container couchdb looks like a placeholder" in warning
+    credentials = discovery.credentials()
+    assert credentials.password == value
+    assert "likely cause" in credentials.source
+    assert "HIDDEN" not in warning + credentials.source
+    with pytest.raises(InvalidConfig, match="placeholder"):
+        kubernetes.discover(environment={REHEARSAL_VARIABLE: "1"}).credentials()
+    assert kubernetes.discover(environment=OURS).topology().warnings == ()
+
+
+@pytest.mark.parametrize("value", ["pa$$(ss)", "a{b}c", "x[1]", "a:b", "q/Zk+9==", "<3", "${"])
+def test_passwords_that_are_not_placeholders(kubernetes: Environment, value: str) -> None:
+    own = OURS | {"COUCHDB_ADMIN_PASS": value}
+    assert kubernetes.discover(environment=own).topology().warnings == ()
+
+
+def test_a_placeholder_for_a_user_is_not_blamed_on_its_colon(kubernetes: Environment) -> None:
+    kubernetes.change(env=literals(COUCHDB_USER="vault:db#user", COUCHDB_PASSWORD="x"))
+    with pytest.raises(InvalidConfig, match="COUCHDB_USER of container couchdb looks like a"):
+        kubernetes.discover().credentials()
+
+
+def test_the_cookie_variable_of_the_predecessor(kubernetes: Environment) -> None:
+    kubernetes.change(env=[])
+    kubernetes.change(env=literals(ERLANG_COOKIE="c"))
+    (warning,) = kubernetes.discover().topology().warnings
+    assert "Set COUCHDB_ERLANG_COOKIE instead" in warning
+
+
+@pytest.mark.parametrize(
+    ("changes", "lacks_cookie"),
+    [
+        ({"env": literals(ERLANG_COOKIE="c")}, True),
+        ({"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie $(ERLANG_COOKIE)")}, False),
+        ({"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")}, True),
+        ({"env": literals(ERLANG_COOKIE="c"), "args": ["start ${ERLANG_COOKIE}"]}, False),
+        ({}, True),
+        (
+            {"env": literals(COUCHDB_ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")},
+            False,
+        ),
+        ({"env": literals(ERL_FLAGS="-setcookie a")}, False),
+        ({"env": literals(ERL_FLAGS="-setcookie a -setcookie a")}, True),
+        ({"env": [from_secret("ERL_FLAGS")]}, False),
+        ({"env": [from_secret("COUCHDB_USER")]}, True),
+        ({"envFrom": [{"secretRef": {"name": "couchdb"}}]}, False),
+        ({"args": ["-args_file", "/flags"]}, False),
+        ({"image": "bitnami/couchdb:3"}, False),
+        ({"volumeMounts": [{"mountPath": "/opt/couchdb/etc"}]}, False),
+        ({"volumeMounts": [{"mountPath": "/opt/couchdb/etc/vm.args"}]}, False),
+        ({"volumeMounts": [{"mountPath": "/opt/couchdb/etc/local.d"}]}, True),
+    ],
+)
+def test_the_erlang_cookie(changes: Object, lacks_cookie: bool) -> None:
+    container = parse({"name": "couchdb", "image": "couchdb", **changes}, Container)
+    assert statefulset.lacks_cookie(container) is lacks_cookie
+
+
+@pytest.mark.parametrize(
+    ("volume", "mount", "expected"),
+    [
+        ({"persistentVolumeClaim": {"claimName": "c"}}, {}, (True, "persistentVolumeClaim")),
+        ({"nfs": {"server": "s", "path": "/"}}, {}, (True, "nfs")),
+        ({"nfs": {"server": "s", "path": "/"}}, {"subPathExpr": "$(POD_NAME)"}, (True, "")),
+        ({"hostPath": {"path": "/srv"}}, {}, (None, "hostPath")),
+        ({"emptyDir": {}}, {}, (False, "")),
+        (None, {}, (True, "")),  # from volumeClaimTemplates
+        ({"nfs": {}}, {"mountPath": "/opt/couchdb/database"}, (False, "")),
+    ],
+)
+def test_where_the_data_is(
+    volume: Object | None, mount: Object, expected: tuple[bool | None, str]
+) -> None:
+    mounts = [{"name": "v", "mountPath": "/opt/couchdb/data", **mount}]
+    pod = {"volumes": [{"name": "v", **volume}] if volume else []}
+    spec = {
+        "template": {"spec": pod},
+        "volumeClaimTemplates": [] if volume else [{"metadata": {"name": "v"}}],
+    }
+    container = parse({"name": "couchdb", "volumeMounts": mounts}, Container)
+    volumes = parse({"spec": spec}, statefulset.StatefulSet).volumes(container)
+    found = Topology("db", "couchdb", "couchdb", (), volumes=volumes).volume("/opt/couchdb/data")
+    assert (found.persistent, found.shared) == expected
+
+
+# --- which StatefulSet ---
+
+HOST = "my-couch-2"
+IN_POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("host", "options", "expected"),
+    [
+        (HOST, {"environment": IN_POD}, "my-couch couch my-couch-2 searched.example"),
+        (HOST, {"environment": IN_POD, "scope": Scope.STATEFULSET}, "my-couch couch None"),
+        (HOST, {"environment": IN_POD, "statefulset": "x"}, "x couch None searched.example"),
+        (HOST, {}, "Set --statefulset"),  # a computer outside the Kubernetes cluster
+        (
+            "x-1",
+            {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "db"}},
+            "c db c-0 searched.example",
+        ),
+        ("job-x2k", {"statefulset": "c"}, "c couch None searched.example"),
+        ("job-x2k", {}, "Set --statefulset"),
+        (
+            "job-x2k",
+            {"statefulset": "c", "scope": Scope.POD},
+            "job-x2k is not a pod of StatefulSet c",
+        ),
+    ],
+)
+def test_the_target(
+    kubernetes: Environment,
+    monkeypatch: pytest.MonkeyPatch,
+    host: str,
+    options: Object,
+    expected: str,
+) -> None:
+    """From the host name, the options and the search list in /etc/resolv.conf."""
+    monkeypatch.setattr(socket, "gethostname", lambda: host)
+    monkeypatch.setattr(target, "RESOLV_CONF", kubernetes.config.with_name("resolv.conf"))
+    target.RESOLV_CONF.write_text("search db.svc.searched.example svc.searched.example example\n")
+    try:
+        result = find_target(Settings(**options), kubernetes.kube())
+        own = result.own_pod and result.own_pod.pod
+        text = f"{result.statefulset} {result.namespace} {own} {result.cluster_domain}"
+    except InvalidConfig as error:
+        text = str(error)
+    assert expected in text

@@ -1,0 +1,403 @@
+"""The client for the Kubernetes API: credentials and invalid answers, over real HTTP and TLS."""
+
+import base64
+import json
+import ssl
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from couchdiscover.errors import CouchdiscoverError, Denied, InvalidConfig, NotReadyYet
+from couchdiscover.kube import access
+from couchdiscover.kube.client import DeniedForNow, InvalidAnswer, Kube, Missing
+from couchdiscover.kube.objects import DataKind
+from couchdiscover.kube.proxy import find_proxy
+from couchdiscover.net import http
+from couchdiscover.sandbox.http import Loop, Response, Wire
+from couchdiscover.settings import Settings
+from tests.support.api import SECRET, TOKEN, Answer, Api, connect_kube
+from tests.support.api import kubeconfig as config
+from tests.support.proxy import ConnectProxy, running_proxy
+from tests.support.recorded import recorded
+
+Connect = Callable[..., Kube]
+
+
+def status(name: str) -> Response:
+    body = recorded(f"status-{name}")
+    return Response(body["code"], body)
+
+
+@pytest.fixture
+def connect(tmp_path: Path) -> Connect:
+    """Writes a kubeconfig, and returns a client that uses it."""
+
+    def connect_with(document: object, timeout: float = 30, **options: Any) -> Kube:
+        path = tmp_path / "kubeconfig"
+        path.write_text(json.dumps(document), encoding="utf-8")
+        settings = Settings(kubeconfig=str(path), request_timeout=timeout, **options)
+        return connect_kube(settings)
+
+    return connect_with
+
+
+def failure(kube: Kube) -> CouchdiscoverError:
+    with pytest.raises(CouchdiscoverError) as caught:
+        kube.data(DataKind.SECRET, "db", "s")
+    assert TOKEN not in str(caught.value)
+    assert caught.value.__suppress_context__, "a traceback would show the token"
+    return caught.value
+
+
+# --- answers ---
+
+
+@pytest.mark.parametrize(
+    ("answer", "error_class", "message", "retry_after"),
+    [
+        (status("404-secret"), Missing, "Cannot find secrets/s in namespace db", 1.0),
+        (status("401-badtoken"), DeniedForNow, "Unauthorized: cannot get secrets/s", None),
+        (status("403-anonymous"), DeniedForNow, "Forbidden: cannot get secrets/s in", None),
+        (Response(503, "null"), InvalidAnswer, "returned status 503", 1.0),
+        (Response(200, "<html>hello</html>"), InvalidAnswer, "returned no Kubernetes object", 1.0),
+        (Response(200, {"kind": "Status"}), InvalidAnswer, "returned no Kubernetes object", 1.0),
+        (Response(200, "null"), InvalidAnswer, "returned no Kubernetes object", 1.0),
+        (Response(503, {"error": "odd"}), InvalidAnswer, "returned status 503", 1.0),
+        (Response(302, {}, {"location": "/"}), InvalidAnswer, "returned status 302", 1.0),
+        (Wire(reset=True), NotReadyYet, "connection reset by peer", None),
+        (Wire((60.0,)), NotReadyYet, "request timed out", None),
+    ],
+)
+def test_errors_and_invalid_answers(
+    api: Api,
+    connect: Connect,
+    answer: Answer,
+    error_class: type[CouchdiscoverError],
+    message: str,
+    retry_after: float | None,
+) -> None:
+    api.answers = [answer]
+    error = failure(connect(config(api.url), timeout=0.5))
+    assert type(error) is error_class
+    assert message in str(error)
+    assert getattr(error, "retry_after", None) == retry_after
+
+
+def test_after_a_401_the_token_is_read_again(api: Api, connect: Connect) -> None:
+    kube = connect(config(api.url, "old\n"))
+    gateway = kube.pod_gateway("db", "http", "couchdb-0", 5984)
+    connect(config(api.url, "new"))
+    api.answers = [status("401-badtoken"), SECRET]
+    failure(kube)
+    kube.data(DataKind.SECRET, "db", "s")
+    gateway.session.get(gateway.url, timeout=30)  # opened with the old token
+    tokens = [request.headers["authorization"] for request in api.requests]
+    assert tokens == ["Bearer old", "Bearer new", "Bearer new"]
+    assert api.requests[-1].path == "/api/v1/namespaces/db/pods/couchdb-0:5984/proxy"
+
+
+# --- credentials ---
+
+
+class Secured:
+    """An API server with TLS, which accepts client certificates."""
+
+    def __init__(self, loop: Loop, folder: Path) -> None:
+        authority = trustme.CA()
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.verify_mode = ssl.CERT_OPTIONAL
+        authority.configure_trust(tls)
+        authority.issue_cert("127.0.0.1", "api.example").configure_cert(tls)
+        self.api = Api(loop, tls=tls)
+        self.server = self.api.url.replace("http:", "https:")
+        self.client = authority.issue_cert("me")
+        self.folder = folder
+        authority.cert_pem.write_to_path(folder / "ca.crt")
+        (folder / "token").write_text(f"{TOKEN}\n")
+
+    def config(self, **user: Any) -> dict[str, Any]:
+        document = config(self.server, **user)
+        document["clusters"][0]["cluster"]["certificate-authority"] = "ca.crt"
+        return document
+
+
+@pytest.fixture
+def secured(loop: Loop, tmp_path: Path) -> Iterator[Secured]:
+    server = Secured(loop, tmp_path)
+    yield server
+    loop.stop(server.api.server)
+
+
+def test_tokens_and_certificates(
+    secured: Secured, connect: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "temporary").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "temporary"))
+    key, chain = secured.client.private_key_pem, secured.client.cert_chain_pems[0]
+    data = {
+        "client-key-data": base64.b64encode(key.bytes()).decode(),
+        "client-certificate-data": base64.b64encode(chain.bytes()).decode(),
+    }
+    for user in ({"token": TOKEN}, {"token": "", "tokenFile": "token"}, {"token": "", **data}):
+        kube = connect(secured.config(**user))
+        assert kube.access.namespace == "db"
+        kube.data(DataKind.SECRET, "db", "s")
+        header = secured.api.requests[-1].headers.get("authorization")
+        assert header == (None if "client-key-data" in user else f"Bearer {TOKEN}")
+    assert list((tmp_path / "temporary").iterdir()) == []
+
+
+def test_unused_entries_and_empty_values(secured: Secured, connect: Connect) -> None:
+    document = secured.config(**{"client-key": ""})
+    document["users"].append({"name": "old", "user": {"client-key": "/deleted"}})
+    connect(document).data(DataKind.SECRET, "db", "s")
+
+
+@pytest.fixture
+def in_pod(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """Mounts a service account, and returns the pod's environment."""
+    (secured.folder / "namespace").write_text("of-account\n")
+    monkeypatch.setattr(access, "SERVICE_ACCOUNT", secured.folder)
+    port = str(secured.api.server.port)
+    environment = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": port}
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+    return environment
+
+
+def test_the_service_account(secured: Secured, in_pod: dict[str, str], tmp_path: Path) -> None:
+    settings = Settings(environment=in_pod | {"SSL_CERT_FILE": "/not-needed"})
+    kube = connect_kube(settings)
+    kube.data(DataKind.SECRET, "db", "s")
+    assert kube.access.namespace == "of-account"
+    (tmp_path / "token").write_text("rotated")
+    secured.api.answers = [status("401-badtoken"), SECRET]
+    failure(kube)
+    kube.data(DataKind.SECRET, "db", "s")
+    assert secured.api.requests[-1].headers["authorization"] == "Bearer rotated"
+    (tmp_path / "token").unlink()
+    with pytest.raises(InvalidConfig, match="automountServiceAccountToken: true"):
+        connect_kube(settings)
+
+
+def plugin(folder: Path, script: str) -> dict[str, Any]:
+    """A kubeconfig's user with a credential plugin, as that of GKE. It stores what it receives."""
+    path = folder / "plugin"
+    path.write_text(f'#!/bin/sh\necho "$KUBERNETES_EXEC_INFO" >> {folder}/runs\n{script}\n')
+    path.chmod(0o700)
+    version = "client.authentication.k8s.io/v1"
+    options = {"command": "./plugin", "args": None, "provideClusterInfo": True}
+    variables = [{"name": "CLOUD_TOKEN", "value": TOKEN}]
+    return {"token": None, "exec": {"apiVersion": version, "env": variables, **options}}
+
+
+def test_a_credential_plugin(secured: Secured, connect: Connect, tmp_path: Path) -> None:
+    """It runs again only if the API server rejects its token."""
+
+    answer = """{"status": {"token": "'$CLOUD_TOKEN'"}}"""
+    kube = connect(secured.config(**plugin(tmp_path, f"echo '{answer}'")))
+    for runs in (1, 2):
+        kube.data(DataKind.SECRET, "db", "s")
+        assert secured.api.requests[-1].headers["authorization"] == f"Bearer {TOKEN}"
+        inputs = (tmp_path / "runs").read_text().splitlines()
+        assert len(inputs) == runs
+        secured.api.answers = [status("401-badtoken"), SECRET]
+        failure(kube)
+    cluster = json.loads(inputs[0])["spec"]["cluster"]
+    assert cluster["server"] == secured.server
+    assert base64.b64decode(cluster["certificate-authority-data"]).startswith(b"-----BEGIN")
+    with pytest.raises(Denied, match=r"credential plugin .*/plugin failed"):
+        connect(secured.config(**plugin(tmp_path, "exit 1")))
+
+
+def test_several_kubeconfigs(secured: Secured, tmp_path: Path) -> None:
+    """The first file with an entry counts. Paths are relative to their file."""
+    parts = {
+        "a/users": {"users": config("", "", tokenFile="token")["users"]},
+        "b/rest": {**secured.config(), "users": [{"name": "u", "user": {"token": "ignored"}}]},
+    }
+    for name, content in parts.items():
+        path = tmp_path / name
+        path.parent.mkdir()
+        path.write_text(json.dumps(content))
+    (tmp_path / "token").rename(tmp_path / "a/token")
+    (tmp_path / "ca.crt").rename(tmp_path / "b/ca.crt")
+    paths = ":".join(str(tmp_path / name) for name in ("missing", *parts))
+    connect_kube(Settings(kubeconfig=paths)).data(DataKind.SECRET, "db", "s")
+    assert secured.api.requests[-1].headers["authorization"] == f"Bearer {TOKEN}"
+
+
+@pytest.mark.parametrize(
+    ("document", "message"),
+    [
+        ([], "Cannot use kubeconfig .*AttributeError"),
+        (config("http://127.0.0.1:1", **{"as": "somebody"}), "unknown field `as`.*plugin"),
+        (config("http://127.0.0.1:1") | {"current-context": "x"}, "no context 'x'"),
+        (config(""), "has no server"),
+        (config("http://127.0.0.1:1", **{"client-key": "/lost"}), "'/lost' file does not exist"),
+    ],
+)
+def test_kubeconfigs_that_cannot_be_used(connect: Connect, document: object, message: str) -> None:
+    with pytest.raises(InvalidConfig, match=message):
+        connect(document)
+
+
+# --- CAs from the environment ---
+
+
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"])
+def test_a_ca_from_the_environment(secured: Secured, connect: Connect, variable: str) -> None:
+    without_ca = config(secured.server)
+    assert "invalid TLS certificate" in str(failure(connect(without_ca)))
+    trusting = {variable: str(secured.folder / "ca.crt")}
+    connect(without_ca, environment=trusting).data(DataKind.SECRET, "db", "s")
+
+    invalid = {variable: str(secured.folder / "token")}
+    with pytest.raises(InvalidConfig, match=f"token: not in PEM format.*{variable}"):
+        connect(without_ca, environment=invalid)
+    connect(secured.config(), environment=invalid).data(DataKind.SECRET, "db", "s")
+    connect(config("http://127.0.0.1:1"), environment=invalid)
+
+
+def test_the_environment_adds_nothing_to_the_clusters_ca(
+    secured: Secured, connect: Connect, in_pod: dict[str, str]
+) -> None:
+    own = secured.folder / "ca.crt"
+    environment = in_pod | {"SSL_CERT_FILE": str(own.rename(own.with_name("right.crt")))}
+    trustme.CA().cert_pem.write_to_path(own)
+    settings = Settings(environment=environment)
+    for kube in connect(secured.config(), environment=environment), connect_kube(settings):
+        assert "invalid TLS certificate" in str(failure(kube))
+    own.unlink()
+    connect_kube(settings).data(DataKind.SECRET, "db", "s")
+
+
+# --- proxies ---
+
+
+@pytest.fixture
+def proxy() -> Iterator[ConnectProxy]:
+    with running_proxy() as running:
+        yield running
+
+
+def behind_proxy(secured: Secured, host: str = "api.example", **values: str) -> dict[str, Any]:
+    """A kubeconfig with a server whose name only the proxy can resolve."""
+    document = secured.config()
+    server = f"https://{host}:{secured.api.server.port}"
+    document["clusters"][0]["cluster"] |= {"server": server, **values}
+    return document
+
+
+def test_through_a_proxy(secured: Secured, connect: Connect, proxy: ConnectProxy) -> None:
+    url = f"http://me:p%40ss@{proxy.address}"
+    kube = connect(behind_proxy(secured, **{"proxy-url": url}), environment={"NO_PROXY": "*"})
+    kube.data(DataKind.SECRET, "db", "s")
+    gateway = kube.pod_gateway("db", "http", "couchdb-0", 5984)
+    gateway.session.get(gateway.url, timeout=30)
+    kube = connect(behind_proxy(secured), environment={"https_proxy": url})
+    kube.data(DataKind.SECRET, "db", "s")
+    assert len(proxy.requests) == 3
+    for head in proxy.requests:
+        assert head.startswith(f"CONNECT api.example:{secured.api.server.port} ")
+        assert base64.b64encode(b"me:p@ss").decode() in head
+        assert TOKEN not in head
+    assert all("proxy-authorization" not in sent.headers for sent in secured.api.requests)
+
+
+def test_plain_http_through_a_proxy(connect: Connect, proxy: ConnectProxy) -> None:
+    proxy.answer = b"HTTP/1.0 502 Bad Gateway\r\n\r\n"
+    kube = connect(config("http://api.example"), environment={"HTTP_PROXY": proxy.address})
+    assert f"{proxy.address} (from HTTP_PROXY) returned status 502" in str(failure(kube))
+    assert proxy.requests[0].startswith("GET http://api.example/api/v1/")
+
+
+def test_the_certificate_is_checked_through_a_proxy(
+    secured: Secured, connect: Connect, proxy: ConnectProxy
+) -> None:
+    values = {"proxy-url": proxy.address}
+    kube = connect(behind_proxy(secured, "other.example", **values))
+    assert "invalid TLS certificate" in str(failure(kube))
+    values["tls-server-name"] = "api.example"
+    connect(behind_proxy(secured, "other.example", **values)).data(DataKind.SECRET, "db", "s")
+
+
+def test_limits_and_failures_through_a_proxy(
+    secured: Secured, connect: Connect, proxy: ConnectProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reason(timeout: float = 30, address: str = proxy.address) -> str:
+        document = behind_proxy(secured, **{"proxy-url": f"http://me:hidden@{address}"})
+        started = time.monotonic()
+        message = str(failure(connect(document, timeout)))
+        assert time.monotonic() - started < timeout + 4
+        assert f"through proxy {address} (from proxy-url" in message
+        assert "hidden" not in message
+        return message
+
+    assert "connection refused" in reason(address="127.0.0.1:1")
+    monkeypatch.setattr(http, "MAX_ANSWER", 10)
+    assert "answer too large" in reason()
+    secured.api.answers = [Wire((b"HTTP/1.1 200 OK\r\nX: ", *[0.2, b"x"] * 50))]  # type: ignore[arg-type]
+    assert "timed out" in reason(timeout=0.5)
+    proxy.answer = b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n"
+    assert "the proxy returned status 407" in reason()
+    proxy.pause = 0.2
+    assert "timed out" in reason(timeout=0.5)
+
+
+def test_the_service_account_uses_no_proxy(
+    in_pod: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:1")
+    settings = Settings(environment=in_pod | {"HTTPS_PROXY": "http://127.0.0.1:1"})
+    connect_kube(settings).data(DataKind.SECRET, "db", "s")
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    assert connect_kube(settings).access.proxy is None
+
+
+@pytest.mark.parametrize(
+    ("server", "no_proxy", "is_direct"),
+    [
+        ("https://api.example.com", "", False),
+        ("http://api.example.com", "", True),  # needs HTTP_PROXY
+        ("https://localhost:6443", "", True),
+        ("https://[::1]:6443", "", True),
+        ("https://api.example.com", "*", True),
+        ("https://api.example.com", "other, EXAMPLE.com", True),
+        ("https://api.example.com", "ample.com,,10.0.0.0/8", False),
+        ("https://api.example.com", "*.example.com", True),
+        ("https://example.com", ".example.com", False),
+        ("https://example.com", "example.com:443", True),
+        ("https://example.com:6443", "example.com:443", False),
+        ("https://10.1.2.3", "example.com,10.0.0.0/8", True),
+        ("https://10.1.2.3", "192.168.0.0/16,2.3,fd00::/8", False),
+        ("https://10.1.2.3:6443", "10.1.2.3:6443", True),
+        ("https://[fd00::1]", "fd00::/8", True),
+        ("https://[fd00::1]", "fd00::1", True),
+        ("https://[fd00::1]", "[fd00::1]:443", True),
+    ],
+)
+def test_no_proxy(server: str, no_proxy: str, is_direct: bool) -> None:
+    found = find_proxy(server, "", {"HTTPS_PROXY": "proxy:3128", "NO_PROXY": no_proxy})
+    assert (found is None) is is_direct
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("socks5://me:hidden@proxy", "Cannot use the socks5:// proxy in HTTPS_PROXY"),
+        ("https://me:hidden@proxy", "supports only http:// proxies"),
+        ("http://me:hidden", "Invalid proxy in HTTPS_PROXY"),
+        ("http://hidden:1/2@proxy", "Invalid proxy in HTTPS_PROXY"),
+        ("http://", "Invalid proxy in HTTPS_PROXY"),
+    ],
+)
+def test_proxies_that_cannot_be_used(connect: Connect, url: str, message: str) -> None:
+    with pytest.raises(InvalidConfig, match=message) as caught:
+        connect(config("https://api.example"), environment={"HTTPS_PROXY": url})
+    assert "hidden" not in str(caught.value)

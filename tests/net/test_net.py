@@ -1,0 +1,128 @@
+"""Requests and threads end in time, whatever the server does."""
+
+import gzip
+import socket
+import ssl
+import threading
+import time
+
+import pytest
+import requests
+
+from couchdiscover.net import http
+from couchdiscover.net.deadline import Clock, Deadline
+from couchdiscover.net.workers import LIMIT, for_each
+from couchdiscover.sandbox.couchdb.clock import Clock as SimulatedTime
+from couchdiscover.sandbox.http import Loop, Response, Wire
+from tests.support.api import Answer, Api
+
+OK = b"HTTP/1.1 200 OK\r\n"
+LATE = "request timed out"
+INVALID = "invalid HTTP answer"
+LOST = "connection reset by peer"
+
+
+def get(url: str, seconds: float) -> bytes:
+    """The answer, or the program's description of the error."""
+    session = http.new_session()
+    for scheme in ("http://", "https://"):
+        session.mount(scheme, http.BoundedAdapter())
+    started = time.monotonic()
+    try:
+        return session.get(url, timeout=seconds).content
+    except (requests.RequestException, OSError) as error:
+        return http.explain(error).encode()
+    finally:
+        assert time.monotonic() - started < seconds + 20
+
+
+def dripping(head: bytes, drip: bytes) -> Wire:
+    """An endless answer that arrives in small parts."""
+    return Wire((OK, head, *(0.05, drip) * 600))
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        (Wire((60.0,)), LATE),
+        (dripping(b"", b"x: y\r\n"), LATE),
+        (dripping(b"transfer-encoding: chunked\r\n\r\n", b"1\r\nx\r\n"), LATE),
+        (Wire(reset=True), LOST),
+        (Wire((OK + b"content-length: 99\r\n\r\nabc",)), INVALID),
+        (Wire((OK + b"transfer-encoding: chunked\r\n\r\nzz\r\n",)), INVALID),
+        (Wire((b"SSH-2.0-OpenSSH_9.9\r\n",)), INVALID),
+        (Response(200, b"\0" * (1 << 20)), "\0" * (1 << 20)),
+        (Response(200, b"\0" * (1 << 21)), "answer too large"),
+        (
+            Response(200, gzip.compress(b"\0" * (1 << 21)), {"content-encoding": "gzip"}),
+            "answer too large",
+        ),
+    ],
+)
+def test_answers(api: Api, monkeypatch: pytest.MonkeyPatch, answer: Answer, expected: str) -> None:
+    monkeypatch.setattr(http, "MAX_ANSWER", 1 << 20)
+    api.answers = [answer]
+    assert get(api.url, 0.25 if expected == LATE else 10.0).decode() == expected
+
+
+def test_servers_that_do_not_answer(api: Api, loop: Loop) -> None:
+    loop.stop(api.server)
+    assert get(api.url, 10) == b"connection refused"
+    assert get("http://no-such-host.invalid/", 10) == b"host name does not resolve"
+    with socket.create_server(("127.0.0.1", 0)) as listener:  # like CouchDB's port for plain HTTP
+        url = f"https://127.0.0.1:{listener.getsockname()[1]}/"
+        assert get(url, 0.2) == b"TLS handshake timed out"
+
+
+def test_ca_certificates_that_kubectl_accepts() -> None:
+    """Since 3.13, Python rejects those of EKS and MicroK8s by default."""
+    assert not http.lenient_context(ssl.CERT_REQUIRED).verify_flags & ssl.VERIFY_X509_STRICT
+
+
+def test_a_request_takes_no_longer_than_the_run() -> None:
+    """For a socket, a timeout of 0 would mean no limit."""
+    assert [Deadline(seconds, Clock()).cap(5.0) for seconds in (0.0, -1.0)] == [5.0, 0.01]
+    assert 0 < Deadline(2.0, Clock()).cap(5.0) <= 2
+
+
+@pytest.mark.parametrize("start", [0.0, 6.7, 100.1, 1e5 / 3, 1e9])
+@pytest.mark.parametrize("seconds", [-1.0, 0.0, 1e-15])
+def test_each_wait_advances(start: float, seconds: float) -> None:
+    clock = SimulatedTime(0)
+    clock.moment = start
+    Deadline(3.0, Clock(clock)).sleep(seconds)
+    assert clock.now() > start
+
+
+def test_a_deadline_is_reached_by_sleeping_until_it() -> None:
+    """From 6.7 s, 15 pauses of 0.2 s and the remaining time end a rounding error before 9.7 s."""
+    clock = SimulatedTime(0)
+    clock.moment = 6.7
+    end = Deadline(3.0, Clock(clock))
+    for _ in range(20):
+        end.sleep(0.2)
+    assert end.passed
+
+
+# --- threads ---
+
+
+def test_calls_run_at_the_same_time() -> None:
+    together = threading.Barrier(LIMIT, timeout=30)
+    assert for_each(range(LIMIT), lambda n: n + 0 * together.wait(), 60) == [*range(LIMIT)]
+    with pytest.raises(ZeroDivisionError):
+        for_each([1, 0], lambda n: 1 // n, 60)
+
+
+def test_blocked_calls_are_abandoned() -> None:
+    """Items that still wait for a thread are not started any more."""
+    end, started = threading.Event(), list[int]()
+
+    def work(item: int) -> int:
+        started.append(item)
+        return item if item == 0 else int(end.wait(30))
+
+    assert for_each(range(2 * LIMIT), work, 0.5) == [0] + [None] * (2 * LIMIT - 1)
+    end.set()
+    time.sleep(0.05)
+    assert len(started) == LIMIT + 1
