@@ -1,7 +1,7 @@
 """Installs pinned packages of conda-forge into the user's cache folder, without root.
 
-A set of packages is installed beside its final folder, and then renamed. So a folder that exists is
-complete, also after an interruption. A lock lets only one process install at a time.
+A set of packages is installed beside its final folder, and then renamed. So an interruption leaves
+no incomplete installation. A lock lets only one process install at a time.
 
 The libraries that this needs are in the extra ``demo``. They are imported only for an installation.
 """
@@ -81,6 +81,12 @@ class PackageSet:
         digest = hashlib.sha256(digests.encode()).hexdigest()[:8]
         return cache_folder() / f"{self.name.lower()}-{self.version}-{digest}"
 
+    @property
+    def is_installed(self) -> bool:
+        """Whether the folder has a record of each package. Programs that clean up caches delete old
+        files, but leave their folders."""
+        return len([*self.folder.glob("conda-meta/*.json")]) == len(self.packages)
+
 
 def cache_folder() -> Path:
     """Returns couchdiscover's folder below XDG_CACHE_HOME or ~/.cache. You may delete it."""
@@ -106,9 +112,9 @@ def install(wanted: PackageSet, echo: Callable[[str], None]) -> Path:
         raise NoBuildError("the packages need Linux with glibc on x86-64")
     folder = wanted.folder
     try:
-        if not folder.is_dir():
+        if not wanted.is_installed:
             with _locked(wanted, echo):
-                if not folder.is_dir():  # another process may have been faster
+                if not wanted.is_installed:  # another process may have been faster
                     _install(wanted, echo)
     except ImportError as error:
         raise UnavailableError(
@@ -150,6 +156,7 @@ def _install(wanted: PackageSet, echo: Callable[[str], None]) -> None:
         asyncio.run(download.run(echo))
         asyncio.run(_link(download.files, work, wanted.folder))
         os.sync()  # or a power failure could leave the final folder with empty files
+        shutil.rmtree(wanted.folder, ignore_errors=True)
         (work / "prefix").rename(wanted.folder)
     finally:
         shutil.rmtree(work, ignore_errors=True)

@@ -52,7 +52,7 @@ def channel(loop: Loop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
     server = Api(loop)
     monkeypatch.setattr(conda, "CHANNEL", f"{server.url}/channel")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "my cache"))
-    monkeypatch.setenv("NO_PROXY", "*")
+    monkeypatch.setenv("NO_PROXY", "127.0.0.0/8")
     yield server
     loop.stop(server.server)
 
@@ -69,6 +69,14 @@ def test_packages_are_downloaded_once(channel: Api) -> None:
         assert_installed(install(TOOL, lines.append))
     assert [request.path for request in channel.requests] == [f"/channel/{PACKAGE.path}"]
     assert [line.split(" (")[0] for line in lines] == ["Downloading Tool 1"]
+
+
+def test_a_cache_whose_files_were_cleaned_up(channel: Api) -> None:
+    channel.answers = [WHOLE, WHOLE]
+    for path in install(TOOL, print).rglob("*"):
+        if path.is_file():
+            path.unlink()
+    assert_installed(install(TOOL, print))
 
 
 def test_a_terminal_shows_a_bar(

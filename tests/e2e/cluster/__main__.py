@@ -2,7 +2,7 @@
 
 It builds the images from the Containerfile, starts the cluster, and sets KUBECONFIG and the
 ``E2E_…`` variables for the command. Afterwards it removes everything except the downloads in the
-cache folder. It uses kind if Docker or Podman runs, and otherwise packages only.
+cache folder. It uses kind if that works with Docker or Podman, and otherwise packages only.
 
 It exits like the command, or with ``CANNOT_START`` if this machine cannot run a cluster.
 """
@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from couchdiscover.sandbox.conda import NoBuildError, UnavailableError, install
+from couchdiscover.sandbox.conda import UnavailableError, has_builds, install
 from couchdiscover.sandbox.release import chosen_homes, download_couchdb
 from tests.e2e.cluster.programs import KIND, KUBERNETES
 
@@ -47,9 +47,8 @@ def main(command: Sequence[str]) -> int:
     try:
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
             engine = find_engine()
-            if engine is not None:
-                return run_with_kind(engine, Path(work), command)
-            return run_with_packages(Path(work), command)
+            code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START
+            return run_with_packages(Path(work), command) if code == CANNOT_START else code
     except CannotStartError as reason:
         print(f"Cannot start a Kubernetes cluster: {reason}.")
         return CANNOT_START
@@ -64,13 +63,12 @@ def find_engine() -> str | None:
 
 
 def run_with_kind(engine: str, work: Path, command: Sequence[str]) -> int:
-    """Uses the kind and kubectl of this machine, or else downloads them."""
+    """Uses pinned releases of kind and kubectl, or those of this machine if there are no builds."""
     path = os.environ["PATH"]
-    if not (shutil.which("kind") and shutil.which("kubectl")):
-        try:
-            path = f"{install(KIND, print) / 'bin'}:{path}"
-        except NoBuildError:
-            raise CannotStartError(f"{engine} runs, but kind or kubectl is missing") from None
+    if has_builds():
+        path = f"{install(KIND, print) / 'bin'}:{path}"
+    elif not (shutil.which("kind") and shutil.which("kubectl")):
+        raise CannotStartError(f"{engine} runs, but kind or kubectl is missing")
     print(f"Starting Kubernetes with kind and {engine}")
     variables = {"WORK": str(work), "ENGINE": engine, "PATH": path}
     return _run([str(HERE / "kind.sh"), *command], variables, stop=signal.SIGTERM)
@@ -80,7 +78,8 @@ def run_with_packages(work: Path, command: Sequence[str]) -> int:
     """Starts a cluster of one node from packages of conda-forge and Debian."""
     if obstacle := find_obstacle(work):
         raise CannotStartError(
-            f"neither Docker nor Podman runs, and a cluster from packages needs {obstacle}"
+            "kind needs a Docker or Podman in which it can run, and a cluster from packages needs "
+            f"{obstacle}"
         )
     programs = install(KUBERNETES, print) / "bin"
     release = next(iter(chosen_homes()), None) or download_couchdb(print)

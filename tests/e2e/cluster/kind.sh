@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # kind.sh COMMAND...: builds the images, runs the command beside a cluster of kind, and removes both.
+# It exits with 77 if kind cannot start a cluster.
 #   ENGINE             docker or podman
 #   WORK               an empty folder with a unique name
 #   E2E_COUCHDB_IMAGE  CouchDB's image (default: the one in the Containerfile)
@@ -16,10 +17,10 @@ clean_up() {
 }
 trap clean_up EXIT
 
+kind create cluster --name "$name" --wait 180s ${E2E_NODE_IMAGE:+--image "$E2E_NODE_IMAGE"} || exit 77
 "$ENGINE" build --file Containerfile --tag "$E2E_IMAGE" .
 "$ENGINE" build --file Containerfile --target couchdb --build-arg COUCHDB="$E2E_COUCHDB_IMAGE" --tag "$E2E_POSTSTART_IMAGE" .
 "$ENGINE" image ls | grep -E "SIZE|$name" || true
-kind create cluster --name "$name" --wait 180s ${E2E_NODE_IMAGE:+--image "$E2E_NODE_IMAGE"}
 for image in "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE"; do # the node pulls CouchDB's image itself
     "$ENGINE" save --output "$WORK/image.tar" "$image"
     kind load image-archive --name "$name" "$WORK/image.tar"
