@@ -284,8 +284,8 @@ def wait_for_system_databases(observation: Observation) -> SetupStage:
 
 
 def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
-    """Creates the databases of ``--ensure-db``. Gives empty system databases that are on one node
-    only more copies, as after a scale-up from one node."""
+    """Creates the databases of ``--ensure-db``. Adds copies to each empty system database that is
+    on only one node, as after a scale-up from one node."""
     missing = dict.fromkeys(name for node in observation.target_nodes for name in node.unreadable)
     # An absent member could have the database, and two shard maps would hide documents.
     all_connected = coordinator.members <= coordinator.connected

@@ -75,10 +75,10 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
     node = observation.node(observation.own_pod)
     # Two clusters are the fault of neither, so the pods of the main one may start.
     concerns_others = observation.own_pod not in problem.subjects or problem.key == "two_clusters"
-    # Only joining could lose or hide data. A node that does not answer yet is judged when it does.
-    must_join = node is not None and not observation.is_in_main_cluster
-    # A node that refuses the login is treated like one that is unavailable.
-    if concerns_others and (not must_join or problem.effect is Effect.DENIED):
+    # Only joining could lose or hide data. A node that does not answer is judged when it does.
+    joins_nothing = node is None or observation.is_in_main_cluster
+    is_only_a_login = problem.effect is Effect.DENIED  # such a peer counts as unavailable
+    if concerns_others and (joins_nothing or is_only_a_login):
         return replace(problem, effect=Effect.WARNING)
     # The data of a single node would be unavailable if it did not start.
     if node is not None and node.is_standalone and node.databases and problem.key in HARMLESS_ALONE:

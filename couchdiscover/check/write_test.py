@@ -10,9 +10,10 @@ import secrets
 import time
 
 from couchdiscover.cluster.asking import Readers
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.loop import RETRY_SECONDS, TRIES
 from couchdiscover.errors import Incomplete
 from couchdiscover.net.deadline import Clock
 from couchdiscover.output.listing import counted
@@ -53,25 +54,35 @@ def _round_trip(
     writer: NodeWriter, other: NodeWriter, database: str, action: str, clock: Clock
 ) -> None:
     """Writes a document, reads it through the ``other`` node, and deletes it. ``action`` says this
-    in words."""
+    in words. A request without an answer is tried again: a busy volume can stall for seconds."""
     name = f"{PREFIX}{time.time():.0f}-{secrets.token_hex(4)}"
+    for attempt in range(1, TRIES + 1):
+        try:
+            _delete_leftovers(writer, database)
+            flaw = _try_once(writer, other, database, name, clock)
+            break
+        except CouchFailure as failure:
+            if isinstance(failure, NoAnswer) and attempt < TRIES:
+                clock.sleep(RETRY_SECONDS)  # the same name again: the write could still arrive
+                continue
+            for node in (writer, other):  # the write could have succeeded without an answer
+                with contextlib.suppress(CouchFailure):
+                    node.delete_local_document(f"{database}/{name}")
+            raise _failed(action, str(failure)) from None
+    if flaw:
+        raise _failed(action, flaw)
+
+
+def _try_once(writer: NodeWriter, other: NodeReader, database: str, name: str, clock: Clock) -> str:
+    """Returns what was wrong, "" if nothing. Raises CouchFailure."""
     path = f"{database}/{name}"
     padding = secrets.token_hex(PADDING_BYTES)  # random, because CouchDB compresses it
-    try:
-        _delete_leftovers(writer, database)
-        writer.put_local_document(path, {"padding": padding})
-        is_equal = other.local_document(path).get("padding") == padding
-        writer.delete_local_document(path)
-        is_deleted = _disappears(other, database, name, clock)
-    except CouchFailure as failure:
-        for node in (writer, other):  # the write could have succeeded without an answer
-            with contextlib.suppress(CouchFailure):
-                node.delete_local_document(path)
-        raise _failed(action, str(failure)) from None
+    writer.put_local_document(path, {"padding": padding})
+    is_equal = other.local_document(path).get("padding") == padding
+    writer.delete_local_document(path)
     if not is_equal:
-        raise _failed(action, "the document came back changed")
-    if not is_deleted:
-        raise _failed(action, "the document was not deleted")
+        return "the document came back changed"
+    return "" if _disappears(other, database, name, clock) else "the document was not deleted"
 
 
 def _disappears(reader: NodeReader, database: str, name: str, clock: Clock) -> bool:

@@ -5,7 +5,7 @@ one continues from what it observes.
 
 **When a command gives up.** Only this module changes the deadline. ``converge`` gives up after
 ``--timeout`` without progress (``_Patience``), and on a step that has no effect ``TRIES`` times.
-``inspect`` ends as soon as two observations agree.
+``inspect`` does not wait: it gives up as soon as two observations show the same reason to wait.
 """
 
 import math
@@ -219,8 +219,8 @@ class _Patience:
 
     * a step succeeds whose class has ``is_progress``,
     * an amount that remains (``Remaining``) reaches a new minimum since the last such step,
-    * the same happens in the wait of an applier (``Pending``), unless this wait is within another
-      one, or follows a failed step. Work that is repeated must time out.
+    * ``Pending.amount`` falls while an applier waits. Nested waits and waits after a failed step do
+      not count, so that endless retries time out.
     """
 
     def __init__(self, session: Session) -> None:
@@ -376,7 +376,8 @@ class _StepRunner(Generic[OwnStep]):
         return Wait({step.pod: "to show the effect of the last step" for step in steps})
 
     def _skip_or_give_up(self, step: Step, failure: str) -> None:
-        """Handles a step after several tries. One that fails is tried until the deadline."""
+        """After ``TRIES`` tries: skips the step if the planner allows it, and raises Incomplete if
+        it had no effect. Otherwise the step has failed, and is tried until the deadline."""
         reason = failure or f"{step.pod} accepted it {TRIES} times, but nothing changed"
         if self._planner.try_to_skip(step):
             self._session.warn([_failed(step, reason)])

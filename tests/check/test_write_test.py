@@ -124,3 +124,16 @@ def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
 
     intercept(sandbox, list_once_more)
     assert (run(sandbox, "check", "--write-test").code, deleted) == (0, [])
+
+
+def test_a_write_that_stalls_once(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before, stalls = contents(sandbox), [Wire(reset=True)]
+
+    def stall(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        return stalls.pop() if request.method == "PUT" and stalls else answer
+
+    sandbox.intercept = stall
+    assert (run(sandbox, "check", "--write-test").code, stalls) == (0, [])
+    assert contents(sandbox) == before
