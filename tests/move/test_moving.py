@@ -653,3 +653,18 @@ def test_the_last_edit_fails_once(make_sandbox: Make) -> None:
 
     intercept(sandbox, fail)
     assert (run(sandbox, "rebalance", "--timeout=45s").code, failures) == (0, [])
+
+
+def test_progress_is_shown_before_all_copies_are_filled(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The copies for one of two new nodes do not arrive."""
+    monkeypatch.setattr(observe, "FEW", -1)
+    sandbox = grown(make_sandbox)
+    for number in range(4):
+        create_documents(sandbox, "couchdb-0", f"more-{number}")
+    sandbox.scale(5)
+    form_cluster(sandbox).pause_replication("couchdb-3")
+    ended = run(sandbox, "rebalance", "--timeout=45s")
+    done, total = re.findall(r"Copying: (\d+) kB of (\d+) kB done", ended.err)[-1]
+    assert (ended.code, 0 < int(done) < int(total)) == (4, True)

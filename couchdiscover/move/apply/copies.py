@@ -60,6 +60,7 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
 
 def _create(work: Workplace, databases: Sequence[str], moves: Sequence[Move]) -> None:
     transfers = [move.transfer for move in moves]
+    work.sizes = {move.transfer: move.size for move in moves}
     purge_limits = _fill(work, transfers)
     copy_settings(work, transfers)
     wait_for_indexes(work, [transfer.target for transfer in transfers])

@@ -89,12 +89,19 @@ class _Push:
             self._last_seqs, self._pause = self._seqs, self._pause * 2
             self._start_at = work.clock.now() + self._pause
         self._seqs = self._comparison.compare(work.readers, self._seqs.keys())
+        work.show_filled({transfer: self._share_of(transfer) for transfer in self._states})
         changes = sum(
             max(1, self._states[transfer].source.update_seq - seq)
             for transfer, seq in self._seqs.items()
         )
         targets = (transfer.target.node for transfer in self._seqs)
         return work.pending(targets, "to get all documents by internal replication", changes)
+
+    def _share_of(self, transfer: Transfer) -> float:
+        """Returns which share of the source's changes the target has."""
+        if transfer not in self._seqs:
+            return 1.0
+        return min(1.0, self._seqs[transfer] / max(1, self._states[transfer].source.update_seq))
 
 
 def _refuse_deleted(work: Workplace, transfers: Collection[Transfer]) -> None:

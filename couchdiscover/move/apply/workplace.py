@@ -1,12 +1,14 @@
 """What all writes of a move need: the nodes, the lease, and a way to wait."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.planner import Pending, Waiter
 from couchdiscover.move.journal import Journal
@@ -27,6 +29,8 @@ class Workplace(Struct):
     databases: Collection[str]
     """The databases whose copies are moving, or whose files these steps copy or delete."""
     progress: Progress | None = None
+    sizes: Mapping[Transfer, int] = {}
+    """The bytes of the new copies that are being filled."""
 
     @property
     def observation(self) -> Observation:
@@ -51,6 +55,13 @@ class Workplace(Struct):
         """Shows this from now on, also during waits."""
         self.progress = progress
         self.display.show(progress)
+
+    def show_filled(self, shares: Mapping[Transfer, float]) -> None:
+        """Shows how far new copies are filled, each as a share from 0 to 1 of its changes."""
+        if self.progress is not None and self.sizes:
+            filled = sum(self.sizes[transfer] * share for transfer, share in shares.items())
+            done = max(self.progress.done, self.journal.bytes_copied + int(filled))
+            self.show(replace(self.progress, done=done))
 
     def renew_lease(self) -> bool:
         """Renews the lease if it is time. Returns whether this run had it before. Raises
