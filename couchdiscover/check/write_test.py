@@ -21,8 +21,9 @@ from couchdiscover.output.listing import counted
 PREFIX = "_local/couchdiscover-write-test-"
 """The ids of test documents continue with the Unix time and a random part."""
 
-CLUSTER = "/_replicator"
-"""A database that every finished cluster has."""
+CLUSTER = "/_users"
+"""A database that every finished cluster has. Not ``_replicator``: CouchDB 3.3.1 refuses local
+documents there that do not describe a replication (measured)."""
 
 VOLUME = "/_node/_local/_dbs"
 """A database that each node has on its own volume. A write to the cluster succeeds without the

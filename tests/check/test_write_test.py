@@ -10,7 +10,9 @@ from tests.support.sandbox import Sandbox
 
 def contents(sandbox: Sandbox) -> list[object]:
     """Returns what a test could leave: databases, also deleted ones, changes and documents."""
-    found: list[object] = [ask(sandbox, "couchdb-0", "/_replicator/_all_docs")["rows"]]
+    documents = ask(sandbox, "couchdb-0", f"{CLUSTER}/_all_docs")["rows"]
+    # CouchDB itself creates this design document soon after the database.
+    found: list[object] = [row["id"] for row in documents if row["id"] != "_design/_auth"]
     for pod in sandbox.pods:
         found.append(ask(sandbox, pod, "/_node/_local/_dbs")["update_seq"])
         for database in (VOLUME, CLUSTER):
