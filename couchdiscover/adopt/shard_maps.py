@@ -28,7 +28,7 @@ def new_ranges(
 
     ``new_names`` has, for each name that a volume's node had, its present one. ``retired`` are
     names that no node uses any more. ``copies`` are all files of the database on the ``available``
-    nodes. The map keeps the names of other nodes, because nobody can read those volumes. It also
+    nodes. The map keeps the names of other nodes, because those volumes cannot be read. It also
     keeps nodes with ``lost`` copies, whose documents could have been on an earlier volume.
 
     A copy that never had a document does not count if another one had: CouchDB creates missing

@@ -175,7 +175,7 @@ def add_nodes(observation: Observation, coordinator: Node) -> SetupStage:
 
 
 def introduce_members(observation: Observation) -> SetupStage:
-    """Tells nodes about members of which they should have learned by replication.
+    """Tells nodes about members that replication has not made known to them.
 
     The document is the one that replication would bring. CouchDB derives a first revision from the
     content, so the two never conflict.

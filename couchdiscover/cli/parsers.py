@@ -73,7 +73,7 @@ def certificates(path: Path | None) -> Path | None:
 
 
 def comma_separated(values: Sequence[str] | None) -> list[str]:
-    """Returns the different values of a repeatable option, each of which may contain several."""
+    """Returns the distinct values of a repeatable option. One argument may contain several."""
     parts = (part.strip() for value in values or () for part in value.split(","))
     return [*dict.fromkeys(filter(None, parts))]
 

@@ -100,7 +100,7 @@ Seqs = dict[Transfer, int]
 
 
 def replicated_seq(source: Reading, target: Reading) -> int:
-    """Returns the source's update sequence up to which the target certainly has everything."""
+    """Returns how far the target certainly has everything, as an update sequence of the source."""
     if source.info is None or target.info is None or source.info.uuid == target.info.uuid:
         return 0  # if both are copies of one file, a checkpoint could be that of the other one
     # Both sides have the checkpoint, and a volume could have been replaced by an older one. A copy
