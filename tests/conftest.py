@@ -109,13 +109,18 @@ def api(loop: Loop) -> Iterator[Api]:
 
 
 @pytest.fixture
-def make_sandbox() -> Iterator[Make]:
-    """Creates sandboxes, and closes them after the test. Delays are a tenth of CouchDB's."""
+def make_sandbox(request: pytest.FixtureRequest) -> Iterator[Make]:
+    """Creates sandboxes, and closes them after the test. Delays are a tenth of CouchDB's.
+
+    CouchDB places shards at random. Simulated nodes do it alike in each run of a test, so that a
+    failure can be repeated. COUCHDISCOVER_SEED chooses other places.
+    """
     sandboxes: list[Sandbox] = []
 
     def make(nodes: int = 3, **options: Any) -> Sandbox:
         options = {"pace": 0.1, "password": PASSWORD, **options}
         sandbox = Sandbox(nodes, **options)
+        sandbox.network.random.seed(f"{request.node.nodeid} {os.getenv('COUCHDISCOVER_SEED')}")
         sandboxes.append(sandbox.__enter__())
         return sandbox
 

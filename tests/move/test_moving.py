@@ -660,9 +660,9 @@ def test_progress_is_shown_before_all_copies_are_filled(
 ) -> None:
     """The copies for one of two new nodes do not arrive."""
     monkeypatch.setattr(observe, "FEW", -1)
-    sandbox = grown(make_sandbox)
-    for number in range(4):
-        create_documents(sandbox, "couchdb-0", f"more-{number}")
+    sandbox = form_cluster(make_sandbox(3))
+    for number in range(5):  # before the scale-up, so that both new nodes certainly need copies
+        create_documents(sandbox, "couchdb-0", f"orders-{number}")
     sandbox.scale(5)
     form_cluster(sandbox).pause_replication("couchdb-3")
     ended = run(sandbox, "rebalance", "--timeout=45s")
