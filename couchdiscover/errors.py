@@ -77,3 +77,7 @@ class NotReadyYet(CouchdiscoverError):
     exit_code = 4
     result = "timed_out"
     retry_after: float | None = None
+
+
+class ApiUnavailable(NotReadyYet):
+    """The Kubernetes API gives no valid answer, so nothing is known about the cluster."""

@@ -2,12 +2,13 @@
 
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Generic, TypeVar
 
 from msgspec import Struct
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
 from couchdiscover.couch.shards import Copy, ShardFile
 from couchdiscover.couch.wire import Server
@@ -73,7 +74,8 @@ class Readers(Struct, frozen=True):
     ) -> Answers[Item, Answer]:
         """Asks a question about each item. ``node_of`` returns the name of the node to ask.
 
-        Raises no CouchFailure: failures are part of the result.
+        Raises no CouchFailure: failures are part of the result. A timeout names the last one, even
+        if the caller ignores them.
         """
         queues = dict[str, list[Item]]()
         for item in dict.fromkeys(items):
@@ -81,13 +83,20 @@ class Readers(Struct, frozen=True):
         names = [name for name in queues if name in self.observation.names]
         given_up = threading.Event()
 
+        def note(name: str, failure: CouchFailure) -> None:
+            self.pool.failures.note(self.observation.pods.get(name, name), failure)
+
         def work(name: str) -> Answers[Item, Answer]:
-            return _ask_in_turn(self.of_node(name), queues[name], question, given_up)
+            reader = self.of_node(name)
+            return _ask_in_turn(reader, queues[name], question, given_up, partial(note, name))
 
         longest = max((len(queues[name]) for name in names), default=0)
         limit = max(self.pool.patience, seconds * longest)
         by_node = dict(zip(names, self.pool.runtime.for_each(names, work, limit), strict=True))
         given_up.set()
+        for name in names:
+            if by_node[name] is None:
+                note(name, NoAnswer("no answer in time"))
         answers: Answers[Item, Answer] = Answers({}, {})
         for name, queue in queues.items():
             of_node = by_node.get(name) or Answers({}, dict.fromkeys(queue, "no answer in time"))
@@ -103,6 +112,7 @@ def _ask_in_turn(
     items: Sequence[Item],
     question: Callable[[NodeReader, Item], Answer],
     given_up: threading.Event,
+    note: Callable[[CouchFailure], None],
 ) -> Answers[Item, Answer]:
     """Asks one node. It stops after a question without any answer, and after a refused login: five
     of those would lock the account."""
@@ -113,6 +123,7 @@ def _ask_in_turn(
         try:
             answers.values[item] = question(reader, item)
         except CouchFailure as failure:
+            note(failure)
             if not isinstance(failure, ErrorAnswer) or failure.status in (401, 403):
                 answers.failures.update(dict.fromkeys(items[index:], str(failure)))
                 break

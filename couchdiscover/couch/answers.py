@@ -58,6 +58,17 @@ class ErrorAnswer(CouchFailure):
         self.reason = reason
 
 
+class Failure(Struct, frozen=True):
+    """What has failed, such as "ask couchdb-1", and why, in CouchDB's words if it
+    answered."""
+
+    action: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"failed to {self.action}: {self.reason.rstrip('.')}"
+
+
 # --- the answers, reduced to the fields that couchdiscover reads ---
 
 

@@ -36,6 +36,7 @@ from couchdiscover.couch.answers import (
     traces_of,
     valid_names,
 )
+from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.shards import (
     Checkpoint,
     FileInfo,
@@ -408,6 +409,7 @@ class ReaderPool(Struct):
     access: CouchAccess
     deadline: Deadline
     runtime: Runtime
+    failures: FailureLog
     _readers: dict[Server, NodeReader] = field(default_factory=dict)
 
     @property
@@ -418,7 +420,9 @@ class ReaderPool(Struct):
     def reader(self, server: Server) -> NodeReader:
         """Returns the reader for one address of a pod."""
         if server not in self._readers:
-            connection = Connection(server, self.access, self.deadline, self.runtime.transport)
+            connection = Connection(
+                server, self.access, self.deadline, self.runtime.transport, self.failures
+            )
             self._readers[server] = NodeReader(connection)
         return self._readers[server]
 
@@ -436,4 +440,4 @@ class ReaderPool(Struct):
 
     def with_deadline(self, deadline: Deadline) -> "ReaderPool":
         """Returns new connections, for requests that may go beyond the deadline of the run."""
-        return ReaderPool(self.access, deadline, self.runtime)
+        return ReaderPool(self.access, deadline, self.runtime, FailureLog(deadline))

@@ -18,6 +18,7 @@ from requests.auth import HTTPBasicAuth
 
 from couchdiscover import __version__
 from couchdiscover.couch.answers import ErrorAnswer, NoAnswer, plain, without_stack_trace
+from couchdiscover.couch.failures import FailureLog
 from couchdiscover.errors import Denied
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Deadline
@@ -115,12 +116,15 @@ class Connection:
         access: CouchAccess,
         deadline: Deadline,
         transport: Transport | None = None,
+        failures: FailureLog | None = None,
     ) -> None:
         address = self.address = server.address
         self.version: str | None = None
         self.server_time = time.time()
         self._access = access
         self._deadline = deadline
+        self._pod = server.pod
+        self._failures = failures or FailureLog(deadline)
         self._cookie = ""
         self._redactor = Redactor()  # CouchDB's errors may repeat the request
         user, password = access.credentials.user, access.credentials.password
@@ -191,6 +195,9 @@ class Connection:
             try:
                 return self._send_once(request)
             except ErrorAnswer as failure:
+                LOGGER.debug(f"{self.address} {failure}")
+                if failure.status >= 500:  # callers expect many of the other errors
+                    self._failures.note(self._pod, failure)
                 if "Cookie" in request.headers:
                     raise
                 if failure.status == 401 and session and session == self._cookie:

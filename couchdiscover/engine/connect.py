@@ -4,6 +4,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.errors import InvalidConfig, NotReadyYet
@@ -20,6 +21,7 @@ def connect(
     settings: Settings,
     deadline: Deadline,
     runtime: Runtime,
+    failures: FailureLog,
 ) -> ReaderPool:
     """Returns the connections to all nodes. Sends no request to a node.
 
@@ -29,7 +31,7 @@ def connect(
     """
     access = CouchAccess(credentials, settings.scheme, settings.verify, settings.request_timeout)
     if settings.via is not Via.API_PROXY:
-        return ReaderPool(access, deadline, runtime)
+        return ReaderPool(access, deadline, runtime, failures)
     if discovery.has_older_pods():
         raise NotReadyYet(
             f"Pods of StatefulSet {discovery.target.statefulset} could still run an older revision "
@@ -41,4 +43,4 @@ def connect(
             "without a secret. Set COUCHDB_SECRET in the StatefulSet, or run this command in a Job."
         )
     open_proxy = partial(discovery.kube.pod_gateway, discovery.target.namespace, access.scheme)
-    return ReaderPool(replace(access, open_proxy=open_proxy), deadline, runtime)
+    return ReaderPool(replace(access, open_proxy=open_proxy), deadline, runtime, failures)

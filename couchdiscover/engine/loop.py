@@ -17,7 +17,7 @@ from typing import Generic
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Unavailability
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.answers import CouchFailure, Failure
 from couchdiscover.engine.history import Attempts
 from couchdiscover.engine.planner import Applier, OwnStep, Pending, Planner
 from couchdiscover.engine.session import Session
@@ -33,9 +33,9 @@ from couchdiscover.engine.verdicts import (
     Wait,
     unconfirmed,
 )
-from couchdiscover.errors import Incomplete, NotReadyYet, TimedOut
+from couchdiscover.errors import ApiUnavailable, Incomplete, NotReadyYet, TimedOut
 from couchdiscover.kube.client import DeniedForNow
-from couchdiscover.output.listing import counted, first_of
+from couchdiscover.output.listing import LONGEST, counted, first_of
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.progress import Progress
 from couchdiscover.settings import CommandName, Via
@@ -78,7 +78,8 @@ OUTSIDE = (
 def inspect(session: Session, planner: Planner[OwnStep]) -> str:
     """Describes the present state in a sentence. It cannot write.
 
-    Raises Incomplete if anything is left to do or to wait for, and the other errors in ``errors``.
+    Raises Incomplete if anything is left to do or to wait for, TimedOut if the Kubernetes API does
+    not answer, and the other errors in ``errors``.
     """
     previous: Wait | None = None
     while True:
@@ -95,8 +96,7 @@ def inspect(session: Session, planner: Planner[OwnStep]) -> str:
                 _report_plan(session, verdict.planned)
             case Wait():
                 if _is_same(verdict, previous) or session.elapsed > CONFIRMATION_SECONDS:
-                    starts = "The cluster is not ready. Expected", "The cluster is not ready:"
-                    raise Incomplete(f"{verdict.describe(*starts, _known_cause(session))}.")
+                    raise _not_ready(session, verdict)
                 previous = verdict
                 session.deadline.sleep(SPREAD_SECONDS)
 
@@ -130,8 +130,21 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
 # --- what both ways share ---
 
 
+class _Blind(Wait, frozen=True):
+    """The Kubernetes API has not answered, so nothing is known about the cluster."""
+
+
 def _ask_planner(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep]:
-    """Observes, and returns the planner's verdict. What cannot be read now is a reason to wait."""
+    """Observes, and returns the planner's verdict. A wait gets the last failure on the way."""
+    verdict = _observe_and_plan(session, planner)
+    if isinstance(verdict, Confirm):
+        return verdict
+    failure = session.failures.take()
+    return replace(verdict, failure=failure) if isinstance(verdict, Wait) else verdict
+
+
+def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep]:
+    """What cannot be read now is a reason to wait."""
     try:
         if session.history.topology is None:
             _announce(session, planner)
@@ -142,7 +155,8 @@ def _ask_planner(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep
     except NotReadyYet as missing:
         if isinstance(missing, DeniedForNow) and session.deadline.passed:
             return Refuse(missing.denial)
-        return Wait(reason=str(missing), pause=missing.retry_after)
+        kind = _Blind if isinstance(missing, ApiUnavailable) else Wait
+        return kind(reason=str(missing), pause=missing.retry_after)
     except CouchFailure as failure:
         return Wait(reason=str(failure), pause=RETRY_SECONDS)
     return verdict
@@ -163,11 +177,10 @@ def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
 
 def _confirm(session: Session, verdict: Confirm) -> None:
     """Notes the doubts, and pauses. Raises TimedOut if there is no time for another observation."""
-    deadline = session.deadline
+    deadline, failure = session.deadline, session.failures.take()
     if deadline.passed if deadline.allows_waiting else session.elapsed > CONFIRMATION_SECONDS:
-        raise TimedOut(
-            "Timed out before a second check could confirm the result. Run the command again."
-        )
+        wait = Wait(reason="a second check could confirm the result", failure=failure)
+        raise TimedOut(f"{wait.describe('', 'Timed out before')}. Run the command again.")
     session.history.memory = replace(session.history.memory, doubts=verdict.doubts)
     deadline.sleep(SPREAD_SECONDS)
 
@@ -183,6 +196,13 @@ def _known_cause(session: Session) -> str | None:
 
 
 # --- inspect ---
+
+
+def _not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
+    if isinstance(wait, _Blind):
+        return TimedOut(f"Nothing is known about the cluster. {wait.reason}")
+    starts = "The cluster is not ready. Expected", "The cluster is not ready:"
+    return Incomplete(f"{wait.describe(*starts, _known_cause(session))}.")
 
 
 def _report_plan(session: Session, plan: Apply[Step]) -> None:
@@ -229,6 +249,7 @@ class _Patience:
         self._has_failed = False
         self._is_waiting = False
         self._last_wait: Wait | None = None
+        self._failed: Outcome | None = None
         self._logged_at = -math.inf
         self._most_copies = 0
         self._restart_deadline()
@@ -244,7 +265,7 @@ class _Patience:
             self._restart_deadline()
 
     def note_outcome(self, outcome: Outcome) -> None:
-        self._last_wait = None
+        self._note_cause(outcome)
         if outcome.failure:
             if not self._has_failed:  # for the first retry, a countdown may begin again
                 self._lowest.pop(Unit.SECONDS, None)
@@ -253,6 +274,22 @@ class _Patience:
             self._has_failed = False
             self._lowest.clear()
             self._restart_deadline()
+
+    def _note_cause(self, outcome: Outcome) -> None:
+        """Remembers the last failed step until it succeeds, or another step makes progress."""
+        step, last = outcome.step, self._failed
+        if not outcome.failure:
+            self._last_wait = None
+            if last is not None and (last.step == step or step.is_progress):
+                self._failed = None
+        elif not self._session.deadline.cuts_short:  # otherwise the step had too little time
+            self._session.failures.take()  # the step's own failure says more
+            if last is not None and last.failure == outcome.failure:
+                outcome = last  # the rest of a stage repeats the failure of its first step
+            self._failed, wait = outcome, Wait(reason=_failed(outcome.step, outcome.failure))
+            if last is None and not outcome.final:
+                self._log(wait)
+            self._last_wait = wait
 
     def _note_refill(self) -> None:
         """Every command waits for as long as CouchDB completes more shard copies."""
@@ -281,12 +318,23 @@ class _Patience:
 
     def give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
         # The deadline has cut the last observation short, so the wait before it has the reason.
-        wait = self._last_wait or wait
+        session, last = self._session, self._last_wait
+        if last is None and isinstance(wait, _Blind) and session.history.attempts:
+            last = Wait(reason="No time is left to verify the last step.")
+        wait = self._with_failure(last or wait, wait.failure)
         return planner.at_timeout(wait) or Refuse(self._timed_out(wait), wait.warnings)
+
+    def _with_failure(self, wait: Wait, later: Failure | None = None) -> Wait:
+        """Adds the last real failure: of a request since the last step, or else of a step."""
+        failure = later or wait.failure
+        if failure is None and self._failed is not None:
+            failure = Failure(self._failed.step.describe().action, self._failed.failure)
+        return replace(wait, failure=failure)
 
     def _timed_out(self, wait: Wait) -> TimedOut:
         text = wait.describe("Timed out waiting for", "Timed out:", _known_cause(self._session))
-        return TimedOut(f"{text}. {wait.advice}".rstrip())
+        is_full = wait.failure is not None and len(f"{text}. {wait.advice}") > LONGEST
+        return TimedOut(f"{text}." if is_full else f"{text}. {wait.advice}".rstrip())
 
     def _log(self, wait: Wait) -> None:
         """Logs a new wait. One that only counts down is repeated once a minute."""
@@ -296,6 +344,7 @@ class _Patience:
             and last.remaining
             and wait.remaining
             and last.remaining.unit is wait.remaining.unit
+            and last.pods.keys() == wait.pods.keys()
         )
         if not (counts_down or _is_same(wait, last)) or now - self._logged_at >= REPEAT_SECONDS:
             LOGGER.info(wait.describe("Waiting for", "Waiting:"))
@@ -314,10 +363,10 @@ class _Patience:
     def _poll(self, poll: Callable[[], Pending | None], *, counts_as_progress: bool) -> None:
         clock, deadline = self._session.runtime.clock, self._session.deadline
         started, lowest = clock.now(), math.inf
-        pending: Pending | None = None
+        wait: Wait | None = None
         while True:
-            if deadline.passed and pending is not None:
-                raise self._timed_out(Wait(pending.pods))
+            if deadline.passed and wait is not None:
+                raise self._timed_out(self._with_failure(wait))
             pending = poll()
             amount = -math.inf if pending is None else pending.amount
             if counts_as_progress and amount < lowest:
@@ -325,9 +374,12 @@ class _Patience:
                 self._restart_deadline()
             if pending is None:
                 return
-            waited = clock.now() - started
+            failure = self._session.failures.take()
+            if failure is None and wait is not None and deadline.cuts_short:
+                failure = wait.failure  # this poll had too little time to see it again
+            wait, waited = Wait(pending.pods, failure=failure), clock.now() - started
             if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
-                self._log(Wait(pending.pods))
+                self._log(wait)
             clock.sleep(min(LONGEST_POLL, max(SHORTEST_POLL, waited / 20)))
 
 

@@ -11,6 +11,7 @@ from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.observe import Observer
 from couchdiscover.cluster.suspects import Depth
+from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.engine.connect import connect
 from couchdiscover.engine.history import History
@@ -43,6 +44,7 @@ class Session:
         self.runtime = runtime
         self.history = history
         self.deadline = Deadline(0, runtime.clock)
+        self.failures = FailureLog(self.deadline)
         self.progress = ProgressDisplay(runtime.clock.now)
         self._redactor = redactor
         self._started = runtime.clock.now()
@@ -105,8 +107,7 @@ class Session:
         observation = self._observe_nodes(depth)
         if observation.members_without_pod and self.pods_changed(observation):
             observation = self._observe_nodes(depth)  # another run has added the node of a new pod
-        is_cut_short = self.deadline.allows_waiting and self.deadline.passed
-        if is_cut_short and observation.unavailable and previous is not None:
+        if self.deadline.cuts_short and observation.unavailable and previous is not None:
             raise NotReadyYet("The deadline passed before all nodes had answered.")
         _log_changes(observation, previous)
         self.history.observation = observation
@@ -131,7 +132,9 @@ class Session:
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
         self._redactor.hide(credentials.password, f"{credentials.user}:{credentials.password}")
-        return connect(self.discovery, credentials, self.settings, self.deadline, self.runtime)
+        return connect(
+            self.discovery, credentials, self.settings, self.deadline, self.runtime, self.failures
+        )
 
 
 def _log_changes(observation: Observation, previous: Observation | None) -> None:

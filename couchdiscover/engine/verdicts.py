@@ -14,13 +14,17 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import FoundProblem, warnings_of
+from couchdiscover.couch.answers import Failure
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError
-from couchdiscover.output.listing import join_names, shorten
+from couchdiscover.output.listing import LONGEST, clip, join_names, shorten
 
 AnyStep = TypeVar("AnyStep", bound=Step, covariant=True)  # noqa: PLC0105
 
 TRY_AGAIN = "Run the command again to continue."
+
+FAILURE_LENGTH = 180
+"""The characters of a message that the last failure may take from the other words."""
 
 
 class Unit(Enum):
@@ -63,12 +67,26 @@ class Wait(Struct, frozen=True):
     warnings: Sequence[str] = ()
     planned: Apply[Step] | None = None
     """The steps that would follow, for a dry run."""
+    failure: Failure | None = None
+    """The last real failure, which could be why the wait does not end. The loop adds it."""
 
     def describe(self, before_pods: str, before_reason: str, cause: str | None = None) -> str:
         """Returns a text without a final period, for example "Waiting for couchdb-1 to answer".
 
-        A known ``cause`` in the StatefulSet or its Service replaces all other reasons.
+        A known ``cause`` in the StatefulSet or its Service replaces all other reasons. The last
+        failure is always within the part of a message that is never cut off.
         """
+        text, room = self._describe(before_pods, before_reason, cause), LONGEST - 5
+        if self.failure is None or self.failure.reason.rstrip(".") in text[:room]:
+            return text
+        if self.failure.reason.rstrip(".") in text:
+            return clip(text, room)
+        last = (
+            f". Last failure: {clip(str(self.failure), max(FAILURE_LENGTH, room - len(text) - 16))}"
+        )
+        return clip(text, room - len(last)) + last
+
+    def _describe(self, before_pods: str, before_reason: str, cause: str | None) -> str:
         if cause or not self.pods:
             return f"{before_reason} {cause or self.reason}".rstrip(".")
         pods_by_task: dict[str, list[str]] = {}

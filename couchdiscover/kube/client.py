@@ -13,7 +13,7 @@ import requests
 from msgspec import Struct
 from pykube.objects import NamespacedAPIObject
 
-from couchdiscover.errors import CouchdiscoverError, Denied, NotReadyYet
+from couchdiscover.errors import ApiUnavailable, CouchdiscoverError, Denied, NotReadyYet
 from couchdiscover.kube import objects
 from couchdiscover.kube.access import read_access
 from couchdiscover.kube.objects import DataKind, Json, parse
@@ -43,7 +43,7 @@ class Missing(NotReadyYet):
     retry_after = 1.0
 
 
-class InvalidAnswer(NotReadyYet):
+class InvalidAnswer(ApiUnavailable):
     """The API server has an error, or another server answers. The request is repeated after a
     second."""
 
@@ -203,7 +203,7 @@ class Kube:
                 return InvalidAnswer(
                     f"Failed to {request}: {api} returned {answer}. Check the API server."
                 )
-        return NotReadyYet(
+        return ApiUnavailable(
             f"Cannot reach {api} to {request}: {explain(error)}. Check the "
             f"{'proxy' if proxy else 'network'} and the server's address."
         )

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, dataclass_transform
 import msgspec
 from msgspec import Struct, field
 
-from couchdiscover.errors import NotReadyYet
+from couchdiscover.errors import ApiUnavailable
 
 Parsed = TypeVar("Parsed")
 
@@ -21,11 +21,11 @@ Json = dict[str, Any]
 
 
 def parse(obj: Mapping[str, Any], kind: type[Parsed]) -> Parsed:
-    """Converts an object that the API sent. Raises NotReadyYet if it does not have this form."""
+    """Converts an object that the API sent. Raises ApiUnavailable if it has another form."""
     try:
         return msgspec.convert(without_nulls(obj), kind)
     except (msgspec.ValidationError, UnicodeError) as error:  # their texts contain no value
-        raise NotReadyYet(
+        raise ApiUnavailable(
             f"The Kubernetes API sent an invalid {kind.__name__}: {error}. Check the API server."
         ) from None
 

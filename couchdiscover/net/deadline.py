@@ -59,6 +59,11 @@ class Deadline:
         """Whether the deadline has passed."""
         return self.seconds_left <= 0
 
+    @property
+    def cuts_short(self) -> bool:
+        """Whether requests get no time any more. Then a missing answer says nothing."""
+        return self.allows_waiting and self.passed
+
     def cap(self, seconds: float) -> float:
         """Returns a timeout that does not exceed the time left, in seconds. It is never 0, which
         means "no timeout" to a socket."""

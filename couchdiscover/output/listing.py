@@ -16,6 +16,15 @@ def shorten(sentence: Callable[[int], str]) -> str:
     return next((text for text in texts if len(text) <= LONGEST - 30), sentence(1))
 
 
+def clip(text: str, length: int) -> str:
+    """Returns a text of at most this length. It leaves the middle out, since a sentence on a
+    failure begins with what has failed, and ends with the reason."""
+    if len(text) <= length:
+        return text
+    head = length // 3
+    return f"{text[:head]} ... {text[head + 5 - length :]}"
+
+
 def join_names(names: Collection[str], between: str = ", ", *, shown: int = SHOWN) -> str:
     """Sorts names and joins the first ones, for example "couchdb-0, couchdb-1 and 7 more". Shorter
     names come first, so that couchdb-2 precedes couchdb-10."""
