@@ -10,7 +10,7 @@ from couchdiscover.adopt.plan import AdoptionNotes
 from couchdiscover.adopt.shard_maps import find_older_copies, new_ranges
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
 from couchdiscover.bootstrap.apply import apply_steps
-from couchdiscover.bootstrap.steps import BootstrapStep, MarkVolume
+from couchdiscover.bootstrap.steps import BootstrapStep, MarkChecksums, MarkVolume
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.comparison import read_copy
 from couchdiscover.cluster.copies import Reading, Readings, purge_checkpoints
@@ -46,7 +46,8 @@ def apply_adoption(
 ) -> Iterator[Outcome]:
     """Applies the steps of one stage, and updates the notes. Raises CouchFailure."""
     adopter = _Adopter(session, session.readers(observation), notes, waiter)
-    if not all(isinstance(step, MarkVolume) for step in steps):  # these end the adoption
+    is_end = all(isinstance(step, MarkChecksums | MarkVolume) for step in steps)
+    if not is_end:
         adopter.mark_volumes()
     steps_of_run = list[BootstrapStep]()
     for step in steps:

@@ -14,6 +14,7 @@ from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
 from couchdiscover.bootstrap.plan import (
     add_nodes,
     introduce_members,
+    mark_checksums,
     mark_volumes,
     refill_copies,
     remove_old_names,
@@ -66,7 +67,9 @@ def plan_adoption(
     observation: Observation, problems: Sequence[FoundProblem], notes: AdoptionNotes, seconds: float
 ) -> Verdict[AdoptStep]:
     """Decides what an adoption does next if no problem forbids it. It has taken ``seconds``."""
-    closing = mark_volumes(observation, observation.nodes) if notes.begun else []
+    closing = list[AdoptStep]()
+    if notes.begun:
+        closing += [*mark_checksums(observation), *mark_volumes(observation, observation.nodes)]
     return (
         next_stage(remaining_adoption(observation, notes), problems)
         or final_check(observation, problems)

@@ -18,6 +18,7 @@ from couchdiscover.bootstrap.steps import (
     EnableSingleNode,
     FinishCluster,
     IntroduceMember,
+    MarkChecksums,
     MarkVolume,
     RefillCopies,
     RemoveOldName,
@@ -25,12 +26,13 @@ from couchdiscover.bootstrap.steps import (
     SyncSettings,
 )
 from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.checksums import writes_xxhash
 from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.shards import ShardMap
+from couchdiscover.couch.shards import CHECKSUM_MARKER, ShardMap
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
@@ -88,6 +90,18 @@ def apply_steps(
             readers.pool.forget(pod)
         yield from outcomes or [Outcome(own_steps[0], "no answer in time")]
     _let_settle(steps, readers)
+
+
+def mark_unobserved_node(reader: NodeReader) -> list[str]:
+    """Does what ``MarkChecksums`` does, for a node of which there is no observation because the
+    Kubernetes API has never answered. Returns a warning if that fails."""
+    try:
+        is_needed = writes_xxhash(reader.version, config_of(reader.config()).xxhash)
+        if is_needed and CHECKSUM_MARKER not in reader.files():
+            NodeWriter(reader).create_file(CHECKSUM_MARKER)
+    except CouchFailure as failure:
+        return [f"Failed to create the checksum marker: {failure}. The next run tries again."]
+    return []
 
 
 def _apply(step: BootstrapStep, readers: Readers) -> Outcome:
@@ -151,6 +165,8 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
         case MarkVolume():
             time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             writer.put_marker(replace(step.marker, at=time))
+        case MarkChecksums():
+            writer.create_file(CHECKSUM_MARKER)
         case _:
             assert_never(step)
 

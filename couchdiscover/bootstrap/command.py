@@ -1,22 +1,25 @@
 """Ties ``run`` and ``plan`` to the loop."""
 
 import contextlib
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec.structs import replace
 
-from couchdiscover.bootstrap.apply import apply_steps
-from couchdiscover.bootstrap.plan import plan_statefulset
-from couchdiscover.bootstrap.start import OwnNode, may_start
+from couchdiscover.bootstrap.apply import apply_steps, mark_unobserved_node
+from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
+from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
 from couchdiscover.bootstrap.steps import BootstrapStep, SetSessionSecret, SyncSettings
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.observe import finds_rollback
 from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import Server
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Step
-from couchdiscover.engine.verdicts import Done, Verdict, Wait
+from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
 from couchdiscover.errors import CouchdiscoverError
 from couchdiscover.net.deadline import Deadline
 
@@ -28,11 +31,19 @@ def run(session: Session) -> str:
     """Adds all nodes to the cluster, or only the node of this pod, and finishes the cluster."""
     if session.settings.dry_run:
         return inspect(session, Bootstrap(session))
-    return converge(session, Bootstrap(session), partial(apply_steps, session))
+    planner = Bootstrap(session)
+    try:
+        return converge(session, planner, partial(apply_steps, session))
+    finally:
+        if planner.own_reader is not None:
+            session.warn(mark_unobserved_node(planner.own_reader))
 
 
 class Bootstrap(Planner[BootstrapStep]):
     """Plans for the whole StatefulSet, or for this pod."""
+
+    own_reader: NodeReader | None = None
+    """The reader of this pod's node, if only this node was asked, and can read its volume."""
 
     def announce(self, nodes: str, statefulset: str) -> str:
         pod = self.session.discovery.own_pod
@@ -47,12 +58,16 @@ class Bootstrap(Planner[BootstrapStep]):
             return plan_statefulset(observation)
         return may_start(observation)
 
-    def at_timeout(self, wait: Wait) -> Done[BootstrapStep] | None:
+    def precautions(self, observation: Observation) -> Sequence[BootstrapStep]:
+        steps = mark_checksums(observation)
+        return steps if steps and not forbids_writes(observation) else ()
+
+    def at_timeout(self, wait: Wait) -> Done[BootstrapStep] | Refuse | None:
         if self.session.discovery.own_pod is None:
             return None
         seen = self.session.history.observation or self._ask_own_node()
         verdict = may_start(seen, timed_out=wait) if seen else None
-        return verdict if isinstance(verdict, Done) else None
+        return verdict if isinstance(verdict, Done | Refuse) else None
 
     def try_to_skip(self, step: Step) -> bool:
         """Turns ``--sync-settings`` off in a pod, which may start without the shared settings."""
@@ -76,6 +91,10 @@ class Bootstrap(Planner[BootstrapStep]):
             for address in pod.addresses:
                 with contextlib.suppress(CouchFailure):
                     reader = pool.reader(Server(pod.name, pod.host_name, address))
+                    reader.welcome()
+                    if finds_rollback(reader):
+                        return OwnNode(pod.name, is_member=False, is_rolled_back=True)
+                    self.own_reader = reader
                     has_peers = len(reader.membership().members) > 1
                     return OwnNode(pod.name, has_peers and reader.setup_state().finished)
         return None

@@ -21,12 +21,14 @@ from couchdiscover.bootstrap.steps import (
     EnableSingleNode,
     FinishCluster,
     IntroduceMember,
+    MarkChecksums,
     MarkVolume,
     RefillCopies,
     RemoveOldName,
     SetSessionSecret,
     SyncSettings,
 )
+from couchdiscover.cluster.checksums import needs_checksum_marker
 from couchdiscover.cluster.copies import CopyState
 from couchdiscover.cluster.identity import compare_settings
 from couchdiscover.cluster.nodes import SECRET, Node
@@ -363,6 +365,16 @@ def refill_copies(observation: Observation, coordinator: Node) -> SetupStage:
     if not observation.policy.wait_for_copies:
         return Stage()
     return waiting_for(dict.fromkeys(incomplete, "to have complete shard copies"))
+
+
+def mark_checksums(observation: Observation) -> list[MarkChecksums]:
+    """Notes on volumes that CouchDB 3.3 cannot read them. A run for the whole StatefulSet does so
+    once a node is in use. A run in a pod does so at once, because it may end before that."""
+    return [
+        MarkChecksums(node.pod, node.uuid)
+        for node in observation.target_nodes
+        if needs_checksum_marker(node) and (observation.own_pod or node.finished or node.databases)
+    ]
 
 
 def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[MarkVolume]:

@@ -13,7 +13,15 @@ from couchdiscover.bootstrap.plan import remaining_stages, success
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copies import CopyState
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import Effect, FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.cluster.problems import (
+    RELEASE_ROLLED_BACK,
+    Effect,
+    FoundProblem,
+    Role,
+    find_problems,
+    sentence,
+    warnings_of,
+)
 from couchdiscover.engine.verdicts import (
     Done,
     Refuse,
@@ -23,6 +31,7 @@ from couchdiscover.engine.verdicts import (
     next_stage,
     unconfirmed_conflict,
 )
+from couchdiscover.errors import Unsafe
 from couchdiscover.output.listing import counted
 
 HARMLESS_ALONE = {"node_name_unsuitable", "single_node_configured"}
@@ -31,10 +40,11 @@ HARMLESS_ALONE = {"node_name_unsuitable", "single_node_configured"}
 
 class OwnNode(Struct, frozen=True):
     """All that is known if the Kubernetes API has never answered: whether the node of this pod is a
-    member of a finished cluster."""
+    member of a finished cluster, and whether its release cannot read its volume."""
 
     pod: str
     is_member: bool
+    is_rolled_back: bool = False
 
 
 def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Verdict[BootstrapStep]:
@@ -66,6 +76,14 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
         or final_check(seen, problems)
         or success(seen, _describe_own_node(seen), problems)
     )
+
+
+def forbids_writes(observation: Observation) -> bool:
+    """Whether a problem forbids all writes of this run, in a pod or not."""
+    if observation.own_pod is None:
+        return any(problem.effect.stops for problem in find_problems(observation, Role.RUN))
+    problems = find_problems(observation, Role.POD)
+    return any(_for_this_pod(observation, problem).effect.stops for problem in problems)
 
 
 def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProblem:
@@ -110,8 +128,11 @@ def _after_timeout(
     return wait
 
 
-def _without_kubernetes(node: OwnNode, wait: Wait | None) -> Done[Never] | Wait:
+def _without_kubernetes(node: OwnNode, wait: Wait | None) -> Done[Never] | Wait | Refuse:
     """Lets a member start, so that an outage of the Kubernetes API does not stop CouchDB."""
+    if node.is_rolled_back:
+        problem = RELEASE_ROLLED_BACK
+        return Refuse(Unsafe(sentence(problem.text, {node.pod: ""}), problem.key))
     if wait is None or not node.is_member:
         return wait or Wait(reason="The Kubernetes API has not answered.")
     message = f"{node.pod} starts after the timeout: only its own node was checked."

@@ -257,6 +257,20 @@ class MarkVolume(SetupStep, frozen=True, eq=False):
         return Description(Verb.WRITE, f"the volume marker of {self.pod}")
 
 
+class MarkChecksums(SetupStep, frozen=True):
+    """Creates the checksum marker, by which a later run recognizes a rollback. It is a
+    precaution."""
+
+    key = "mark_checksums"
+    symptom = "got a checksum marker"
+
+    volume: str
+    """The UUID of the volume: a new volume needs a new step."""
+
+    def describe(self) -> Description:
+        return Description(Verb.CREATE, f"the checksum marker of {self.pod}")
+
+
 BootstrapStep = (
     EnableCluster
     | EnableSingleNode
@@ -272,5 +286,6 @@ BootstrapStep = (
     | SyncSettings
     | RefillCopies
     | MarkVolume
+    | MarkChecksums
 )
 """All steps of ``run``. If you add one here, mypy demands it in ``apply.py``."""

@@ -29,6 +29,7 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         maintenance=couchdb.get("maintenance_mode", ""),
         single_node=couchdb.get("single_node") == "true",
         peruser=sections.get("couch_peruser", {}).get("enable", ""),
+        xxhash=couchdb.get("write_xxhash_checksums", ""),
         folder=posixpath.normpath(
             posixpath.join("/opt/couchdb", couchdb.get("database_dir", "data"))
         ),

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from couchdiscover.cluster.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.cluster.copies import CopyState
 from couchdiscover.cluster.identity import compare_settings
 from couchdiscover.cluster.nodes import (
@@ -120,6 +121,27 @@ def nodes_disconnected(observation: Observation) -> Subjects:
 def versions_differ(observation: Observation) -> Subjects:
     versions = {node.version for node in observation.nodes if node.version}
     return _pods_where(observation, lambda node: len(versions) > 1 and node.version)
+
+
+def release_rolled_back(observation: Observation) -> Subjects:
+    """Pods whose volumes have the checksum marker, and whose release cannot read them."""
+    return without_details(unavailable(Unavailability.ROLLED_BACK)(observation))
+
+
+def md5_beside_xxhash(observation: Observation) -> Subjects:
+    """All pods with their versions, if some could not read what the others write."""
+    nodes = observation.nodes
+    has_old = any(reads_only_md5(node.version) for node in nodes)
+    has_new = any(writes_xxhash(node.version, node.config.xxhash) for node in nodes)
+    return versions_differ(observation) if has_old and has_new else {}
+
+
+def if_rollback_possible(find: Finder) -> Finder:
+    """Returns a finder that finds the same, but only if a node runs CouchDB 3.3. Without a checksum
+    marker, a rollback looks exactly like older files that were restored."""
+    return lambda observation: (
+        find(observation) if any(reads_only_md5(node.version) for node in observation.nodes) else {}
+    )
 
 
 def cluster_n_unsuitable(observation: Observation) -> Subjects:

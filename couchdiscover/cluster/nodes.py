@@ -35,7 +35,8 @@ class Config(Struct, frozen=True):
     databases; ``placement`` replaces it by a number for each zone. ``seeds`` has the node names in
     ``[cluster] seedlist``, split as CouchDB does it. ``maintenance`` is the value of
     ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
-    is ``[couchdb] database_dir``, the folder of the data.
+    is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
+    ``[couchdb] write_xxhash_checksums``.
     """
 
     identity: Mapping[str, str]
@@ -46,6 +47,7 @@ class Config(Struct, frozen=True):
     single_node: bool = False
     peruser: str = ""
     folder: str = DATA_FOLDER
+    xxhash: str = ""
 
     @property
     def hashes(self) -> Mapping[str, str]:
@@ -91,6 +93,8 @@ class Node(Struct, frozen=True, eq=False):
     edits: int
     """The update sequence of its ``_dbs``."""
     marker: VolumeMarker | None = None
+    has_checksum_marker: bool = False
+    """Whether its volume says that CouchDB 3.3 cannot read it."""
     traces: tuple[Trace, ...] = ()
     blank: frozenset[str] = frozenset()
     """System databases without documents that only this node has."""
@@ -143,13 +147,15 @@ class Node(Struct, frozen=True, eq=False):
 
 
 class Unavailability(Enum):
-    """Why a node is unavailable. A retry does not help against ``DENIED`` and ``TOO_OLD``."""
+    """Why a node is unavailable. A retry helps only against ``NO_ANSWER`` and ``MISPLACED``."""
 
     NO_ANSWER = auto()
     MISPLACED = auto()
     """Another node answers at the pod's address."""
     DENIED = auto()
     TOO_OLD = auto()
+    ROLLED_BACK = auto()
+    """Its release cannot read its volume, so its answers would be wrong."""
 
 
 class UnavailableNode(Struct, frozen=True):

@@ -8,6 +8,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.checksums import reads_only_md5
 from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.connectivity import Connector
 from couchdiscover.cluster.join_conflicts import find_join_conflicts
@@ -27,9 +28,10 @@ from couchdiscover.cluster.observation import Observation, Unaware
 from couchdiscover.cluster.suspects import CopyWatch, Depth
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
-from couchdiscover.couch.shards import NodeNames, ShardMap
+from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames, ShardMap
 from couchdiscover.couch.wire import Server
 from couchdiscover.kube.topology import POD_HOST, Pod, Topology
+from couchdiscover.net.address import Address
 from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Policy
 
@@ -132,7 +134,12 @@ class Observer(Struct):
                     reader.welcome()  # a restarted node generates its uuid now
                 if () < release_of(reader.version) < OLDEST:
                     return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
-                return self._read(reader, known, pod, blank.policy, depth)
+                if known is None and finds_rollback(reader):
+                    return _rolled_back(address)
+                node = self._read(reader, known, pod, blank.policy, depth)
+                # The pod can have been replaced since the previous observation.
+                is_hidden = node.has_checksum_marker and reads_only_md5(node.version)
+                return _rolled_back(address) if is_hidden else node
             except ErrorAnswer as failure:
                 if failure.status in (401, 403):
                     may_wait = self.pool.deadline.allows_waiting
@@ -164,6 +171,7 @@ class Observer(Struct):
             name = known.name
         else:
             name = min(connected) if len(connected) == 1 else reader.local_name()
+        files = reader.files()
         node = Node(
             pod=pod.name,
             address=reader.address,
@@ -175,11 +183,12 @@ class Observer(Struct):
             config=config,
             uptime=max(0.0, reader.server_time - int(info.instance_start_time) / 1e6),
             up=reader.up(),
-            files=reader.files(),
+            files=files - {CHECKSUM_MARKER},
             maps={},
             uuid=info.uuid,
             edits=info.update_seq,
             marker=history.marker if is_own_marker else None,
+            has_checksum_marker=CHECKSUM_MARKER in files,
             traces=history.traces,
         )
         if node.state.finished:
@@ -277,6 +286,20 @@ class _DbsVersion(NamedTuple):
     @classmethod
     def of(cls, node: Node) -> "_DbsVersion":
         return cls(node.uuid, node.edits)
+
+
+def finds_rollback(reader: NodeReader) -> bool:
+    """Whether a node cannot read its volume. Raises CouchFailure.
+
+    Ask this right after the welcome message. Other questions open files, and CouchDB 3.3 empties a
+    file for good if it opens one that 3.5 has created or compacted.
+    """
+    return reads_only_md5(reader.version) and CHECKSUM_MARKER in reader.files()
+
+
+def _rolled_back(address: Address) -> UnavailableNode:
+    message = "to run CouchDB 3.4 or newer again"
+    return UnavailableNode(message, address, Unavailability.ROLLED_BACK)
 
 
 def _read_member_settings(reader: NodeReader) -> MemberSettings:

@@ -182,6 +182,15 @@ def sentence(text: str, subjects: Subjects) -> str:
     return shorten(lambda shown: text.replace("{}", join_names(examples, shown=shown)))
 
 
+RELEASE_ROLLED_BACK = Problem(
+    "release_rolled_back",
+    finders.release_rolled_back,
+    "CouchDB 3.3 cannot read what a newer release wrote to these volumes: {}. Each write, and some "
+    "reads, can lose these documents for good. Start the newer release again, and write nothing.",
+    BLOCKS,
+)
+"""The only problem that a pod also looks for without the Kubernetes API."""
+
 PROBLEMS = (
     Problem(
         "couchdb_too_old",
@@ -189,6 +198,7 @@ PROBLEMS = (
         "CouchDB is too old: {}. Upgrade to CouchDB 3.3 or newer.",
         _everywhere(Effect.INVALID_CONFIG),
     ),
+    RELEASE_ROLLED_BACK,
     Problem(
         "credentials_refused",
         finders.unavailable(Unavailability.DENIED),
@@ -360,6 +370,14 @@ PROBLEMS = (
     ),
     Problem(
         "files_unmapped",
+        finders.if_rollback_possible(finders.files_unmapped),
+        "Shard maps do not name the files of these databases: {}. If a pod went back from CouchDB "
+        "3.5 to 3.3, start 3.5 again and write nothing. If not, see `files_unmapped` in "
+        "docs/problems.md.",
+        FAILS,
+    ),
+    Problem(
+        "files_unmapped",
         finders.files_unmapped,
         "Shard maps do not name the files of these databases, so documents cannot be read: {}. "
         "Restore _dbs.couch from the same backup, or run `couchdiscover adopt`.",
@@ -460,6 +478,14 @@ PROBLEMS = (
     ),
     Problem(
         "copies_outdated",
+        finders.if_rollback_possible(lambda observation: without_details(observation.copies.older)),
+        "Copies are older than the other nodes remember: {}. If a pod went back from CouchDB 3.5 "
+        "to 3.3, start 3.5 again and write nothing. If not, see `copies_outdated` in "
+        "docs/problems.md.",
+        FAILS_CHECK,
+    ),
+    Problem(
+        "copies_outdated",
         lambda observation: without_details(observation.copies.older),
         "Copies are older than the other nodes remember, as after restoring a snapshot: {}. Purged "
         "documents may come back. Run `couchdiscover adopt` to fix this.",
@@ -470,6 +496,13 @@ PROBLEMS = (
         lambda observation: without_details(observation.copies.lost),
         "The last complete copies of a shard range were lost with their volumes: {}. Restore a "
         "backup, or accept the loss with `couchdiscover run --accept-data-loss`.",
+        WARNS,
+    ),
+    Problem(
+        "versions_differ",
+        finders.md5_beside_xxhash,
+        "Nodes run different CouchDB versions: {}. Replications may not run, and going back to 3.3 "
+        "hides what the newer release wrote. Finish the upgrade.",
         WARNS,
     ),
     Problem(

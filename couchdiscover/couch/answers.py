@@ -72,6 +72,12 @@ class Failure(Struct, frozen=True):
 # --- the answers, reduced to the fields that couchdiscover reads ---
 
 
+class Welcome(Struct):
+    """``/``."""
+
+    version: str = ""
+
+
 class Named(Struct):
     """``/_node/_local``."""
 

@@ -28,6 +28,7 @@ from couchdiscover.couch.answers import (
     SplitJobs,
     System,
     Up,
+    Welcome,
     checkpoint_of,
     marker_of,
     plain,
@@ -141,8 +142,14 @@ class NodeReader:
     # --- the node ---
 
     def welcome(self) -> None:
-        """Reads the welcome message. A node without a UUID generates one for it."""
-        self._read("/", object)
+        """Reads the welcome message. A node without a UUID generates one for it.
+
+        The message has the version also if a proxy or ``[chttpd] server_header_versions`` removes
+        it from the headers.
+        """
+        version = self._read("/", Welcome).version
+        if re.fullmatch(r"[0-9]+\.[\w.+-]{1,30}", version):
+            self._connection.version = version
 
     def local_name(self) -> str:
         """Returns the node name."""

@@ -54,6 +54,9 @@ class ShardFile(Struct, frozen=True, order=True, cache_hash=True):
         return cls(match[2], match[1], match[3])
 
 
+CHECKSUM_MARKER = ShardFile("couchdiscover-xxhash", "", "")
+"""An empty database of one node. Its name says that the volume has xxHash checksums."""
+
 ALL_HASHES = "00000000-ffffffff"
 """The range of all hashes."""
 

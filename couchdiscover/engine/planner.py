@@ -31,6 +31,11 @@ class Planner(ABC, Generic[OwnStep]):
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
         """Returns what to do. May raise CouchFailure, after which the loop waits."""
 
+    def precautions(self, observation: Observation) -> Sequence[OwnStep]:
+        """Returns steps that leave evidence for later runs, and cannot wait until the end: a run
+        that fails or is stopped is often followed by a rollback. Each is tried once."""
+        return ()
+
     def at_timeout(self, wait: Wait) -> Done[OwnStep] | Refuse | None:
         """Returns another end than the usual timeout, if the command has one."""
         return None

@@ -178,6 +178,14 @@ def a_release_that_is_not_supported(make: Make) -> Iterator[Sandbox]:
         sandbox.upgrade(pod, "3.5.2")
 
 
+@situation("release_rolled_back", BLOCKS)
+def a_rollback_of_one_pod(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    sandbox.upgrade("couchdb-1", "3.3.3")
+    yield sandbox
+    sandbox.upgrade("couchdb-1", "3.5.2")
+
+
 @situation("credentials_refused", (5, 0, 5, 5), pod_name="couchdb-0")
 def another_password_on_one_node(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)

@@ -58,12 +58,7 @@ def test_a_rollout(make_sandbox: Make, kind: str) -> None:
     assert_logins(sandbox)
     assert run(sandbox).code == run(sandbox, "check").code == 0
     assert_ready(sandbox)
-    for pod in reversed(sandbox.pods) if kind == "upgrade" else ():
-        sandbox.upgrade(pod, OLD)
-        assert run(sandbox, pod=pod).code == 0
-        assert has_equal_copies(sandbox, "orders"), (
-            f"run ended before the copies of {pod} were refilled"
-        )
+    assert has_equal_copies(sandbox, "orders")
 
 
 def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make) -> None:

@@ -12,7 +12,7 @@ from typer.core import TyperGroup
 
 from couchdiscover import errors
 from couchdiscover.adopt.steps import AdoptStep
-from couchdiscover.bootstrap.steps import MarkVolume
+from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume
 from couchdiscover.cli.app import app
 from couchdiscover.cluster.problems import PROBLEMS, Effect
 from couchdiscover.move.steps import MoveStep
@@ -112,7 +112,8 @@ def test_problems_and_their_effects() -> None:
 
 
 def test_steps() -> None:
-    steps = {step for union in (AdoptStep, MoveStep) for step in get_args(union)} - {MarkVolume}
+    steps = {step for union in (AdoptStep, MoveStep) for step in get_args(union)}
+    steps -= {MarkChecksums, MarkVolume}
     assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
 

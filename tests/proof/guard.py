@@ -93,6 +93,8 @@ class Guard:
             case ["_node", "_local", "_restart"]:
                 is_leaving = node.membership.docs[node.name].winner.body.get("decom")
                 return "" if is_leaving else "the node is not being drained"
+            case ["_node", "_local", "couchdiscover-xxhash"] if request.method == "PUT":
+                return "CouchDB 3.3 writes no xxHash checksums" if node.is_old else ""
             case ["_node", name, path] if request.method == "DELETE":
                 return self._check_deletion(self._nodes.get(name, node), path)
             case ["_node", "_local", path, *_]:  # creates a file, or writes documents or settings

@@ -4,6 +4,7 @@ Sources: recordings, and experiments with CouchDB 3.5.2.
 """
 
 import json
+import re
 from dataclasses import replace
 
 from couchdiscover.sandbox.couchdb.answers import (
@@ -35,13 +36,14 @@ def answer(
     """Answers a request for one of the node's files. Raises RefusalError."""
     file = node.volume.file(path)
     match request.method, below:
-        case "PUT", [] if SHARD_PATH.fullmatch(path) is not None:
+        case "PUT", [] if SHARD_PATH.fullmatch(path) or re.fullmatch("[a-z][a-z0-9_-]*", path):
             if file is not None:
                 raise refusal(412, "file_exists", "The database could not be created.")
-            node.volume.shards[path] = File()
+            node.volume.put_file(path, File())
             return Response(201, OK)
         case "DELETE", [] if file is not None:
             node.volume.shards.pop(path, None)
+            node.volume.others.pop(path, None)
             return Response(200, OK)
     if file is None:
         raise missing("no_db_file")

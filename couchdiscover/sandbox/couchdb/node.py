@@ -18,6 +18,7 @@ from couchdiscover.sandbox.couchdb.answers import (
     not_allowed,
     refusal,
 )
+from couchdiscover.sandbox.couchdb.checksums import open_volume
 from couchdiscover.sandbox.couchdb.config import (
     DEFAULT,
     SYSTEM_DBS,
@@ -105,6 +106,7 @@ class Node(Member):
             self.cookie = self._next_cookie
             self.started_at = network.now()
             self.config.reload()
+            open_volume(self)
             # Each start also restores deleted documents of seeds.
             for name in (self.name, *self.seeds):
                 if name not in self.members:

@@ -189,21 +189,39 @@ class Volume:
         """The shard maps, ``_dbs``."""
         self.shards: dict[str, File] = {}
         """The copies of shards, by ``shards/{range}/{database}{suffix}``."""
+        self.others: dict[str, File] = {}
+        """Databases that were created on this node only, by name."""
+        self.md5_state: Mapping[str, File] | None = None
+        """The files as they were before the first xxHash checksum, None if there is none."""
+        self.hidden: Mapping[str, File] = {}
+        """While CouchDB 3.3 runs: the files as a newer release has left them."""
 
     @property
     def paths(self) -> list[str]:
         """The paths of all files."""
-        return sorted(["_dbs", "_nodes", *self.shards])
+        return sorted(["_dbs", "_nodes", *self.shards, *self.others])
 
     def file(self, path: str) -> File | None:
         """Returns a file, None if it does not exist."""
-        return {"_dbs": self.dbs, "_nodes": self.nodes}.get(path) or self.shards.get(path)
+        own = {"_dbs": self.dbs, "_nodes": self.nodes, **self.others}
+        return own.get(path) or self.shards.get(path)
+
+    def put_file(self, path: str, file: File) -> None:
+        """Creates or replaces a file."""
+        if path == "_dbs":
+            self.dbs = file
+        elif path == "_nodes":
+            self.nodes = file
+        else:
+            (self.shards if SHARD_PATH.fullmatch(path) else self.others)[path] = file
 
     def copy(self) -> "Volume":
         """Returns an independent copy."""
         copy = Volume()
         copy.nodes, copy.dbs = self.nodes.copy(), self.dbs.copy()
         copy.shards = {path: file.copy() for path, file in self.shards.items()}
+        copy.others = {path: file.copy() for path, file in self.others.items()}
+        copy.md5_state, copy.hidden = self.md5_state, self.hidden  # their files never change
         return copy
 
     def maps(self) -> Iterator[ShardMap]:
