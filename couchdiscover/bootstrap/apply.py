@@ -38,6 +38,7 @@ from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.kube.topology import Topology
+from couchdiscover.net.deadline import Clock
 
 NODE_COUNT = 3
 """The lowest ``node_count`` for ``enable_cluster``: the default of ``[cluster] n``. CouchDB keeps a
@@ -52,6 +53,9 @@ within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
 
 SECONDS_A_SUBJECT = 5.0
 """More time for a node's steps, for each database or setting that one of them concerns."""
+
+WRITE_SECONDS = 1.0
+"""Seconds for writes to end that began before a shard map was deleted."""
 
 SETTLING = (0.05,) * 8
 """The pauses in seconds after a step: the nodes learn of a new member within 0.1 s to 0.4 s."""
@@ -146,7 +150,8 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
             _remove_old_name(writer, step)
         case DeleteEmptyDatabases():
             for database in step.databases:
-                _delete_empty_database(writer, _node_of(observation, step.pod).maps[database])
+                shard_map = _node_of(observation, step.pod).maps[database]
+                _delete_empty_database(writer, shard_map, readers.pool.runtime.clock)
         case FinishCluster():
             writer.set_up("finish_cluster", ensure_dbs_exist=observation.policy.databases)
             readers.pool.share_session(writer)
@@ -214,17 +219,24 @@ def _remove_old_name(writer: NodeWriter, step: RemoveOldName) -> None:
     writer.delete_member(step.name, str(old["_rev"]))
 
 
-def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap) -> None:
+def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, clock: Clock) -> None:
     """Deletes an empty database of a node that has not joined yet.
 
     Only this revision of the shard map is deleted. So nothing is lost if another run adds the node
-    now. Raises CouchFailure if the database is not empty any more.
+    now. A client can write until the shard map is gone, so the files are read after that. If one
+    has a document, all stay, and each later observation reports them (``files_obsolete``).
+
+    Raises CouchFailure if the database is not empty any more.
     """
     if writer.holds_documents(shard_map.database):
         raise CouchFailure(f"{shard_map.database} is not empty any more")
     writer.delete_map(shard_map.database, shard_map.revision)
-    for range_ in shard_map.by_range:
-        writer.delete_empty_file(shard_map.file(range_))
+    clock.sleep(WRITE_SECONDS)
+    files = [shard_map.file(range_) for range_ in shard_map.by_range]
+    if any(writer.holds_documents(shard_map.database, file) for file in files):
+        raise CouchFailure(f"a client has just written to {shard_map.database}, so its files stay")
+    for file in files:
+        writer.delete_empty_file(file)
 
 
 def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None:

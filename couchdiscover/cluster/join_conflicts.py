@@ -87,7 +87,7 @@ def _compare(readers: Readers, node: Node, member: Node, new_databases: set[str]
     if own := unknown - node.blank:
         return _Difference(f"has its own databases: {join_names(own)}")
     duplicates = frozenset(unknown & {*member.maps, *new_databases})
-    new_databases |= unknown
+    new_databases.update(unknown)
     if not node.edits:
         return _Difference(duplicates=duplicates)  # a new volume has not deleted anything
     missing = [shard_map for name, shard_map in member.maps.items() if name not in node.maps]
