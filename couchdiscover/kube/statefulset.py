@@ -16,6 +16,9 @@ from couchdiscover.kube.topology import Volume, volume_at
 _COUCHDB_IMAGE = re.compile(r"(.*/)?([a-z0-9._-]*-)?couchdb(:[^/]*|@.*)?")
 """An image of CouchDB by any vendor, but not one of an exporter for CouchDB."""
 
+_SEARCH_IMAGE = re.compile(r"(.*/)?couchdb:([^/@]*-)?nouveau(@.*)?")
+"""Nouveau, CouchDB's search server. It has the name of CouchDB's image, but contains no CouchDB."""
+
 _OFFICIAL_IMAGE = re.compile(
     r"([^/]*[.:][^/]*/)?"
     r"((.*/)?(library|apache|[^/]*(docker|hub|mirror|proxy|cache)[^/]*)/)?couchdb([:@].*)?"
@@ -202,6 +205,8 @@ class StatefulSet(Object):
         pod = self.spec.template.spec
         sidecars = [init for init in pod.init_containers if init.restart_policy == "Always"]
         containers = [*pod.containers, *sidecars]
+        if not wanted:
+            containers = self._without_search_servers(containers)
         by_name = [container for container in containers if container.name == (wanted or "couchdb")]
         by_image = [
             container for container in containers if _COUCHDB_IMAGE.fullmatch(container.image)
@@ -214,6 +219,16 @@ class StatefulSet(Object):
             f"Cannot find container {wanted or 'couchdb'} in StatefulSet {self.metadata.name}. Set "
             f"--container or COUCHDISCOVER_CONTAINER to one of these: {names}."
         )
+
+    def _without_search_servers(self, containers: list[Container]) -> list[Container]:
+        """Raises InvalidConfig if the pod has nothing else."""
+        others = [other for other in containers if not _SEARCH_IMAGE.fullmatch(other.image)]
+        if containers and not others:
+            raise InvalidConfig(
+                f"StatefulSet {self.metadata.name} runs Nouveau, a search server, and no CouchDB. "
+                "Set --statefulset to that of CouchDB, or use an image without -nouveau."
+            )
+        return others
 
     def runs_before(self, container: Container) -> str | None:
         """Returns the name of an initContainer that runs couchdiscover before CouchDB starts.

@@ -26,6 +26,7 @@ _OFFICIAL = re.compile(
 )
 """The official image, also from a mirror."""
 _COUCHDB = re.compile(r"(.*/)?couchdb([:@].*)?")
+_SEARCH_SERVER = re.compile(r"(.*/)?couchdb:([^/@]*-)?nouveau(@.*)?")
 _ORDER = ("default.d", "local.ini", "local.d")
 """The order in which CouchDB reads its files. The last value counts."""
 
@@ -44,7 +45,12 @@ Flags = list[tuple[str, str]]
 
 def runs_couchdb(image: str) -> bool:
     """Whether an image contains CouchDB, judged by its name."""
-    return _COUCHDB.fullmatch(image) is not None
+    return _COUCHDB.fullmatch(image) is not None and not is_search_server(image)
+
+
+def is_search_server(image: str) -> bool:
+    """Whether an image is Nouveau, which has the name of CouchDB's image, but no CouchDB."""
+    return _SEARCH_SERVER.fullmatch(image) is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +109,8 @@ def read_startup(
         notes.append(f"files in {', '.join(folders)}")
     flags = _flags(files.get(f"{ETC}vm.args", ""), container, variables)
     name, problem = _name(flags, hosts)
+    if any(flag == "-proto_dist" and "tcp" not in value for flag, value in flags):
+        notes.append("TLS between the nodes (-proto_dist)")
     cookies = [value for flag, value in flags if flag == "-setcookie"]
     cookie = variables.get("COUCHDB_ERLANG_COOKIE", "")
     if len(cookies) == 1 and cookies[0]:

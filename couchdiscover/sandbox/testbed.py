@@ -22,7 +22,7 @@ from couchdiscover.sandbox import controllers
 from couchdiscover.sandbox.couchdb import Network, Node, Volume
 from couchdiscover.sandbox.couchdb.config import Sections, ini_sections
 from couchdiscover.sandbox.http import Answer, Handler, Loop, Request, Response, Server, forward
-from couchdiscover.sandbox.image import Startup, read_startup, runs_couchdb
+from couchdiscover.sandbox.image import Startup, is_search_server, read_startup, runs_couchdb
 from couchdiscover.sandbox.kubelet import NotStartedError, PodContext
 from couchdiscover.sandbox.kubernetes import KubernetesApi, kubeconfig
 from couchdiscover.sandbox.loopback import Addresses
@@ -103,7 +103,7 @@ def couchdb_container(spec: StatefulSetSpec) -> Container | None:
 
     The image decides. If it does not identify a container, the name ``couchdb`` does.
     """
-    containers = spec.template.spec.long_running
+    containers = [c for c in spec.template.spec.long_running if not is_search_server(c.image)]
     with_couchdb = [container for container in containers if runs_couchdb(container.image)]
     for candidates in (with_couchdb, containers):
         named = [container for container in candidates if container.name == "couchdb"]
