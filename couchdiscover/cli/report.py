@@ -92,7 +92,7 @@ def _coordinator_of(observation: Observation) -> str | None:
 
 def _node(observation: Observation, pod: str, clean: Clean) -> NodeReport:
     if unavailable := observation.unavailable.get(pod):
-        is_final = unavailable.kind in (Unavailability.DENIED, Unavailability.TOO_OLD)
+        is_final = unavailable.kind is Unavailability.TOO_OLD
         message = unavailable.message if is_final else f"Expected {pod} {unavailable.message}."
         address = str(unavailable.address) if unavailable.address else None
         return NodeReport(pod, address, message=clean(message))

@@ -119,8 +119,8 @@ def likeliest_cause(topology: Topology, node: Node) -> str:
     if topology.lacks_cookie:
         return "no Erlang cookie, or -setcookie given twice. Set COUCHDB_ERLANG_COOKIE"
     return (
-        "unknown reason. Use the same Erlang cookie (COUCHDB_ERLANG_COOKIE) for all nodes, and "
-        "open ports 4369 and 9100 between them"
+        "unknown reason. Use the same Erlang cookie (COUCHDB_ERLANG_COOKIE) and TLS settings "
+        "(-proto_dist) for all nodes, and open ports 4369 and 9100 between them"
     )
 
 

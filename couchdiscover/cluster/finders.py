@@ -63,6 +63,14 @@ def unavailable(kind: Unavailability) -> Finder:
     }
 
 
+def describe_refusals(observation: Observation) -> str:
+    """Returns why nodes refuse the login and what to do, each once."""
+    refusals = [node.refusal for node in observation.unavailable.values() if node.refusal]
+    reasons = "; ".join(dict.fromkeys(refusal.reason for refusal in refusals))
+    fixes = dict.fromkeys(fix for refusal in refusals for fix in refusal.fixes)
+    return ". ".join([reasons, *fixes])
+
+
 def node_name_unsuitable(observation: Observation) -> Subjects:
     """Pods whose nodes have a name by which other nodes cannot reach them."""
 
@@ -204,25 +212,56 @@ def members_stale(observation: Observation) -> Subjects:
 
 def members_scaled_away(observation: Observation) -> Subjects:
     """Those of these members that a scale-down has removed."""
-    return without_details(_former_ordinals(observation))
+    return without_details(_former_ordinals(observation, members_stale(observation)))
+
+
+def members_scaled_away_with_data(observation: Observation) -> Subjects:
+    """The same members, if databases cannot be read without them."""
+    members = members_scaled_away(observation)
+    return members if members and _count_unreadable(observation) else {}
+
+
+def _count_unreadable(observation: Observation) -> int:
+    """Counts the databases of which some range has copies only on nodes that have no pod."""
+    names = observation.names_in_use
+    return sum(not shard_map.count_copies(names) for shard_map in observation.maps.values())
+
+
+def way_back_to_data(observation: Observation) -> str:
+    """Returns how many databases cannot be read, and how to get their pods back."""
+    databases = counted(_count_unreadable(observation), "database")
+    return f"{databases} cannot be read. {way_back(observation)}"
+
+
+def way_back_to_volumes(observation: Observation) -> str:
+    """Returns how to get the volumes back that have missing parts of databases."""
+    if _missing_ordinals(observation) - {pod.ordinal for pod in observation.topology.expected}:
+        return way_back(observation)
+    return "Start the pods that have the missing volumes"
 
 
 def way_back(observation: Observation) -> str:
-    """Returns the change of the StatefulSet that creates the pods of all these members again."""
+    """Returns the change of the StatefulSet that creates all missing pods again at once."""
     present = [pod.ordinal for pod in observation.topology.expected] or [0]
-    ordinals = [*present, *_former_ordinals(observation).values()]
+    ordinals = [*present, *_missing_ordinals(observation)]
     replicas = max(ordinals) - min(ordinals) + 1
     if min(ordinals) < min(present):
         return f"Set ordinals.start: {min(ordinals)} and replicas: {replicas}"
     return f"Scale back to {replicas} replicas"
 
 
-def _former_ordinals(observation: Observation) -> Mapping[str, int]:
-    """Returns the ordinals of the stale members that were pods of this StatefulSet."""
+def _missing_ordinals(observation: Observation) -> set[int]:
+    """Returns the ordinals of stale members, and of former members that shard maps still name."""
+    names = {*members_stale(observation), *observation.dead_names}
+    return set(_former_ordinals(observation, names).values())
+
+
+def _former_ordinals(observation: Observation, names: Iterable[str]) -> Mapping[str, int]:
+    """Returns the ordinals of those of these nodes that were pods of this StatefulSet."""
     topology = observation.topology
     statefulset, namespace = re.escape(topology.statefulset), re.escape(topology.namespace)
     pattern = rf"{statefulset}-([0-9]+)\.[\w-]+\.{namespace}\.svc(\..+)?"
-    matches = {name: re.fullmatch(pattern, host_of(name)) for name in members_stale(observation)}
+    matches = {name: re.fullmatch(pattern, host_of(name)) for name in names}
     return {name: int(match[1]) for name, match in matches.items() if match}
 
 

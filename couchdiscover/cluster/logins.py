@@ -1,13 +1,16 @@
-"""Limits refused logins: since 3.4, CouchDB locks an account after five of them."""
+"""Limits refused logins: since 3.4, CouchDB locks an account after five of them. Finds out why
+a login was refused."""
 
 import math
 
 from msgspec import Struct, field
 
-from couchdiscover.cluster.nodes import Unavailability, UnavailableNode
-from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.cluster.nodes import Refusal, Unavailability, UnavailableNode
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.kube.topology import Pod
-from couchdiscover.net.address import Address, Credentials
+from couchdiscover.net.address import Address
 from couchdiscover.net.deadline import Clock
 
 LOGIN_TRIES = 3
@@ -48,7 +51,7 @@ class Logins(Struct):
         self,
         address: Address,
         failure: ErrorAnswer,
-        credentials: Credentials,
+        refusal: Refusal,
         *,
         tries: int,
         rollout: bool,
@@ -63,16 +66,15 @@ class Logins(Struct):
             *(time for time in self.times if self.clock.now() - time < LOCKOUT_SECONDS),
             self.clock.now(),
         ]
-        reason = failure.reason.rstrip(".")
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
-        self.last_refusal = UnavailableNode(f"to accept the login: {reason}", address)
+        message = f"to accept the login: {refusal.reason}"
+        self.last_refusal = UnavailableNode(message, address)
         if rollout and not is_locked:
             if len(self.times) >= LOGIN_TRIES:
                 self.next_login_at = self.times[0] + LOCKOUT_SECONDS
         elif is_locked or len(self.times) >= tries:
             self.next_login_at = math.inf
-            message = f"{reason}. {_fix(failure, credentials)}"
-            self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED)
+            self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED, refusal)
         return self.last_refusal
 
     def allow_others(self) -> None:
@@ -81,7 +83,30 @@ class Logins(Struct):
             self.last_refusal = None
 
 
-def _fix(failure: ErrorAnswer, credentials: Credentials) -> str:
-    """Returns what a person can do about a refused login."""
+def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAccess) -> Refusal:
+    """Returns why a node has refused the login. It sends no password, so it locks no account."""
+    handler, method = ("cookie", "cookie") if access.proxied else ("default", "basic")
+    if failure.status == 401 and _ignores_logins(reader, failure, handler):
+        fix = (
+            f"Add {{chttpd_auth, {handler}_authentication_handler}} to "
+            "`[chttpd] authentication_handlers`, and restart the pods"
+        )
+        return Refusal(f"{method} authentication is off", (fix,))
+    credentials = access.credentials
     fix = f"Correct user {credentials.user!r} or the password from {credentials.source}"
-    return f"{fix}, and wait 5 minutes" if failure.status == 403 else fix
+    fixes = (fix, "Then wait 5 minutes") if failure.status == 403 else (fix,)
+    return Refusal(failure.reason.rstrip("."), fixes)
+
+
+def _ignores_logins(reader: NodeReader, refused: ErrorAnswer, handler: str) -> bool:
+    """Whether a node is known to lack the handler that reads the login.
+
+    With ``require_valid_user``, a node does not list its handlers. But without the handler, it
+    refuses a request with a login in the same words as one without.
+    """
+    try:
+        return handler not in reader.authentication_handlers()
+    except ErrorAnswer as anonymous:
+        return (anonymous.status, anonymous.reason) == (refused.status, refused.reason)
+    except CouchFailure:
+        return False

@@ -158,12 +158,21 @@ class Unavailability(Enum):
     """Its release cannot read its volume, so its answers would be wrong."""
 
 
+class Refusal(Struct, frozen=True):
+    """Why a node refuses the login, and what a person can do. The texts have no final period."""
+
+    reason: str
+    fixes: tuple[str, ...]
+
+
 class UnavailableNode(Struct, frozen=True):
-    """Why a node is unavailable. If a retry helps, ``message`` continues "Waiting for POD"."""
+    """Why a node is unavailable. ``message`` continues "Waiting for POD", unless the node is too
+    old. ``refusal`` is set if it is ``DENIED``."""
 
     message: str
     address: Address | None = None
     kind: Unavailability = Unavailability.NO_ANSWER
+    refusal: Refusal | None = None
 
 
 def release_of(version: str | None) -> tuple[int, ...]:

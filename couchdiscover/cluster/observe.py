@@ -12,7 +12,7 @@ from couchdiscover.cluster.checksums import reads_only_md5
 from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.connectivity import Connector
 from couchdiscover.cluster.join_conflicts import find_join_conflicts
-from couchdiscover.cluster.logins import LOGIN_TRIES, Logins
+from couchdiscover.cluster.logins import LOGIN_TRIES, Logins, explain_refusal
 from couchdiscover.cluster.nodes import (
     SECRET,
     SYSTEM_DATABASES,
@@ -146,7 +146,7 @@ class Observer(Struct):
                     return logins.refuse(
                         address,
                         failure,
-                        self.pool.access.credentials,
+                        explain_refusal(reader, failure, self.pool.access),
                         tries=LOGIN_TRIES if may_wait else 1,
                         rollout=blank.topology.rollout and may_wait,
                     )

@@ -201,9 +201,12 @@ PROBLEMS = (
     RELEASE_ROLLED_BACK,
     Problem(
         "credentials_refused",
-        finders.unavailable(Unavailability.DENIED),
-        "CouchDB refused the login on {}.",
+        lambda observation: without_details(
+            finders.unavailable(Unavailability.DENIED)(observation)
+        ),
+        "CouchDB refused the login on {}: {fix}.",
         _everywhere(Effect.DENIED),
+        fix=finders.describe_refusals,
     ),
     Problem(
         "node_name_unsuitable",
@@ -362,6 +365,13 @@ PROBLEMS = (
     ),
     Problem(
         "members_stale",
+        finders.members_scaled_away_with_data,
+        "Members no longer have a pod: {}. {fix}, then drain.",
+        FAILS_EXCEPT_WAIT,
+        fix=finders.way_back_to_data,
+    ),
+    Problem(
+        "members_stale",
         finders.members_scaled_away,
         "Members no longer have a pod: {}. {fix}, then drain. If you drained them before, remove "
         "them from any seedlist and run `couchdiscover run`.",
@@ -386,9 +396,10 @@ PROBLEMS = (
     Problem(
         "shards_lost",
         lambda observation: without_details(incomplete_databases(observation)),
-        "Part of a database is missing from all volumes: {}. Start the pod that has the missing "
-        "volume, then run `couchdiscover adopt`.",
+        "Part of a database is missing from all volumes: {}. {fix}, then run "
+        "`couchdiscover adopt`.",
         FAILS_WITH_ADOPT,
+        fix=finders.way_back_to_volumes,
     ),
     Problem(
         "adoption_unfinished",
@@ -407,7 +418,7 @@ PROBLEMS = (
         "nodes_disconnected",
         finders.nodes_disconnected,
         "Members are not connected: {}. Reads may miss documents. Check the Erlang cookie, DNS, "
-        "and ports 4369 and 9100.",
+        "ports 4369 and 9100, and the TLS settings of Erlang's distribution.",
         FAILS,
     ),
     Problem(

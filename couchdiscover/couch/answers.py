@@ -84,6 +84,18 @@ class Named(Struct):
     name: str
 
 
+class Handlers(Struct):
+    """The part ``info`` of ``/_session``."""
+
+    authentication_handlers: frozenset[str]
+
+
+class SessionInfo(Struct):
+    """``/_session``."""
+
+    info: Handlers
+
+
 class SetupState(StrEnum):
     """The answers to ``GET /_cluster_setup`` (CouchDB's source, src/setup/src/setup.erl)."""
 

@@ -22,6 +22,7 @@ from couchdiscover.couch.answers import (
     Revisions,
     Row,
     Rows,
+    SessionInfo,
     SetUp,
     SetupState,
     Shards,
@@ -46,7 +47,7 @@ from couchdiscover.couch.shards import (
     Trace,
     VolumeMarker,
 )
-from couchdiscover.couch.wire import Connection, CouchAccess, Kind, Request, Server
+from couchdiscover.couch.wire import SESSION, Connection, CouchAccess, Kind, Request, Server
 from couchdiscover.net.address import Address
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
@@ -150,6 +151,12 @@ class NodeReader:
         version = self._read("/", Welcome).version
         if re.fullmatch(r"[0-9]+\.[\w.+-]{1,30}", version):
             self._connection.version = version
+
+    def authentication_handlers(self) -> frozenset[str]:
+        """Returns how the node accepts logins: ``default`` is basic authentication. It asks without
+        a login."""
+        request = Request("GET", SESSION, anonymous=True)
+        return self._connection.fetch(request, SessionInfo).info.authentication_handlers
 
     def local_name(self) -> str:
         """Returns the node name."""

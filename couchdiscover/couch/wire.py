@@ -87,13 +87,15 @@ class Reply(Struct, frozen=True):
 
 
 class Request(Confidential, Struct, frozen=True):
-    """A request to a node. With ``patient``, the answer may take 10 seconds."""
+    """A request to a node. With ``patient``, the answer may take 10 seconds. An ``anonymous``
+    request has neither password nor session."""
 
     method: str
     path: str
     body: object = None
     patient: bool = False
     headers: Mapping[str, str] = {}
+    anonymous: bool = False
 
     @property
     def what(self) -> str:
@@ -211,7 +213,7 @@ class Connection:
         # If a member is not connected, finish_cluster needs 5.0 s to answer.
         seconds = max(self._access.request_timeout, 10.0 if request.patient else 0.0)
         headers = {**self._headers, **request.headers}
-        if self._cookie and "Cookie" not in headers:
+        if self._cookie and "Cookie" not in headers and not request.anonymous:
             headers["Cookie"] = f"AuthSession={self._cookie}"
         if "/_changes" in request.path:
             # CouchDB keeps a shard file open until the connection ends, and can open only 500.
@@ -223,7 +225,7 @@ class Connection:
                 self._base + request.path,
                 json=request.body,
                 headers=headers,
-                auth=None if "Cookie" in headers else self._login,
+                auth=None if "Cookie" in headers or request.anonymous else self._login,
             ).prepare()
             timeout = self._deadline.cap(seconds)
             response = self._session.send(

@@ -2,6 +2,7 @@
 functions."""
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from heapq import nsmallest
@@ -16,6 +17,7 @@ from couchdiscover.errors import Unsafe
 from couchdiscover.move.goals import CancelDrain, Goal, Rebalance
 from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.steps import Move
+from couchdiscover.output.listing import counted
 
 EMPTY_COPY = 20_000
 """Bytes that each copy counts for in addition to its documents: an empty one needs space and
@@ -175,13 +177,24 @@ def plan_moves(
                 if key not in best or new.moved < best[key].moved:
                     best[key] = new
         if not best:
-            raise _too_few_nodes(range_, blocked)
+            raise _too_few_nodes(range_, blocked, _nodes_needed(ranges, zones))
         placements = nsmallest(limit, best.values(), key=lambda placement: placement.rank)
     return min(placements, key=lambda item: (item.uneven > 0, item.rank)).all_moves()
 
 
-def _too_few_nodes(range_: _Range, blocked: Collection[Copy]) -> Unsafe:
-    reason = "too few nodes would remain, in total or in one zone. Keep more nodes."
+def _nodes_needed(ranges: Iterable[_Range], zones: Mapping[str, str]) -> str:
+    """Returns how many nodes all ranges need, for example "2 nodes in zone a, 1 node in zone b"."""
+    needed = Counter[str]()
+    for range_ in ranges:
+        needed |= Counter(zones.get(name, "") for name in range_.owners)
+    return ", ".join(
+        counted(count, "node") + (f" in zone {zone}" if zone else "")
+        for zone, count in sorted(needed.items())
+    )
+
+
+def _too_few_nodes(range_: _Range, blocked: Collection[Copy], needed: str) -> Unsafe:
+    reason = f"too few nodes would remain. Keep at least {needed}."
     if old := sorted(copy.node for copy in blocked if copy.file == range_.file):
         reason = f"these nodes have old files of it: {', '.join(old)}. See docs/moving-data.md."
     return Unsafe(

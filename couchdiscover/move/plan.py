@@ -9,9 +9,10 @@ from typing import Never
 
 from couchdiscover.check.plan import wait_for_fix, wait_for_run
 from couchdiscover.cluster.copies import Seqs
+from couchdiscover.cluster.finders import members_scaled_away, way_back, without_details
 from couchdiscover.cluster.nodes import have_equal_maps
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import FoundProblem
+from couchdiscover.cluster.problems import FoundProblem, sentence
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
@@ -96,12 +97,12 @@ def _refuse_unsupported(observation: Observation) -> None:
         )
     others = observation.listed - observation.names
     if others:
-        raise Incomplete(
-            "Cannot move data: members have no pod in this StatefulSet: "
-            f"{join_names(others)}. If you drained them, run `couchdiscover run` to remove "
-            "them. If their pods are missing, start them again.",
-            "members_external",
+        fix = way_back(observation) if members_scaled_away(observation) else "Start their pods"
+        text = (
+            f"Cannot move data: members have no pod in this StatefulSet: {{}}. {fix}. If you "
+            "drained them, run `couchdiscover run` instead, which removes them."
         )
+        raise Incomplete(sentence(text, without_details(others)), "members_external")
 
 
 def cordon_nodes(observation: Observation, leaving: NodeNames) -> list[Stage[MoveStep]]:

@@ -58,6 +58,8 @@ RESULTS = {
     "39-restricted-without-a-user": (4, "nonroot-v2"),
     "40-a-deployment": (2, "Deployment db"),
     "41-host-network": (4, "ClusterFirstWithHostNet"),
+    "42-beside-nouveau": (0, "StatefulSet couchdb"),
+    "43-basic-authentication-off": (5, "default_authentication_handler"),
 }
 
 

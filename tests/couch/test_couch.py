@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from couchdiscover.cluster.logins import LOCKOUT_SECONDS, Logins
+from couchdiscover.cluster.nodes import Refusal
 from couchdiscover.couch import wire
 from couchdiscover.couch.answers import ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader
@@ -132,7 +133,7 @@ def test_refused_logins(status: int, rollout: bool, tries: int) -> None:
     for clock.moment in map(float, range(900)):
         if logins.refusal(pod) is None:
             failure = ErrorAnswer("GET /", status, "unauthorized", "no")
-            logins.refuse(address, failure, ADMIN, tries=3, rollout=rollout)
+            logins.refuse(address, failure, Refusal("wrong", ()), tries=3, rollout=rollout)
             times.append(clock.moment)
     assert len(times) == tries
     assert all(times[n + 3] - times[n] >= LOCKOUT_SECONDS for n in range(len(times) - 3))

@@ -3,6 +3,7 @@
 import base64
 import binascii
 import hmac
+import re
 import secrets
 from http.cookies import SimpleCookie
 
@@ -44,9 +45,14 @@ class Accounts:
         self._network = network
         self._failures: dict[str, tuple[int, float]] = {}
         self._verified: set[tuple[str, str]] = set()
+        self._handlers = ["cookie", "default"]
 
     def reset(self) -> None:
-        """Forgets what CouchDB forgets when its process restarts."""
+        """Forgets what CouchDB forgets when its process restarts. Only then does it read
+        ``[chttpd] authentication_handlers``."""
+        handlers = self._node.config.get("chttpd", "authentication_handlers") or ""
+        names = re.findall(r"(\w+)_authentication_handler", handlers)
+        self._handlers = names or ["cookie", "default"]
         self._failures.clear()
         self._verified.clear()
 
@@ -69,7 +75,8 @@ class Accounts:
     def authorize(self, request: Request, path: list[str]) -> str | None:
         """Returns the administrator who sends a request, None without a login. Raises RefusalError
         if the login is wrong, or missing for this path."""
-        user, login = self._from_cookie(request), credentials(request)
+        user = self._from_cookie(request) if "cookie" in self._handlers else None
+        login = credentials(request) if "default" in self._handlers else None
         if user is None and login is not None:
             user = self._log_in(*login)
         config = self._node.config
@@ -105,7 +112,8 @@ class Accounts:
         """Answers ``/_session``."""
         if request.method != "POST":
             context = {"name": user, "roles": ["_admin"] if user else []}
-            return Response(200, {"ok": True, "userCtx": context})
+            info = {"authentication_handlers": self._handlers}
+            return Response(200, {"ok": True, "userCtx": context, "info": info})
         form = request.json()
         name = self._log_in(form["name"], form["password"])
         if self._node.config.secret is None:
