@@ -26,6 +26,8 @@ _OFFICIAL = re.compile(
 )
 """The official image, also from a mirror."""
 _COUCHDB = re.compile(r"(.*/)?couchdb([:@].*)?")
+_ROOT_IMAGE = re.compile(r"(docker\.io/)?(library/)?(busybox|alpine|debian|ubuntu)([:@].*)?")
+"""Images for small jobs in a pod that set no user."""
 _SEARCH_SERVER = re.compile(r"(.*/)?couchdb:([^/@]*-)?nouveau(@.*)?")
 _ORDER = ("default.d", "local.ini", "local.d")
 """The order in which CouchDB reads its files. The last value counts."""
@@ -46,6 +48,12 @@ Flags = list[tuple[str, str]]
 def runs_couchdb(image: str) -> bool:
     """Whether an image contains CouchDB, judged by its name."""
     return _COUCHDB.fullmatch(image) is not None and not is_search_server(image)
+
+
+def runs_as_root(image: str) -> bool:
+    """Whether an image is known to start as root."""
+    is_couchdb = runs_couchdb(image) and _OFFICIAL.fullmatch(image) is not None
+    return is_couchdb or _ROOT_IMAGE.fullmatch(image) is not None
 
 
 def is_search_server(image: str) -> bool:

@@ -85,17 +85,27 @@ class PodContext:
     def _text(self, kind: str, reference: Reference) -> str | None:
         texts = self._texts(kind, reference.name, reference.optional)
         if reference.key not in texts and not reference.optional:
-            raise NotStartedError(f"{kind} {reference.name} has no key {reference.key!r}. Add it.")
+            raise NotStartedError(missing_key(kind, reference))
         return texts.get(reference.key)
 
     def _texts(self, kind: str, name: str, optional: bool) -> dict[str, str]:
         texts = self.manifests.texts(kind, self.namespace, name)
         if texts is None and not optional:
-            raise NotStartedError(
-                f"{kind} {name} is missing in namespace {self.namespace}. Add it to the manifests. "
-                "Example values are enough."
-            )
+            raise NotStartedError(missing_object(kind, name, self.namespace))
         return texts or {}
+
+
+def missing_object(kind: str, name: str, namespace: str) -> str:
+    """Returns the message for a Secret or ConfigMap that does not exist."""
+    return (
+        f"{kind} {name} is missing in namespace {namespace}. Add it to the manifests. Example "
+        "values are enough."
+    )
+
+
+def missing_key(kind: str, reference: Reference) -> str:
+    """Returns the message for a key that a Secret or ConfigMap lacks."""
+    return f"{kind} {reference.name} has no key {reference.key!r}. Add it."
 
 
 def expand(text: str, variables: Mapping[str, str]) -> str:

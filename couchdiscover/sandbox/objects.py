@@ -67,6 +67,7 @@ class Mount(Part):
     name: str
     mount_path: str
     sub_path: str = ""
+    sub_path_expr: str = ""
 
 
 class Request(Part):
@@ -89,6 +90,15 @@ class Lifecycle(Part):
     post_start: Action = field(default_factory=Action)
 
 
+class SecurityContext(Part):
+    """The security context of a pod or a container. None means that a field is not set."""
+
+    run_as_user: int | None = None
+    run_as_non_root: bool | None = None
+    privileged: bool = False
+    allow_privilege_escalation: bool | None = None
+
+
 class Container(Part):
     """A container."""
 
@@ -103,6 +113,7 @@ class Container(Part):
     readiness_probe: Action = field(default_factory=Action)
     lifecycle: Lifecycle = field(default_factory=Lifecycle)
     restart_policy: str = ""
+    security_context: SecurityContext = field(default_factory=SecurityContext)
 
 
 class Item(Part):
@@ -121,12 +132,26 @@ class Files(Part):
     items: list[Item] = []
 
 
+class Projection(Part):
+    """A source of a projected volume."""
+
+    config_map: Files | None = None
+    secret: Files | None = None
+
+
+class Projected(Part):
+    """A volume that combines several sources."""
+
+    sources: list[Projection] = []
+
+
 class Volume(Part):
     """A volume of a pod."""
 
     name: str
     config_map: Files | None = None
     secret: Files | None = None
+    projected: Projected = field(default_factory=Projected)
 
 
 class PodSpec(Part):
@@ -137,6 +162,12 @@ class PodSpec(Part):
     volumes: list[Volume] = []
     host_network: bool = False
     dns_policy: str = "ClusterFirst"
+    security_context: SecurityContext = field(default_factory=SecurityContext)
+
+    @property
+    def all_containers(self) -> list[Container]:
+        """The initContainers and the ordinary containers."""
+        return [*self.init_containers, *self.containers]
 
     @property
     def has_cluster_dns(self) -> bool:
@@ -153,7 +184,14 @@ class PodSpec(Part):
 class Metadata(Part):
     """The metadata of a template."""
 
+    name: str = ""
     labels: dict[str, str] = {}
+
+
+class Claim(Part):
+    """An entry of ``volumeClaimTemplates``."""
+
+    metadata: Metadata = field(default_factory=Metadata)
 
 
 class Template(Part):
@@ -184,6 +222,7 @@ class StatefulSetSpec(Part):
     service_name: str = ""
     pod_management_policy: str = "OrderedReady"
     ordinals: Ordinals = field(default_factory=Ordinals)
+    volume_claim_templates: list[Claim] = []
 
 
 class ServicePort(Part):

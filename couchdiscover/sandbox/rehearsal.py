@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from couchdiscover.sandbox import command, invocations
+from couchdiscover.sandbox.faults import find_faults
 from couchdiscover.sandbox.http import Request
 from couchdiscover.sandbox.image import runs_couchdb
 from couchdiscover.sandbox.invocations import Invocation
@@ -29,7 +30,7 @@ DEFAULT_TIMEOUT = 60.0
 
 _NOT_SIMULATED = (
     "storage, NetworkPolicies, RBAC, admission control, scheduling, resource limits, DNS caches, "
-    "restarts, probes other than httpGet readiness probes"
+    "restarts, probes other than httpGet readiness probes, ServiceAccounts, pulling images"
 )
 _LOGIN = ("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS", "COUCHDB_USER", "COUCHDB_PASSWORD")
 _MISLEADING = re.compile(
@@ -232,7 +233,7 @@ class Rehearsal:
             if not self.sandbox.is_ready(name):
                 causes.setdefault(pod.trouble, []).append(name)
         for cause, names in causes.items():
-            self.echo(f"Not Ready: {', '.join(names)}. {cause}")
+            self.echo(f"Not Ready: {', '.join(names)}. {cause}".replace("\n", "\n  "))
         code = code or (4 if causes else 0)
         self.echo(f"Exit code of the rehearsal: {code}")
         self.echo("Not simulated:")
@@ -252,8 +253,8 @@ class Rehearsal:
             _NOT_SIMULATED,
             *(note for pod in pods if pod.startup is not None for note in pod.startup.notes),
             *(
-                f"container {container.name}"
-                for container in [*template.init_containers, *template.containers]
+                f"what container {container.name} does"
+                for container in template.all_containers
                 if container not in simulated
             ),
             *(f"objects of kind {kind}" for kind in self.sandbox.manifests.skipped_kinds),
@@ -267,6 +268,12 @@ class Rehearsal:
         invocation = self.invocation
         if invocation is None:
             return self._command(["run", *self._target(), "--timeout", self.timeout], {})
+        manifests, namespace = self.sandbox.manifests, invocation.namespace
+        if invocation.kind == "Job" and (
+            faults := find_faults(manifests, namespace, invocation.pod)
+        ):
+            self.echo("\n  ".join([f"{invocation.source} cannot start.", *faults]))
+            return 4
         try:
             if invocation.kind != "Job":
                 return self._run_in_pods(invocation)

@@ -21,6 +21,7 @@ from typing import Any, Literal, Self
 from couchdiscover.sandbox import controllers
 from couchdiscover.sandbox.couchdb import Network, Node, Volume
 from couchdiscover.sandbox.couchdb.config import Sections, ini_sections
+from couchdiscover.sandbox.faults import find_faults
 from couchdiscover.sandbox.http import Answer, Handler, Loop, Request, Response, Server, forward
 from couchdiscover.sandbox.image import Startup, is_search_server, read_startup, runs_couchdb
 from couchdiscover.sandbox.kubelet import NotStartedError, PodContext
@@ -81,7 +82,8 @@ class CouchRequest:
 
 @dataclass(slots=True)
 class Pod:
-    """A pod. ``trouble`` says why CouchDB cannot run in it."""
+    """A pod. ``trouble`` says why CouchDB or another container cannot run in it, with a line for
+    each reason. Then no node is started."""
 
     address: str
     port: int = PORT
@@ -558,11 +560,15 @@ class Sandbox:
         self._assign_address(pod)
         if self._real is not None:
             pod.address = self._real.hosts[self._host(name)]
+        spec = self.spec
+        claims = [claim.metadata.name for claim in spec.volume_claim_templates]
+        faults = find_faults(self.manifests, self.deployment.namespace, spec.template.spec, claims)
         try:
             options = self._options(name, pod)
         except NotStartedError as error:
-            pod.trouble = str(error)
+            pod.trouble = "\n".join(dict.fromkeys([str(error), *faults]))
             return pod
+        pod.trouble = "\n".join(filter(None, [pod.trouble, *faults]))
         if self._real is not None:
             pod.node = RealNode(self._real, address=pod.address, port=pod.port, **options)
         elif (startup := pod.startup) is not None and not pod.trouble:
