@@ -22,15 +22,17 @@ from couchdiscover.bootstrap.steps import (
     MarkVolume,
     RefillCopies,
     RemoveOldName,
+    RestoreUuid,
     SetSessionSecret,
     SyncSettings,
 )
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.checksums import writes_xxhash
 from couchdiscover.cluster.config import config_of
-from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.nodes import UNSAVED, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
+from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import CHECKSUM_MARKER, ShardMap
 from couchdiscover.couch.writer import NodeWriter
@@ -39,6 +41,7 @@ from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.kube.topology import Topology
 from couchdiscover.net.deadline import Clock
+from couchdiscover.settings import DEFAULT_DATABASES
 
 NODE_COUNT = 3
 """The lowest ``node_count`` for ``enable_cluster``: the default of ``[cluster] n``. CouchDB keeps a
@@ -92,6 +95,8 @@ def apply_steps(
     for (pod, own_steps), outcomes in zip(steps_by_pod.items(), results, strict=True):
         if outcomes is None:
             readers.pool.forget(pod)
+        for step, outcome in zip(own_steps, outcomes or (), strict=False):
+            session.warn([step.warning] if step.warning and not outcome.failure else [])
         yield from outcomes or [Outcome(own_steps[0], "no answer in time")]
     _let_settle(steps, readers)
 
@@ -127,7 +132,7 @@ def _was_done_before(step: BootstrapStep, failure: ErrorAnswer) -> bool:
     match step:
         case AddNode() | IntroduceMember():
             return failure.status == 409
-        case CreateDatabase():
+        case CreateDatabase() | FinishCluster(copies_settings=False):
             return failure.status == 412
         case EnableCluster() | FinishCluster():  # only CouchDB's reason tells it from other 400s
             return failure.status == 400 and "already" in failure.reason
@@ -139,10 +144,8 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
     match step:
         case EnableCluster() | EnableSingleNode():
             _enable(writer, step.key, observation.topology)
-        case SetSessionSecret():
-            # CouchDB still uses the secret of 3.1 and older, but finish_cluster does not.
-            old = writer.config().get("couch_httpd_auth", {}).get("secret")
-            writer.set_config("chttpd_auth", "secret", old or secrets.token_hex(SECRET_BYTES))
+        case SetSessionSecret() | EnablePeruser() | SyncSettings() | RestoreUuid():
+            _change_settings(step, writer, readers)
         case AddNode(coordinator=pod) | IntroduceMember(member=pod):
             name = _node_of(observation, pod).name
             writer.add_member(name, readers.of_pod(pod).node_documents().get(name, {}))
@@ -153,17 +156,12 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
                 shard_map = _node_of(observation, step.pod).maps[database]
                 _delete_empty_database(writer, shard_map, readers.pool.runtime.clock)
         case FinishCluster():
-            writer.set_up("finish_cluster", ensure_dbs_exist=observation.policy.databases)
-            readers.pool.share_session(writer)
+            _finish(writer, step, readers)
         case CreateDatabase():
             _wait_for_turn(readers)
             writer.create_database(step.database)
         case AddCopies():
             _add_copies(writer, step.database, step.nodes)
-        case EnablePeruser():
-            writer.set_config("couch_peruser", "enable", "true")
-        case SyncSettings():
-            _sync_settings(writer, step, readers)
         case RefillCopies():
             for database in step.databases:
                 writer.sync_shards(database)
@@ -172,6 +170,26 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
             writer.put_marker(replace(step.marker, at=time))
         case MarkChecksums():
             writer.create_file(CHECKSUM_MARKER)
+        case _:
+            assert_never(step)
+
+
+def _change_settings(
+    step: SetSessionSecret | EnablePeruser | SyncSettings | RestoreUuid,
+    writer: NodeWriter,
+    readers: Readers,
+) -> None:
+    match step:
+        case SetSessionSecret():
+            # CouchDB still uses the secret of 3.1 and older, but finish_cluster does not.
+            old = writer.config().get("couch_httpd_auth", {}).get("secret")
+            _set(writer, "chttpd_auth", "secret", old or secrets.token_hex(SECRET_BYTES))
+        case EnablePeruser():
+            _set(writer, "couch_peruser", "enable", "true")
+        case SyncSettings():
+            _sync_settings(writer, step, readers)
+        case RestoreUuid():
+            _restore_uuid(writer, step, readers)
         case _:
             assert_never(step)
 
@@ -202,9 +220,56 @@ def _sync_settings(writer: NodeWriter, step: SyncSettings, readers: Readers) -> 
     config = readers.of_pod(step.source).config()
     if config_of(config).identity != _node_of(readers.observation, step.source).config.identity:
         raise CouchFailure(f"the settings of {step.source} have changed")
+    user = readers.observation.user
+    if f"admins/{user}" in step.keys:
+        password = readers.pool.access.credentials.password
+        # A session does not prove this: it is signed with the salt of a hash, not with the hash.
+        for pod, sections in ((step.source, config), (step.pod, writer.config())):
+            if not is_hash_of(password, sections.get("admins", {}).get(user, "")):
+                raise CouchFailure(f"the hash on {pod} does not match the given password")
     for key in step.keys:
         section, _, name = key.partition("/")
-        writer.set_config(section, name, config[section][name])
+        _set(writer, section, name, config[section][name])
+
+
+def _restore_uuid(writer: NodeWriter, step: RestoreUuid, readers: Readers) -> None:
+    """Sets the former UUID, unless the node has got another one since the observation."""
+    uuid = config_of(writer.config()).uuid
+    if uuid not in (step.uuid, _node_of(readers.observation, step.pod).config.uuid):
+        raise CouchFailure(f"the UUID of {step.pod} has changed")
+    _set(writer, "couchdb", "uuid", step.uuid)
+
+
+def _set(writer: NodeWriter, section: str, key: str, value: str) -> None:
+    """Changes a setting. If CouchDB cannot write its ini file, a note in the node's memory says so
+    until the restart that loses the setting.
+
+    CouchDB then answers 400 and shows the new value, but does not tell its own processes of the
+    change (src/config/src/config.erl). So the value is set again, without the file.
+    """
+    try:
+        writer.set_config(section, key, value)
+    except ErrorAnswer as failure:
+        if failure.status != 400 or writer.config().get(section, {}).get(key) != value:
+            raise
+        writer.set_config(*UNSAVED, failure.reason or failure.error, persist=False, is_secret=False)
+        writer.set_config(section, key, value, persist=False)
+
+
+def _finish(writer: NodeWriter, step: FinishCluster, readers: Readers) -> None:
+    """Finishes the cluster. Without ``copies_settings``, it only creates the system databases. That
+    fails, like ``finish_cluster``, if a member is not connected: the member could have them."""
+    if step.copies_settings:
+        writer.set_up("finish_cluster", ensure_dbs_exist=readers.observation.policy.databases)
+        readers.pool.share_session(writer)
+        return
+    membership = writer.membership()
+    if not membership.members <= membership.connected:
+        raise CouchFailure("not all members are connected")
+    _wait_for_turn(readers)
+    for database in DEFAULT_DATABASES:
+        if database not in readers.observation.maps:
+            writer.create_database(database)
 
 
 def _remove_old_name(writer: NodeWriter, step: RemoveOldName) -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from couchdiscover.bootstrap.apply import apply_steps, mark_unobserved_node
 from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
 from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
-from couchdiscover.bootstrap.steps import BootstrapStep, SetSessionSecret, SyncSettings
+from couchdiscover.bootstrap.steps import BootstrapStep, RestoreUuid, SetSessionSecret, SyncSettings
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.observe import finds_rollback
 from couchdiscover.couch.answers import CouchFailure
@@ -73,7 +73,7 @@ class Bootstrap(Planner[BootstrapStep]):
         """Turns ``--sync-settings`` off in a pod, which may start without the shared settings."""
         session = self.session
         if session.discovery.own_pod is None or not isinstance(
-            step, SyncSettings | SetSessionSecret
+            step, SyncSettings | SetSessionSecret | RestoreUuid
         ):
             return False
         session.settings = replace(session.settings, sync_settings=False)
@@ -91,7 +91,7 @@ class Bootstrap(Planner[BootstrapStep]):
             for address in pod.addresses:
                 with contextlib.suppress(CouchFailure):
                     reader = pool.reader(Server(pod.name, pod.host_name, address))
-                    reader.welcome()
+                    reader.greet()
                     if finds_rollback(reader):
                         return OwnNode(pod.name, is_member=False, is_rolled_back=True)
                     self.own_reader = reader

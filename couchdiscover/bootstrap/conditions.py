@@ -13,9 +13,11 @@ from couchdiscover.bootstrap.steps import (
     FinishCluster,
     IntroduceMember,
     RemoveOldName,
+    RestoreUuid,
     SetSessionSecret,
     SyncSettings,
 )
+from couchdiscover.cluster.identity import differing_administrators
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.engine.steps import Step
 from couchdiscover.output.report import Condition
@@ -39,6 +41,7 @@ STEPS: Mapping[type[Step], str] = {
     FinishCluster: "Finished",
     SetSessionSecret: "Consistent",
     SyncSettings: "Consistent",
+    RestoreUuid: "Consistent",
 }
 """The steps that make a condition true."""
 
@@ -74,4 +77,6 @@ def _missing(observation: Observation) -> dict[str, str]:
         for step in stage.steps:
             if type(step) in STEPS:
                 missing.setdefault(STEPS[type(step)], step.describe().planned)
+    if differing_administrators(observation):
+        missing.setdefault("Consistent", "Administrators differ between nodes.")
     return missing

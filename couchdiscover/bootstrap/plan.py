@@ -25,13 +25,20 @@ from couchdiscover.bootstrap.steps import (
     MarkVolume,
     RefillCopies,
     RemoveOldName,
+    RestoreUuid,
     SetSessionSecret,
     SyncSettings,
 )
 from couchdiscover.cluster.checksums import needs_checksum_marker
 from couchdiscover.cluster.copies import CopyState
-from couchdiscover.cluster.identity import compare_settings
-from couchdiscover.cluster.nodes import SECRET, Node
+from couchdiscover.cluster.identity import (
+    Repair,
+    compare_administrators,
+    compare_settings,
+    kept_uuid,
+    uuid_to_keep,
+)
+from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.cluster.volumes import former_names_of, lost_volumes, unmapped_databases
@@ -247,10 +254,17 @@ def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
         if any(text.startswith("-pbkdf2-") for text in node.config.hashes.values())
     )
     source = next(nodes_with_old_hashes, coordinator)
-    steps: list[BootstrapStep] = [FinishCluster(source.pod)]
+    steps: list[BootstrapStep] = [FinishCluster(source.pod, _may_copy_all_settings(observation))]
     if observation.expects_several and SECRET not in source.config.identity:
         steps.insert(0, SetSessionSecret(source.pod))
     return Stage(steps, _wait_before_finishing(observation))
+
+
+def _may_copy_all_settings(observation: Observation) -> bool:
+    """Whether one node's settings can replace those of all others without undoing a change. A
+    cluster that was finished before, and has lost a system database, keeps its settings."""
+    was_finished = any(node.kept_uuid for node in observation.nodes)
+    return not was_finished and not compare_administrators(observation.nodes, observation.user)
 
 
 def _wait_before_finishing(observation: Observation) -> Wait | None:
@@ -334,13 +348,34 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
     if compare_settings(observation).secretless:
         yield Stage([SetSessionSecret(coordinator.pod)])
         observation = _with_secret(observation, coordinator)
+    differences = compare_settings(observation)
+    # Pods that have started before could not tell that their UUID was lost.
     yield Stage(
         [
-            SyncSettings(repair.pod, repair.source, repair.keys, repair.agreed)
-            for repair in compare_settings(observation).repairs
-            if observation.own_pod in (None, repair.pod)
+            RestoreUuid(node.pod, kept_uuid(observation), UUID in node.config.identity)
+            for node in observation.joined_nodes
+            if node.pod in differences.without_uuid
         ]
     )
+    repairs_all = observation.own_pod is None or observation.memory.has_finished_cluster
+    yield Stage(
+        [
+            _copy_settings(observation, repair)
+            for repair in differences.repairs
+            if repairs_all or repair.pod == observation.own_pod
+        ]
+    )
+
+
+def _copy_settings(observation: Observation, repair: Repair) -> SyncSettings:
+    """Returns the step for a repair. If a former member has another UUID or secret, either CouchDB
+    has generated it after a restart, or the user has changed it."""
+    node, replaced = observation.node(repair.pod), list[str]()
+    if node is not None and node.kept_uuid and observation.policy.sync_settings_from is None:
+        replaced = [
+            key for key in (SECRET, UUID) if key in repair.keys and key in node.config.identity
+        ]
+    return SyncSettings(repair.pod, repair.source, repair.keys, repair.agreed, tuple(replaced))
 
 
 def _with_secret(observation: Observation, node: Node) -> Observation:
@@ -391,7 +426,7 @@ def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[MarkVo
             continue
         if node.marker is None and not (node.finished and node.members <= uuids.keys()):
             continue
-        marker = _new_marker(node, uuids)
+        marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
         if node.marker is None or node.adopting or marker != replace(node.marker, at=""):
             steps.append(MarkVolume(node.pod, marker))
     return steps

@@ -5,6 +5,7 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
+from couchdiscover.cluster.nodes import UUID
 from couchdiscover.cluster.observation import Memory
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.steps import Description, Step, Verb
@@ -16,6 +17,11 @@ class SetupStep(Step, frozen=True):
 
     symptom: ClassVar[str]
     """What ``check`` says while the step is needed. It continues "couchdb-1 has not"."""
+
+    @property
+    def warning(self) -> str:
+        """What the user must know once the step has succeeded, or ""."""
+        return ""
 
 
 class EnableCluster(SetupStep, frozen=True):
@@ -127,11 +133,14 @@ class DeleteEmptyDatabases(SetupStep, frozen=True):
 
 
 class FinishCluster(SetupStep, frozen=True):
-    """Creates the system databases, and copies the node's shared settings to all members."""
+    """Creates the system databases. With ``copies_settings``, CouchDB also gives all members the
+    node's administrators, UUID and session secret."""
 
     key = "finish_cluster"
     is_irreversible = True
     symptom = "finished the cluster setup"
+
+    copies_settings: bool = True
 
     def describe(self) -> Description:
         return Description(
@@ -196,7 +205,8 @@ class EnablePeruser(SetupStep, frozen=True):
 
 
 class SyncSettings(SetupStep, frozen=True):
-    """Copies shared settings from the pod ``source``. ``keys`` have the form section/key."""
+    """Copies shared settings from the pod ``source``. ``keys`` have the form section/key.
+    ``replaced`` are those of them whose present values the user could have chosen."""
 
     key = "sync_settings"
     symptom = "got the shared settings"
@@ -204,6 +214,7 @@ class SyncSettings(SetupStep, frozen=True):
     source: str
     keys: tuple[str, ...]
     has_majority: bool = True
+    replaced: tuple[str, ...] = ()
 
     def describe(self) -> Description:
         rest = f"shared settings from {self.source} to {self.pod}"
@@ -220,6 +231,39 @@ class SyncSettings(SetupStep, frozen=True):
     @property
     def subjects(self) -> Sequence[str]:
         return self.keys
+
+    @property
+    def warning(self) -> str:
+        return _replacement_warning(self.pod, self.replaced)
+
+
+class RestoreUuid(SetupStep, frozen=True):
+    """Gives a node the UUID from the volume markers. ``replaces`` is true if it has another one."""
+
+    key = "restore_uuid"
+    symptom = "got the former UUID"
+
+    uuid: str
+    replaces: bool = False
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.SET, f"the former UUID on {self.pod}", "replications find their checkpoints by it"
+        )
+
+    @property
+    def warning(self) -> str:
+        return _replacement_warning(self.pod, [UUID] if self.replaces else [])
+
+
+def _replacement_warning(pod: str, keys: Sequence[str]) -> str:
+    if not keys:
+        return ""
+    return (
+        f"{pod} had other values, and got those of the cluster: {join_names(keys)}. If a restart "
+        "caused this, configure the values. If you changed them on purpose, change them again and "
+        "use `--sync-settings-from`."
+    )
 
 
 class RefillCopies(SetupStep, frozen=True):
@@ -284,6 +328,7 @@ BootstrapStep = (
     | AddCopies
     | EnablePeruser
     | SyncSettings
+    | RestoreUuid
     | RefillCopies
     | MarkVolume
     | MarkChecksums

@@ -103,8 +103,8 @@ SyncSettingsFlag = Annotated[
         "--sync-settings/--no-sync-settings",
         envvar="COUCHDISCOVER_SYNC_SETTINGS",
         rich_help_panel=SHARED,
-        help="Copy administrators' password hashes, UUID and session secret to nodes where "
-        "they differ",
+        help="Copy the UUID, the session secret and the hash of couchdiscover's own password to "
+        "nodes where they differ",
     ),
 ]
 SyncSettingsFrom = Annotated[
@@ -116,7 +116,7 @@ SyncSettingsFrom = Annotated[
         metavar="POD",
         show_default="a pod with the majority's values",
         rich_help_panel=SHARED,
-        help="Pod from which to copy these settings",
+        help="Pod from which to copy these settings, and also the other administrators",
     ),
 ]
 ViaOption = Annotated[

@@ -6,7 +6,8 @@ import re
 import secrets
 from collections.abc import Mapping
 
-from couchdiscover.cluster.nodes import SECRET, Config
+from couchdiscover.cluster.nodes import SECRET, UNSAVED, UUID, Config
+from couchdiscover.couch.answers import plain
 
 _SALT = secrets.token_bytes(16)
 
@@ -15,8 +16,9 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
     """Returns the settings that matter, without any secret. ``sections`` are a node's settings by
     section and key; a setting that has no value is missing there."""
     cluster, couchdb = sections.get("cluster", {}), sections.get("couchdb", {})
+    uuid = couchdb.get("uuid", "")
     shared = {
-        "couchdb/uuid": couchdb.get("uuid"),
+        UUID: uuid,
         SECRET: sections.get("chttpd_auth", {}).get("secret"),
         **{f"admins/{user}": text for user, text in sections.get("admins", {}).items()},
     }
@@ -33,6 +35,8 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         folder=posixpath.normpath(
             posixpath.join("/opt/couchdb", couchdb.get("database_dir", "data"))
         ),
+        uuid=uuid if re.fullmatch("[!-~]{1,128}", uuid) else "",
+        unsaved=plain(sections.get(UNSAVED[0], {}).get(UNSAVED[1], ""), 40),
     )
 
 

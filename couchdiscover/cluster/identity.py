@@ -4,6 +4,9 @@ and the session secret. Decides which node gets which value if they differ. Pure
 They differ after every restart of a container of the official image: the password hash is new, and
 the UUID and the secret are missing or come from the environment. So a difference never stops a
 command. A secret from the environment is what the user wants, and is never overwritten.
+
+Two hashes do not show whether the passwords differ, or which one is newer. So only the hash of
+couchdiscover's own password is copied, unless the user names a source.
 """
 
 from collections import Counter, defaultdict
@@ -13,12 +16,20 @@ from functools import lru_cache
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import SECRET, Node
+from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.output.listing import join_names
 
 TIE_SECONDS = 3.0
 """Nodes whose uptimes differ by less than this count as equally old, so that pods that start
 together decide alike. In a rolling restart, two pods started 7 s apart (Kubernetes 1.34)."""
+
+ESTABLISHED_SECONDS = 3600.0
+"""If only one node has a UUID, and has run for so long, its UUID wins over that of the volume
+markers: the user could have set it, and replications use it by now."""
+
+LOCAL_SETTINGS = "/opt/couchdb/etc/local.d"
+"""The folder in which the official image saves changed settings, and a generated UUID."""
 
 
 class Repair(Struct, frozen=True, order=True):
@@ -34,17 +45,16 @@ class Repair(Struct, frozen=True, order=True):
 class SettingsDifferences(Struct, frozen=True):
     """The differences between the nodes.
 
-    ``intended`` has all pods if their secrets come from the environment and differ.
-    ``rare_administrators`` has administrators that most nodes lack, perhaps because they were
-    deleted there, each with the pods that have them. ``secretless`` is true if no node has a
-    secret. Hashes of different schemes are not compared: a node would take an unknown one for a
-    plain password.
+    ``intended`` has all pods if their secrets come from the environment and differ. ``secretless``
+    is true if no node has a secret. ``without_uuid`` are the pods that need the UUID of the volume
+    markers, because no node has it any more. Hashes of different schemes are not compared: a node
+    would take an unknown one for a plain password.
     """
 
     repairs: tuple[Repair, ...] = ()
     intended: tuple[str, ...] = ()
-    rare_administrators: Mapping[str, tuple[str, ...]] = {}
     secretless: bool = False
+    without_uuid: tuple[str, ...] = ()
 
 
 @lru_cache(2)
@@ -52,39 +62,46 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     """Compares the members of a finished cluster, setting by setting. Before a cluster is finished,
     there is nothing to compare: finishing it gives all members the same values."""
     nodes = observation.joined_nodes
-    if len(nodes) < 2 or not any(node.finished for node in nodes):
+    if not any(node.finished for node in nodes):
         return SettingsDifferences()
     secrets = {node.pod: node.config.identity.get(SECRET) for node in nodes}
     from_environment = observation.topology.secret_intended
-    preferred_source = observation.policy.sync_settings_from
-    rare_administrators: dict[str, tuple[str, ...]] = {}
+    keys = {UUID, f"admins/{observation.user}", *(() if from_environment else [SECRET])}
+    if observation.policy.sync_settings_from is not None:
+        keys.update(key for node in nodes for key in node.config.hashes)
+    is_uuid_lost = _needs_kept_uuid(observation) and not _keeper(observation)
     repairs: dict[Repair, list[str]] = {}
-    for key in sorted({key for node in nodes for key in node.config.identity}):
-        if key == SECRET and from_environment:
-            continue
+    for key in sorted(keys - {UUID} if is_uuid_lost else keys):
         for group in _groups_by_scheme(nodes, key):
-            voters = [node for node in group if node.name in observation.prior] or group
-            if preferred_source is None and _is_rare_administrator(voters, key):
-                rare_administrators[key.partition("/")[2]] = tuple(
-                    node.pod for node in group if key in node.config.identity
-                )
-                continue
-            source = _agreed_source(voters, key, preferred_source)
-            agreed = source is not None
-            if source is None and preferred_source is None:
-                source = _longest_running(voters, key)
-            if source is None:
-                continue
-            value = source.config.identity[key]
-            for node in group:
-                if node.config.identity.get(key) != value:
-                    repairs.setdefault(Repair(node.pod, source.pod, (), agreed), []).append(key)
+            for repair in _repairs(observation, group, key):
+                repairs.setdefault(repair, []).append(key)
     return SettingsDifferences(
         tuple(replace(repair, keys=tuple(repairs[repair])) for repair in sorted(repairs)),
         tuple(secrets) if from_environment and len(set(secrets.values())) > 1 else (),
-        rare_administrators,
-        not any(secrets.values()),
+        len(nodes) > 1 and not any(secrets.values()),
+        tuple(node.pod for node in nodes) if is_uuid_lost else (),
     )
+
+
+def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
+    """Returns which nodes of a group get a setting from which node, without ``keys``."""
+    voters, preferred_source = _voters(observation, group), observation.policy.sync_settings_from
+    source = _agreed_source(voters, key, preferred_source)
+    if key == UUID and _needs_kept_uuid(observation):
+        source = _keeper(observation)
+    agreed = source is not None
+    if source is None and preferred_source is None:
+        source = _longest_running(voters, key)
+    if source is None:
+        return []
+    value = source.config.identity[key]
+    differing = (node for node in group if node.config.identity.get(key) != value)
+    return [Repair(node.pod, source.pod, (), agreed) for node in differing]
+
+
+def _voters(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
+    """Returns the nodes whose values count: a node that joins has no vote."""
+    return [node for node in nodes if node.name in observation.prior] or nodes
 
 
 def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:
@@ -121,13 +138,91 @@ def _longest_running(voters: Sequence[Node], key: str) -> Node | None:
     return next((node for node in candidates if longest - node.uptime < TIE_SECONDS), None)
 
 
-def _is_rare_administrator(voters: Sequence[Node], key: str) -> bool:
-    """Whether most nodes lack this administrator. If exactly half of them do, uptimes decide: a
-    node that was not restarted since has not lost the administrator, so it was deleted there."""
-    if not key.startswith("admins/"):
+# --- other administrators ---
+
+
+def differing_administrators(observation: Observation) -> Mapping[str, str]:
+    """Returns the administrators that differ between the members of a finished cluster, each with
+    how it differs. couchdiscover's own administrator is left out."""
+    members = [node for node in observation.joined_nodes if node.finished]
+    return compare_administrators(members, observation.user)
+
+
+def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str, str]:
+    """Returns the other administrators that differ between these nodes, each with how."""
+    found = {}
+    for key in sorted({key for node in nodes for key in node.config.hashes}):
+        user = key.partition("/")[2]
+        if user != own_user and len({node.config.identity.get(key) for node in nodes}) > 1:
+            lacking = [node.pod for node in nodes if key not in node.config.identity]
+            found[user] = f"missing on {join_names(lacking)}" if lacking else "different hashes"
+    return found
+
+
+# --- the UUID in the volume markers ---
+
+
+def kept_uuid(observation: Observation) -> str:
+    """Returns the UUID in the members' newest volume marker, "" if none has one."""
+    nodes = [node for node in _voters(observation, observation.joined_nodes) if node.kept_uuid]
+    votes = Counter(node.kept_uuid for node in nodes)
+    ranked = [
+        (node.marker.at, votes[node.kept_uuid], node.kept_uuid) for node in nodes if node.marker
+    ]
+    return max(ranked)[-1] if ranked else ""
+
+
+def uuid_to_keep(observation: Observation) -> str:
+    """Returns the UUID for a new volume marker: that of most pods, or else the one kept so far."""
+    votes = Counter(node.config.uuid for node in observation.joined_nodes if node.config.uuid)
+    pods = len(observation.topology.expected)
+    return next((uuid for uuid in votes if 2 * votes[uuid] > pods), None) or kept_uuid(observation)
+
+
+def _needs_kept_uuid(observation: Observation) -> bool:
+    """Whether the nodes show that they have lost the UUID: a configured one would be on each node.
+    One node alone shows this only until it generates a UUID."""
+    voters = _voters(observation, observation.joined_nodes)
+    having = [node for node in voters if UUID in node.config.identity]
+    source = observation.policy.sync_settings_from
+    lacking = {node.pod for node in voters if node not in having}
+    if not kept_uuid(observation) or source not in (None, *lacking):
         return False
-    having = [node.uptime for node in voters if key in node.config.identity]
-    lacking = [node.uptime for node in voters if key not in node.config.identity]
-    if len(having) != len(lacking):
-        return len(having) < len(lacking)
-    return max(having) - max(lacking) < TIE_SECONDS
+    if len(having) == 1:
+        return len(voters) > 1 and having[0].uptime < ESTABLISHED_SECONDS
+    return len({node.config.identity[UUID] for node in having}) == len(having)
+
+
+def _keeper(observation: Observation) -> Node | None:
+    """Returns a node that still has the UUID of the volume markers."""
+    kept = kept_uuid(observation)
+    return next((node for node in observation.joined_nodes if node.config.uuid == kept), None)
+
+
+def changed_uuids(observation: Observation) -> Mapping[str, str]:
+    """Returns the former UUID, if the nodes agree on another one without the user having named a
+    source."""
+    kept, nodes = kept_uuid(observation), observation.joined_nodes
+    present = {node.config.uuid for node in nodes}
+    is_changed = kept and len(present) == 1 and present.isdisjoint({kept, ""})
+    return {kept: ""} if is_changed and observation.policy.sync_settings_from is None else {}
+
+
+def uuid_seems_generated(observation: Observation) -> bool:
+    """Whether restarted nodes would lack the UUID: one has lacked it, or no mounted file can set
+    it. CouchDB does not tell from which file a setting comes."""
+    topology = observation.topology
+    if topology.volume(LOCAL_SETTINGS).persistent is not False:
+        return False
+    may_be_configured = any("etc" in path.split("/") for path in topology.volumes)
+    return not may_be_configured or any(node.lacked_uuid for node in observation.nodes)
+
+
+def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
+    """Returns the UUID if ``run`` could be too late to restore it. CouchDB's own replications start
+    within seconds, and a single node does not show whether it has generated a new UUID."""
+    is_single = not observation.expects_several and len(observation.listed) == 1
+    if not (is_single or observation.has_replications) or not uuid_seems_generated(observation):
+        return {}
+    uuid = uuid_to_keep(observation) if any(node.finished for node in observation.nodes) else ""
+    return {uuid: ""} if uuid else {}

@@ -25,6 +25,12 @@ LOOPBACK = {"127.0.0.1", "localhost", "::1", "nohost"}
 SECRET = "chttpd_auth/secret"  # noqa: S105 - the name of a setting
 """The key of the session secret in ``Config.identity``."""
 
+UUID = "couchdb/uuid"
+"""The key of the UUID, by which replications find their checkpoints."""
+
+UNSAVED = ("couchdiscover", "unsaved")
+"""Section and key of a note in a node's memory: why CouchDB could not write its ini file."""
+
 
 class Config(Struct, frozen=True):
     """The settings of a node that matter to couchdiscover.
@@ -36,7 +42,8 @@ class Config(Struct, frozen=True):
     ``[cluster] seedlist``, split as CouchDB does it. ``maintenance`` is the value of
     ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
     is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
-    ``[couchdb] write_xxhash_checksums``.
+    ``[couchdb] write_xxhash_checksums``. ``uuid`` is ``[couchdb] uuid`` if it is short and
+    printable. ``unsaved`` is the note ``UNSAVED``.
     """
 
     identity: Mapping[str, str]
@@ -48,6 +55,8 @@ class Config(Struct, frozen=True):
     peruser: str = ""
     folder: str = DATA_FOLDER
     xxhash: str = ""
+    uuid: str = ""
+    unsaved: str = ""
 
     @property
     def hashes(self) -> Mapping[str, str]:
@@ -106,6 +115,8 @@ class Node(Struct, frozen=True, eq=False):
     """None if they were not read, because neither zones nor drained members could matter."""
     connection_errors: Mapping[str, str] = {}
     """Why it cannot connect to members, by their node names."""
+    lacked_uuid: bool = False
+    """Whether this run has seen it without ``[couchdb] uuid``, so that none is configured."""
 
     def knows_as_leaving(self, name: str) -> bool:
         """Whether this node has certainly learned that a member is being drained."""
@@ -139,6 +150,13 @@ class Node(Struct, frozen=True, eq=False):
     def adopting(self) -> bool:
         """Whether the adoption of its volume has started, but is not verified yet."""
         return self.marker is not None and not self.marker.at
+
+    @property
+    def kept_uuid(self) -> str:
+        """The cluster's UUID according to the volume marker. It is "" if the volume comes from a
+        node with another name: a clone must not use the checkpoints of its original."""
+        is_own = self.marker is not None and self.marker.node == self.name
+        return self.marker.server_uuid if self.marker is not None and is_own else ""
 
     @property
     def release(self) -> tuple[int, ...]:

@@ -82,6 +82,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     """The UUID of the volume of each connected member without a pod, by node name."""
     splits: Mapping[str, str] | None = None
     """Databases whose shards CouchDB is splitting, each with a job. None if this was not read."""
+    has_replications: bool | None = None
+    """Whether ``_replicator`` has documents. None if this was not read."""
 
     # --- what reading more has shown ---
     join_conflicts: Mapping[str, str] = {}
@@ -101,6 +103,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     # --- the run ---
     own_pod: str | None = None
     """The pod whose node this run adds, None for all nodes."""
+    user: str = ""
+    """The administrator as whom couchdiscover logs in. All ``nodes`` have accepted the login."""
     policy: Policy = Policy()
     memory: Memory = Memory()
 

@@ -11,11 +11,13 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.checksums import reads_only_md5
 from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.connectivity import Connector
+from couchdiscover.cluster.identity import uuid_seems_generated
 from couchdiscover.cluster.join_conflicts import find_join_conflicts
 from couchdiscover.cluster.logins import LOGIN_TRIES, Logins, explain_refusal
 from couchdiscover.cluster.nodes import (
     SECRET,
     SYSTEM_DATABASES,
+    UUID,
     MemberSettings,
     Node,
     Unavailability,
@@ -69,6 +71,7 @@ class Observer(Struct):
             observation,
             others=self._read_other_volumes(observation, previous),
             splits=self._read_splits(observation) if depth is Depth.THOROUGH else None,
+            has_replications=self._read_replications(observation, previous),
             prior=previous.prior | _prior_members(observation),
             peruser=previous.peruser | _pods_with_early_peruser(observation),
             overdue=self._find_overdue(observation),
@@ -109,6 +112,7 @@ class Observer(Struct):
         _exclude_misplaced_nodes(blank.topology, answer_of)
         return replace(
             blank,
+            user=self.pool.access.credentials.user,
             nodes=tuple(node for node in answer_of.values() if isinstance(node, Node)),
             unavailable={
                 pod: node for pod, node in answer_of.items() if isinstance(node, UnavailableNode)
@@ -131,7 +135,7 @@ class Observer(Struct):
             reader = self.pool.reader(Server(pod.name, pod.host_name, address))
             try:
                 if known is None:
-                    reader.welcome()  # a restarted node generates its uuid now
+                    reader.greet()
                 if () < release_of(reader.version) < OLDEST:
                     return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
                 if known is None and finds_rollback(reader):
@@ -191,6 +195,7 @@ class Observer(Struct):
             has_checksum_marker=CHECKSUM_MARKER in files,
             traces=history.traces,
         )
+        node = _with_uuid(reader, node, known)
         if node.state.finished:
             wanted = sorted(policy.extra_databases)
             unreadable = [name for name in wanted if not reader.setup_state([name]).finished]
@@ -262,6 +267,19 @@ class Observer(Struct):
             return None
         return Readers(observation, self.pool).of_pod(observation.nodes[0].pod).split_jobs()
 
+    def _read_replications(self, observation: Observation, previous: Observation) -> bool | None:
+        """Returns ``Observation.has_replications``. It is read once, if the UUID is at risk and all
+        members answer. It only decides on a warning."""
+        if previous.has_replications is not None or observation.memory.has_finished_cluster:
+            return previous.has_replications
+        nodes = observation.nodes
+        is_whole = all(node.state.finished and node.members <= observation.names for node in nodes)
+        if len(nodes) > 1 and is_whole and uuid_seems_generated(observation):
+            with contextlib.suppress(CouchFailure):
+                reader = Readers(observation, self.pool).of_pod(nodes[0].pod)
+                return reader.holds_documents("_replicator")
+        return None
+
     def _find_overdue(self, observation: Observation) -> frozenset[Unaware]:
         """Returns ``Observation.overdue``, and notes since when each node has been unaware."""
         now = self.pool.runtime.clock.now()
@@ -291,7 +309,7 @@ class _DbsVersion(NamedTuple):
 def finds_rollback(reader: NodeReader) -> bool:
     """Whether a node cannot read its volume. Raises CouchFailure.
 
-    Ask this right after the welcome message. Other questions open files, and CouchDB 3.3 empties a
+    Ask this right after ``greet``. Other questions open files, and CouchDB 3.3 empties a
     file for good if it opens one that 3.5 has created or compacted.
     """
     return reads_only_md5(reader.version) and CHECKSUM_MARKER in reader.files()
@@ -300,6 +318,17 @@ def finds_rollback(reader: NodeReader) -> bool:
 def _rolled_back(address: Address) -> UnavailableNode:
     message = "to run CouchDB 3.4 or newer again"
     return UnavailableNode(message, address, Unavailability.ROLLED_BACK)
+
+
+def _with_uuid(reader: NodeReader, node: Node, known: Node | None) -> Node:
+    """Has a member generate a UUID if it has none, unless its volume keeps the former one. A
+    generated UUID cannot be told from one that the user has configured."""
+    if UUID in node.config.identity:
+        return replace(node, lacked_uuid=known is not None and known.lacked_uuid)
+    if node.state.finished and not node.kept_uuid:
+        reader.welcome()
+        node = replace(node, config=config_of(reader.config()))
+    return replace(node, lacked_uuid=True)
 
 
 def _read_member_settings(reader: NodeReader) -> MemberSettings:

@@ -12,7 +12,12 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster import finders
 from couchdiscover.cluster.finders import Finder, Subjects, pods_where, without_details
-from couchdiscover.cluster.identity import compare_settings
+from couchdiscover.cluster.identity import (
+    changed_uuids,
+    compare_settings,
+    differing_administrators,
+    uuid_at_risk,
+)
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.volumes import duplicated_volumes, incomplete_databases
@@ -470,6 +475,13 @@ PROBLEMS = (
         FAILS_EXCEPT_WAIT,
     ),
     Problem(
+        "settings_differ",
+        lambda observation: without_details(compare_settings(observation).without_uuid),
+        "Nodes have lost the cluster's UUID in a restart: {}. Replications would start from the "
+        "beginning. Run `couchdiscover run` to restore it.",
+        FAILS_EXCEPT_WAIT,
+    ),
+    Problem(
         "session_secret_missing",
         lambda observation: without_details(
             node.pod for node in observation.nodes if compare_settings(observation).secretless
@@ -523,14 +535,32 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        "administrator_missing",
-        lambda observation: {
-            user: join_names(pods)
-            for user, pods in compare_settings(observation).rare_administrators.items()
-        },
-        "Administrators exist on few nodes only: {}. If you deleted them on the others, delete "
-        "them on these pods, too. If not, run `couchdiscover run --sync-settings-from` with one "
-        "of these pods.",
+        "administrators_differ",
+        differing_administrators,
+        "Administrators differ between nodes: {}. If you deleted one, delete it on all nodes. "
+        "Otherwise run `couchdiscover run --sync-settings-from POD` with a pod that has the right "
+        "passwords.",
+        WARNS,
+    ),
+    Problem(
+        "settings_unsaved",
+        pods_where(lambda node: node.config.unsaved),
+        "CouchDB could not write its ini file: {}. The next restart loses the settings that `run` "
+        "has changed. Give CouchDB a writable etc/local.d with free space.",
+        WARNS,
+    ),
+    Problem(
+        "uuid_changed",
+        changed_uuids,
+        "The UUID has changed, so replications start from the beginning. If you did not intend "
+        "this, set `[couchdb] uuid` in an ini file to the former value: {}.",
+        WARNS,
+    ),
+    Problem(
+        "uuid_not_configured",
+        uuid_at_risk,
+        "No UUID seems to be configured. After a restart, replications could start from the "
+        "beginning. Set `[couchdb] uuid` in an ini file to the present value: {}.",
         WARNS,
     ),
     Problem(

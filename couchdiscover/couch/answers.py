@@ -278,7 +278,7 @@ def marker_of(document: Document) -> VolumeMarker | None:
         marker = convert(document, VolumeMarker)
     except ValidationError:
         return None
-    texts = [marker.node, marker.uuid, marker.at, *marker.seen, *marker.was]
+    texts = [marker.node, marker.uuid, marker.at, marker.server_uuid, *marker.seen, *marker.was]
     is_valid = document.get("format") == MARKER_FORMAT and "".join(texts).isprintable()
     return marker if is_valid else None
 

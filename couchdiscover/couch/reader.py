@@ -142,6 +142,17 @@ class NodeReader:
 
     # --- the node ---
 
+    def greet(self) -> None:
+        """Learns the ``version``, if possible without making the node generate a UUID. Old releases
+        do not know ``/_up``, but their error has the version, too."""
+        try:
+            self._read("/_up", object)
+        except ErrorAnswer as failure:
+            if failure.status not in (400, 404):
+                raise
+        if self.version is None:
+            self.welcome()
+
     def welcome(self) -> None:
         """Reads the welcome message. A node without a UUID generates one for it.
 

@@ -256,7 +256,7 @@ class VolumeMarker(Struct, frozen=True, omit_defaults=True):
     ``node`` is the node name, ``uuid`` the UUID of this ``_dbs``. ``seen`` has, for each member's
     node name, the UUIDs of its ``_dbs``, the newest first. ``at`` is the time of the last
     verification, empty during an adoption. ``was`` has the volume's old node names, as ``adopt``
-    found them.
+    found them. ``server_uuid`` is the cluster's ``[couchdb] uuid``, which a restart can lose.
     """
 
     node: str
@@ -264,6 +264,7 @@ class VolumeMarker(Struct, frozen=True, omit_defaults=True):
     seen: Mapping[str, tuple[str, ...]]
     at: str = ""
     was: tuple[str, ...] = ()
+    server_uuid: str = ""
 
 
 class Trace(Struct, frozen=True):

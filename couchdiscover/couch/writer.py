@@ -69,10 +69,13 @@ class NodeWriter(NodeReader):
         body = {"action": action, **arguments}
         self._connection.send(Request("POST", "/_cluster_setup", body, patient=True))
 
-    def set_config(self, section: str, key: str, value: str, *, persist: bool = True) -> None:
+    def set_config(
+        self, section: str, key: str, value: str, *, persist: bool = True, is_secret: bool = True
+    ) -> None:
         """Sets a value in the node's configuration. Without ``persist`` it is lost at a restart."""
         path = f"/_node/_local/_config/{quote(section, safe='')}/{quote(key, safe='')}"
-        self._connection.hide(value)
+        if is_secret:
+            self._connection.hide(value)
         headers = {} if persist else {"X-Couch-Persist": "false"}
         self._connection.send(Request("PUT", path, value, headers=headers))
 

@@ -576,6 +576,14 @@ def a_container_that_was_restarted(make: Make) -> Iterator[Sandbox]:
     yield sandbox
 
 
+@situation("settings_differ", FIXED_BY_RUN)
+def all_containers_were_restarted(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    yield sandbox
+
+
 @situation("session_secret_missing", FIXED_BY_RUN)
 def no_session_secret(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make, secret=False)
@@ -644,12 +652,43 @@ def an_upgrade_under_way(make: Make) -> Iterator[Sandbox]:
         sandbox.upgrade(pod, "3.5.2")
 
 
-@situation("administrator_missing", WARNS)
+@situation("administrators_differ", WARNS)
 def an_administrator_on_one_node(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     configure(sandbox, ["couchdb-1"], "admins/bob", "password-of-bob")
     yield sandbox
     ask(sandbox, "couchdb-1", "/_node/_local/_config/admins/bob", "DELETE")
+
+
+@situation("settings_unsaved", WARNS)
+def a_read_only_ini_file(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    sandbox.restart("couchdb-1")
+    sandbox.node("couchdb-1").config.write_error = "erofs"
+    assert run(sandbox).code == 0
+    yield sandbox
+    sandbox.restart("couchdb-1")
+
+
+@situation("uuid_changed", WARNS)
+def another_uuid_on_all_nodes(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    former = ask(sandbox, "couchdb-0", "/")["uuid"]
+    configure(sandbox, sandbox.pods, "couchdb/uuid", "a" * 32)
+    yield sandbox
+    configure(sandbox, sandbox.pods, "couchdb/uuid", former)
+
+
+@situation("uuid_not_configured", WARNS, pod_name="couchdb-0")
+def one_node_without_a_uuid(make: Make) -> Iterator[Sandbox]:
+    sandbox = form_cluster(make(1))
+    yield sandbox
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    pod = statefulset["spec"]["template"]["spec"]
+    pod.setdefault("volumes", []).append({"name": "uuid", "configMap": {"name": "uuid"}})
+    mount = {"name": "uuid", "mountPath": "/opt/couchdb/etc/default.d/20-uuid.ini"}
+    pod["containers"][0]["volumeMounts"].append(mount)
+    sandbox.api.put(statefulset)
 
 
 @situation("node_name_unsuitable", WARNS)

@@ -7,6 +7,7 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
 UUID = "/_node/_local/_config/couchdb/uuid"
+SECRET = "/_node/_local/_config/chttpd_auth/secret"
 
 
 def differ(sandbox: Sandbox, letters: str) -> None:
@@ -24,7 +25,6 @@ def uuids(sandbox: Sandbox) -> str:
     ("letters", "oldest", "words", "after"),
     [
         ("bab", "couchdb-1", (), "bbb"),  # the majority's
-        ("abc", "couchdb-2", (), "ccc"),  # none: that of the node that has been up the longest
         ("bab", "couchdb-0", ("--sync-settings-from", "couchdb-1"), "aaa"),
         ("bab", "couchdb-0", ("--no-sync-settings",), "bab"),
     ],
@@ -40,8 +40,17 @@ def test_who_gives_its_own(
     changed = {
         pod for pod, old, new in zip(sandbox.pods, letters, after, strict=True) if old != new
     }
-    assert ended.written == changed
+    assert {r.pod for r in ended.requests if r.is_write and "/_config" in r.path} == changed
     assert set(ended.steps) == {f"sync_settings {pod}" for pod in changed}
+
+
+def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3, secret=False))
+    for pod in sandbox.pods:
+        put(sandbox, pod, SECRET, f"secret-of-{pod}")
+    pretend_uptime(sandbox, ["couchdb-2"])
+    assert run(sandbox).written == {"couchdb-0", "couchdb-1"}
+    assert {ask(sandbox, pod, SECRET) for pod in sandbox.pods} == {"secret-of-couchdb-2"}
 
 
 def test_a_node_that_joins_has_no_vote(make_sandbox: Make) -> None:

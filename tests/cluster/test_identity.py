@@ -4,7 +4,11 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.cluster.identity import SettingsDifferences, compare_settings
+from couchdiscover.cluster.identity import (
+    SettingsDifferences,
+    compare_settings,
+    differing_administrators,
+)
 from couchdiscover.cluster.nodes import SECRET, Node
 from tests.support.observations import member, observation
 
@@ -47,11 +51,16 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
         # CouchDB 3.3 takes a newer hash for a plain password
         (members({ADMIN: OLD}, {}, {}), {}, ""),
         (members({ADMIN: OLD}, {}, {ADMIN: OTHER}), {}, "2<1 admin ?"),
-        # an administrator that most nodes lack was deleted there
-        (members({EVE: HASH}, {EVE: HASH}, {}), {}, "2<0 eve"),
-        (members({EVE: HASH}, {}, {}), {}, ""),
-        (members({EVE: HASH}, {}, uptimes=(900.0, 9.0)), {}, "1<0 eve ?"),
-        (members({EVE: HASH}, {}, uptimes=(900.0, 900.0)), {}, ""),
+        # other administrators are copied only from a node that the user names
+        (members({EVE: HASH}, {EVE: HASH}, {}), {}, ""),
+        (members({EVE: HASH}, {EVE: HASH}, {EVE: OTHER}), {}, ""),
+        (members({EVE: HASH}, {}, uptimes=(900.0, 9.0)), {}, ""),
+        (
+            members({EVE: HASH}, {EVE: OTHER}, {}),
+            {"sync_settings_from": "couchdb-0"},
+            "1<0 eve, 2<0 eve",
+        ),
+        (members({EVE: HASH}, {}), {"sync_settings_from": "couchdb-1"}, ""),
     ],
 )
 def test_repairs(nodes: list[Node], more: dict[str, Any], repairs: str) -> None:
@@ -68,7 +77,10 @@ def test_repairs(nodes: list[Node], more: dict[str, Any], repairs: str) -> None:
 def test_differences_that_are_only_reported() -> None:
     nodes = members({ADMIN: OLD, SECRET: "t"}, {EVE: HASH}, {})
     pods = tuple(node.pod for node in nodes)
-    expected = SettingsDifferences((), pods, {"eve": ("couchdb-1",)}, False)
+    expected = SettingsDifferences((), pods)
+    assert differing_administrators(observation(*nodes)) == {
+        "eve": "missing on couchdb-0, couchdb-2"
+    }
     assert compare_settings(observation(*nodes, secret_intended=True)) == expected
     assert compare_settings(
         observation(*members({SECRET: None}, {SECRET: None}), size=2)

@@ -252,8 +252,10 @@ def normalize(value: Any, key: str = "") -> Any:
         return {name: normalize(item, name) for name, item in value.items()}
     if isinstance(value, list):
         return sorted(map(str, map(normalize, value)))
-    # Hashes and revisions can be parts of other texts.
-    return re.sub(r"[0-9a-f]{32,64}", "hex", value) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    # Hashes and revisions can be parts of other texts. Simulated password hashes have fewer rounds.
+    return re.sub(r"(?<=hex,hex),[0-9]+$", "", re.sub(r"[0-9a-f]{32,64}", "hex", value))
 
 
 # --- a node's own files ---

@@ -117,6 +117,7 @@ def observation(
                 p.name: UnavailableNode("to answer") for p in pods if p.name not in there
             },
             "own_pod": None if own_pod is None else f"couchdb-{own_pod}",
+            "user": "admin",
             "policy": Policy(**of(Policy)),
             "memory": Memory(**of(Memory)),
             "prior": frozenset(each.name for each in nodes if each.finished),

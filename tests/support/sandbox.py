@@ -35,12 +35,13 @@ class Sandbox(sandbox.Sandbox):
     def rotate(
         self,
         *,
+        user: str | None = None,
         password: str | None = None,
         secret: str | None = None,
         cookie: str | None = None,
     ) -> None:
         """Changes values in the Secret. Each pod gets them when it is restarted."""
-        values = {"password": password, "secret": secret, "cookie": cookie}
+        values = {"user": user, "password": password, "secret": secret, "cookie": cookie}
         with self._lock:
             changes: Any = {key: value for key, value in values.items() if value is not None}
             self.deployment = replace(self.deployment, **changes)

@@ -134,7 +134,7 @@ def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox: Make) -> None:
     sandbox.upgrade("couchdb-0", OLD)
     for command in ("run", "check", "adopt"):
         paths = {request.path for request in run(sandbox, command).requests}
-        assert paths == {"/", "/_node/_local/_all_dbs"}
+        assert paths == {"/_up", "/_node/_local/_all_dbs"}
     assert not send_request(sandbox, "couchdb-0", "/orders/since").ok
 
 

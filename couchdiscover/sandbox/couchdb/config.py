@@ -9,6 +9,9 @@ from collections.abc import Mapping
 SYSTEM_DBS = ("_users", "_replicator")
 LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
+ROUNDS = 10
+"""The rounds of a password hash. CouchDB's 600,000 would only take time."""
+
 Sections = dict[str, dict[str, str]]
 
 DEFAULT: Sections = {"chttpd": {"bind_address": LOOPBACK[0]}}
@@ -43,24 +46,24 @@ def is_hashed(stored: str, *, old: bool = False) -> bool:
     return stored.startswith("-pbkdf2-") or (stored.startswith("-pbkdf2:") and not old)
 
 
-def hash_password(password: str, *, old: bool = False) -> str:
+def hash_password(password: str, *, old: bool = False, salt: str = "") -> str:
     """Returns the hash that CouchDB stores for an administrator. Keeps a value that is a hash."""
     if is_hashed(password, old=old):
         return password
-    salt = secrets.token_hex(16)
-    scheme, rounds = ("-pbkdf2-", 10) if old else ("-pbkdf2:sha256-", 600_000)
-    return f"{scheme}{_digest(password, salt)},{salt},{rounds}"
+    salt = salt or secrets.token_hex(16)
+    return _hash(password, "-pbkdf2-" if old else "-pbkdf2:sha256-", salt)
 
 
 def verify(stored: str, password: str) -> bool:
     """Whether a password matches a hash of any release."""
-    digest, _, rest = stored.rpartition("-")[2].partition(",")
-    return digest == _digest(password, rest.partition(",")[0])
+    scheme, _, rest = stored.rpartition("-")
+    return stored == _hash(password, f"{scheme}-", f"{rest},".split(",")[1])
 
 
-def _digest(password: str, salt: str) -> str:
-    """Hashes in one round, since CouchDB's 600,000 would only take time."""
-    return hashlib.sha256(f"{salt} {password}".encode()).hexdigest()
+def _hash(password: str, scheme: str, salt: str) -> str:
+    algorithm = "sha1" if scheme == "-pbkdf2-" else "sha256"
+    key = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt.encode(), ROUNDS)
+    return f"{scheme}{key.hex()},{salt},{ROUNDS}"
 
 
 class Config:
@@ -68,6 +71,8 @@ class Config:
 
     def __init__(self, sections: Sections, *, old: bool = False) -> None:
         self._old = old
+        self.write_error = ""
+        """Erlang's name of the error when the ini file is written, such as ``erofs``."""
         self._stored = copy.deepcopy(sections)
         self.sections: Sections = {}
         self.reload()
@@ -86,8 +91,8 @@ class Config:
         """Sets a value, or removes it with None. Hashes an administrator's password."""
         if section == "admins" and value is not None:
             value = hash_password(value, old=self._old)
-
-        for sections in (self.sections, self._stored) if persist else (self.sections,):
+        is_saved = persist and not self.write_error
+        for sections in (self.sections, self._stored) if is_saved else (self.sections,):
             sections.setdefault(section, {}).pop(key, None)
             if value is not None:
                 sections[section][key] = value

@@ -374,5 +374,7 @@ class Node(Member):
             persist = request.headers.get("x-couch-persist") != "false"
             value = new.strip() if request.method == "PUT" else None
             self.config.set(section, key, value, persist=persist)
+            if persist and self.config.write_error:  # the value is in effect nevertheless
+                raise bad_request(self.config.write_error)
         # As a str, the body would be sent without quotes.
         return Response(200, json.dumps(former).encode() + b"\n")

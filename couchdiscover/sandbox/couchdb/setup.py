@@ -98,7 +98,8 @@ class ClusterSetup:
                 for user, password_hash in admins.items():
                     peer.config.set("admins", user, password_hash)
                 peer.config.set("couchdb", "uuid", uuid)
-            if peers and node.config.secret is None:
+            has_failed = any(peer.config.write_error for peer in peers)
+            if has_failed or (peers and node.config.secret is None):
                 raise refusal(500, "setup_error", "Cluster setup unable to sync admin passwords")
             for peer in peers:
                 peer.config.set("chttpd_auth", "secret", node.config.secret)

@@ -1,0 +1,24 @@
+"""Checks a password against an administrator's hash, without a login that could lock the account.
+
+The formats are in CouchDB's source, src/couch/src/couch_passwords.erl.
+"""
+
+import hashlib
+import hmac
+import re
+
+_PBKDF2 = re.compile(
+    r"-pbkdf2(?::sha(?P<bits>|224|256|384|512))?-"
+    r"(?P<key>[0-9a-f]+),(?P<salt>[!-+\--~]+),(?P<rounds>[1-9][0-9]{0,6})"
+)
+"""A hash with fewer than ten million rounds. CouchDB's default is 600,000, which take 0.1 s."""
+
+
+def is_hash_of(password: str, text: str) -> bool:
+    """Whether ``text`` is certainly a hash of this password."""
+    match = _PBKDF2.fullmatch(text)
+    if match is None:
+        return False
+    algorithm, salt = f"sha{match['bits'] or 1}", match["salt"].encode()
+    key = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, int(match["rounds"]))
+    return hmac.compare_digest(key.hex(), match["key"])
