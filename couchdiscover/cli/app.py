@@ -351,8 +351,8 @@ def rebalance(
 ) -> int:
     """Move data until all nodes have about the same amount.
 
-    Use it after a scale-up. It also adds missing shard copies. Applications can read and write all
-    the time.
+    Use it after a scale-up. It also adds missing shard copies, and leaves out pods that are being
+    drained. Applications can read and write all the time.
     """
     settings = replace(
         common.settings,
@@ -387,7 +387,8 @@ def drain(
         bool,
         Option(
             "--cancel",
-            help="Stop draining: allow new databases on the pods again, and move no data",
+            help="Stop draining, also a drain that is running: allow new databases on the pods "
+            "again, and begin no move",
         ),
     ] = False,
     timeout: Timeout = TIMEOUT,

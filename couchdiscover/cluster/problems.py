@@ -668,8 +668,8 @@ PROBLEMS = (
         lambda observation: without_details(
             name for name, shard_map in observation.maps.items() if shard_map.moving is not None
         ),
-        "Shard copies are being moved: {}. If no `rebalance` or `drain` is running, run "
-        "`couchdiscover rebalance` to finish.",
+        "Shard copies are being moved: {}. If no `rebalance` or `drain` is running, repeat the "
+        "interrupted command to finish.",
         INFORMS,
     ),
 )

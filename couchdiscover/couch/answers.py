@@ -254,6 +254,14 @@ class MoveNote(Struct, frozen=True):
     time: float
 
 
+class RestartNote(Struct, frozen=True):
+    """The local document that ``drain`` writes right before it restarts a node: for which moves,
+    and the node's own Unix time then."""
+
+    moves: str
+    time: float
+
+
 class MissingRevisions(Struct):
     """The answer of ``_revs_diff`` for a document."""
 

@@ -2,7 +2,7 @@
 
 import json as jsonlib
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from urllib.parse import quote, urlencode
 
 from msgspec import Struct, field
@@ -19,6 +19,7 @@ from couchdiscover.couch.answers import (
     MoveNote,
     Named,
     NoAnswer,
+    RestartNote,
     Revisions,
     Row,
     Rows,
@@ -77,6 +78,9 @@ LOCAL_FILES = {"_dbs", "_nodes", "_users", "_replicator", "_metadata"}
 
 MOVE_NOTE = "/_node/_local/_dbs/_local/couchdiscover-moves"
 """The path of a node's ``MoveNote``."""
+
+RESTART_NOTE = "/_node/_local/_dbs/_local/couchdiscover-restart"
+"""The path of a node's ``RestartNote``."""
 
 
 class VolumeHistory(Struct, frozen=True):
@@ -378,6 +382,15 @@ class NodeReader:
                 raise
             return None
 
+    def restart_note(self) -> RestartNote | None:
+        """Returns for which moves ``drain`` has last tried to restart this node, None if never."""
+        try:
+            return self._read(RESTART_NOTE, RestartNote)
+        except ErrorAnswer as failure:
+            if failure.status != 404:
+                raise
+            return None
+
     def local_document(self, path: str) -> Document:
         """Returns the local document at a path. Raises ErrorAnswer with 404 if there is none."""
         return self._read(path, Document)
@@ -435,6 +448,7 @@ class ReaderPool(Struct):
     deadline: Deadline
     runtime: Runtime
     failures: FailureLog
+    before_request: Callable[[], None] | None = None
     _readers: dict[Server, NodeReader] = field(default_factory=dict)
 
     @property
@@ -446,7 +460,12 @@ class ReaderPool(Struct):
         """Returns the reader for one address of a pod."""
         if server not in self._readers:
             connection = Connection(
-                server, self.access, self.deadline, self.runtime.transport, self.failures
+                server,
+                self.access,
+                self.deadline,
+                self.runtime.transport,
+                self.failures,
+                self.before_request,
             )
             self._readers[server] = NodeReader(connection)
         return self._readers[server]

@@ -5,7 +5,7 @@ Only this module sends requests to CouchDB. It raises every failure as ``CouchFa
 
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from functools import partial
@@ -119,6 +119,7 @@ class Connection:
         deadline: Deadline,
         transport: Transport | None = None,
         failures: FailureLog | None = None,
+        before_request: Callable[[], None] | None = None,
     ) -> None:
         address = self.address = server.address
         self.version: str | None = None
@@ -127,6 +128,7 @@ class Connection:
         self._deadline = deadline
         self._pod = server.pod
         self._failures = failures or FailureLog(deadline)
+        self._before_request = before_request
         self._cookie = ""
         self._redactor = Redactor()  # CouchDB's errors may repeat the request
         user, password = access.credentials.user, access.credentials.password
@@ -189,6 +191,8 @@ class Connection:
 
     def send(self, request: Request) -> Reply:
         """Sends a request. Sends it again after a conflict, or if the session has expired."""
+        if self._before_request is not None:
+            self._before_request()
         tries = CONFLICT_TRIES if request.path.startswith("/_node/") else 1
         session = self._cookie
         while True:

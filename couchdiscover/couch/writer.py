@@ -16,10 +16,18 @@ from couchdiscover.couch.answers import (
     Document,
     ErrorAnswer,
     MoveNote,
+    RestartNote,
     Written,
     plain,
 )
-from couchdiscover.couch.reader import MOVE_NOTE, VOLUME_MARKER, FileSettings, NodeReader, path_of
+from couchdiscover.couch.reader import (
+    MOVE_NOTE,
+    RESTART_NOTE,
+    VOLUME_MARKER,
+    FileSettings,
+    NodeReader,
+    path_of,
+)
 from couchdiscover.couch.sessions import expiring_session
 from couchdiscover.couch.shards import Copy, ShardFile, VolumeMarker
 from couchdiscover.couch.wire import Request
@@ -91,6 +99,10 @@ class NodeWriter(NodeReader):
     def put_move_note(self) -> None:
         """Notes that a shard map names fewer copies on this node from now on."""
         self._write("PUT", MOVE_NOTE, to_builtins(MoveNote(self.uptime(), time.time())))
+
+    def put_restart_note(self, moves: str) -> None:
+        """Notes that this node is about to be restarted for these moves."""
+        self._write("PUT", RESTART_NOTE, to_builtins(RestartNote(moves, self.server_time)))
 
     # --- members ---
 

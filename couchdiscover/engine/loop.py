@@ -150,7 +150,12 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
         if session.history.topology is None:
             _announce(session, planner)
         observation = session.observe(planner.depth)
+        if session.lock.take(observation):  # only an observation under the lock counts
+            observation = session.observe(planner.depth)
+            session.lock.confirm()
         verdict = planner.plan(observation)
+        if isinstance(verdict, Apply | Done):
+            session.lock.confirm()
         if isinstance(verdict, Apply) and session.pods_changed(observation):
             return Wait(reason="The pods of the StatefulSet have changed.", pause=0)
     except NotReadyYet as missing:
@@ -209,9 +214,11 @@ def _not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
 def _report_plan(session: Session, plan: Apply[Step]) -> None:
     """Records the planned steps and raises Incomplete. But if nodes are unavailable, their answers
     could change the plan. Then it first returns for a second observation."""
-    history = session.history
-    if history.observation and (
-        verdict := unconfirmed(history.observation, history.observation.unavailable)
+    history, observation = session.history, session.history.observation
+    if (
+        observation
+        and observation.unavailable
+        and (verdict := unconfirmed(observation, observation.unavailable))
     ):
         _confirm(session, verdict)
         return
@@ -315,7 +322,7 @@ class _Patience:
         self._session.warn(wait.warnings)
         self._log(wait)
         pause = random.uniform(*OBSERVATION_PAUSE) if wait.pause is None else wait.pause  # noqa: S311
-        self._session.deadline.sleep(min(pause, self._session.settings.timeout / 2))
+        self._session.sleep(min(pause, self._session.settings.timeout / 2))
 
     def give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
         # The deadline has cut the last observation short, so the wait before it has the reason.

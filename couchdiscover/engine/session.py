@@ -15,6 +15,7 @@ from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.engine.connect import connect
 from couchdiscover.engine.history import History
+from couchdiscover.engine.lock import KEEP_SECONDS, Lock
 from couchdiscover.errors import NotReadyYet
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.discovery import Discovery
@@ -45,6 +46,7 @@ class Session:
         self.history = history
         self.deadline = Deadline(0, runtime.clock)
         self.failures = FailureLog(self.deadline)
+        self.lock = Lock()
         self.progress = ProgressDisplay(runtime.clock.now)
         self._redactor = redactor
         self._started = runtime.clock.now()
@@ -62,6 +64,14 @@ class Session:
             if warning not in self.history.warnings:
                 self.history.warnings.append(warning)
                 LOGGER.warning(warning)
+
+    def sleep(self, seconds: float) -> None:
+        """Sleeps, but not beyond the deadline, and keeps the lock meanwhile."""
+        while seconds > KEEP_SECONDS:
+            self.deadline.sleep(KEEP_SECONDS)
+            self.lock.keep()
+            seconds -= KEEP_SECONDS
+        self.deadline.sleep(seconds)
 
     # --- Kubernetes ---
 
@@ -132,9 +142,13 @@ class Session:
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
         self._redactor.hide(credentials.password, f"{credentials.user}:{credentials.password}")
-        return connect(
+        pool = connect(
             self.discovery, credentials, self.settings, self.deadline, self.runtime, self.failures
         )
+        return replace(pool, before_request=self._keep_lock)
+
+    def _keep_lock(self) -> None:
+        self.lock.keep()
 
 
 def _log_changes(observation: Observation, previous: Observation | None) -> None:

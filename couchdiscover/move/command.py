@@ -1,6 +1,5 @@
 """Ties ``rebalance`` and ``drain`` to the loop."""
 
-import contextlib
 from collections.abc import Sequence
 from functools import partial
 
@@ -8,7 +7,6 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.cluster.suspects import Depth
-from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import NodeNames, ShardFile
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
@@ -18,17 +16,19 @@ from couchdiscover.errors import Incomplete
 from couchdiscover.move.apply import apply_moves
 from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
 from couchdiscover.move.journal import Journal, MapRevision
-from couchdiscover.move.lease import Lease
+from couchdiscover.move.lease import holding_lease
 from couchdiscover.move.observe import (
     find_late_writes,
+    find_restarted,
     find_undeleted,
     find_unknown_file,
     read_departures,
     read_sizes,
 )
-from couchdiscover.move.phases import continue_moves, editor_of, wait_for_requests
+from couchdiscover.move.phases import continue_moves, editor_of, find_sources, wait_for_requests
 from couchdiscover.move.placement import needed_moves
 from couchdiscover.move.plan import (
+    Leaving,
     copy_shards,
     cordon_nodes,
     delete_files,
@@ -39,6 +39,7 @@ from couchdiscover.move.plan import (
     judge_problems,
     old_copies,
     refuse_immovable,
+    refuse_other_drain,
     refuse_unknown_file,
     save_late_writes,
     wait_until_ready,
@@ -64,12 +65,8 @@ def _move(session: Session, goal: Goal) -> str:
     planner = Mover(session, goal, journal)
     if session.settings.dry_run:
         return inspect(session, planner)
-    lease = Lease(session.runtime.clock)
-    result = converge(session, planner, partial(apply_moves, session, journal, lease))
-    if observation := session.history.observation:
-        with contextlib.suppress(CouchFailure):  # otherwise it expires by itself
-            lease.release(session.readers(observation).of_node(editor_of(observation)))
-    return result
+    with holding_lease(session, goal) as lease:
+        return converge(session, planner, partial(apply_moves, session, journal, lease))
 
 
 class Mover(Planner[MoveStep]):
@@ -83,6 +80,7 @@ class Mover(Planner[MoveStep]):
         self._journal = journal
         self._sizes = dict[ShardFile, int]()
         self._seen_moves = set[MapRevision]()
+        self._moves_seen_at = session.runtime.clock.now()
 
     def announce(self, nodes: str, statefulset: str) -> str:
         match self._goal:
@@ -103,18 +101,24 @@ class Mover(Planner[MoveStep]):
             or wait_until_ready(observation, problems)
         ):
             return verdict
-        leaving = find_leaving(observation, self._goal)
+        cordoned, emptied = leaving = find_leaving(observation, self._goal)
         self._sizes = read_sizes(readers, self._sizes)
         # This comes first, so that nothing is written if too few nodes would remain.
-        moves = needed_moves(observation, self._goal, self._sizes, leaving, self._journal.kept)
-        begun = continue_moves(observation, leaving, self._seconds_since_change(observation))
+        moves = needed_moves(
+            observation, self._goal, self._sizes, emptied, self._journal.kept, cordoned
+        )
+        sources = find_sources(observation) & cordoned
+        to_restart = sources - find_restarted(readers, sources)
+        begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
+        cordon = cordon_nodes(observation, cordoned)
         return (
-            next_stage([*cordon_nodes(observation, leaving), *begun], problems)
-            or next_stage([self._begin(readers, leaving, moves)], problems)
+            (None if any(cordon) else refuse_other_drain(observation, self._goal, sources))
+            or next_stage([*cordon, *begun], problems)
+            or next_stage([self._begin(readers, emptied, moves)], problems)
             or judge_problems(
                 observation,
                 problems,
-                final_doubts(observation, leaving, self.session.history.completed),
+                final_doubts(observation, emptied, self.session.history.completed),
             )
             or self._verify(readers, leaving, problems)
         )
@@ -131,19 +135,27 @@ class Mover(Planner[MoveStep]):
         ]
         return Apply(steps) if steps else None
 
-    def _seconds_since_change(self, observation: Observation) -> float:
-        """Returns how long the shard maps have certainly been as they are. Another run could have
-        named a new copy right before this observation."""
+    def _age_of_moves(self, observation: Observation) -> float:
+        """Returns how long the shard maps with moves have certainly been as they are. Another run
+        could have named a new copy right before this observation. An edit that failed has changed
+        no revision, so it starts no new wait, and causes no second restart."""
         now = self.session.runtime.clock.now()
         maps = observation.maps.values()
         moving = {MapRevision.of(shard_map) for shard_map in maps if shard_map.moving is not None}
         if moving - self._seen_moves:
+            self._moves_seen_at = now
+        if moving != self._seen_moves:
             self._journal.maps_changed_at = now
         self._seen_moves = moving
-        return now - self._journal.maps_changed_at
+        return now - self._moves_seen_at
+
+    def _seconds_since_change(self) -> float:
+        """Returns how long no run has changed any shard map."""
+        changed_at = max(self._journal.maps_changed_at, self.session.lock.taken_at)
+        return self.session.runtime.clock.now() - changed_at
 
     def _begin(
-        self, readers: Readers, leaving: NodeNames, moves: Sequence[Move]
+        self, readers: Readers, emptied: NodeNames, moves: Sequence[Move]
     ) -> Stage[MoveStep]:
         """Deletes unused files, or else begins moves, or else waits for the last old requests."""
         observation = readers.observation
@@ -151,28 +163,28 @@ class Mover(Planner[MoveStep]):
         stage = delete_files(observation, self._goal, self._journal, departures, self._sizes)
         if stage := stage or copy_shards(observation, moves):
             return stage
-        is_in_use = any(departures[name].is_recent for name in leaving & departures.keys())
+        is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
         if is_in_use and not observation.policy.dry_run:
-            return Stage(wait=wait_for_requests(self._seconds_since_change(observation)))
+            return Stage(wait=wait_for_requests(self._seconds_since_change()))
         return Stage()
 
     def _verify(
-        self, readers: Readers, leaving: NodeNames, problems: Sequence[FoundProblem]
+        self, readers: Readers, leaving: Leaving, problems: Sequence[FoundProblem]
     ) -> Verdict[MoveStep]:
         """Verifies that other nodes have everything that is on the emptied ones."""
-        observation, journal = readers.observation, self._journal
+        observation, journal, emptied = readers.observation, self._journal, leaving.emptied
         self.session.warn(warnings_of(problems))
         if isinstance(self._goal, CancelDrain):
-            pods = [node.pod for node in observation.nodes if node.name not in leaving]
+            pods = [node.pod for node in observation.nodes if node.name not in leaving.cordoned]
             return Done(f"These pods get new databases: {join_names(pods)}.")
-        if not leaving & observation.names:
-            return Done(describe_balance(observation, self._sizes))
-        if refused := refuse_immovable(observation, leaving):
+        if isinstance(self._goal, Rebalance):
+            return Done(describe_balance(observation, self._sizes, leaving.cordoned))
+        if refused := refuse_immovable(observation, emptied):
             return refused
-        emptied = {copy for copy in old_copies(observation) if copy.node in leaving}
-        unsaved = find_late_writes(readers, journal, emptied)
+        copies = {copy for copy in old_copies(observation) if copy.node in emptied}
+        unsaved = find_late_writes(readers, journal, copies)
         return (
             next_stage([save_late_writes(observation, journal, unsaved)], problems)
-            or refuse_unknown_file(observation, find_unknown_file(readers, journal, leaving))
-            or Done(describe_drain(observation, self._goal, leaving))
+            or refuse_unknown_file(observation, find_unknown_file(readers, journal, emptied))
+            or Done(describe_drain(observation, emptied))
         )

@@ -2,6 +2,10 @@
 
 from msgspec import Struct
 
+from couchdiscover.errors import InvalidConfig
+from couchdiscover.kube.topology import Topology
+from couchdiscover.output.listing import join_names
+
 
 class Rebalance(Struct, frozen=True):
     """All nodes get the same amount of data, within a ``tolerance`` such as 0.1."""
@@ -24,3 +28,17 @@ class CancelDrain(Struct, frozen=True):
 
 
 Goal = Rebalance | Drain | CancelDrain
+
+
+def chosen_pods(topology: Topology, goal: Goal) -> frozenset[str]:
+    """Returns the pods that ``--pod`` and ``--replicas`` choose. Raises InvalidConfig."""
+    if isinstance(goal, Rebalance):
+        return frozenset()
+    pods = topology.pod_names
+    replicas = goal.replicas or len(pods)
+    chosen = frozenset([*goal.pods, *pods[replicas:]])
+    if chosen - {*pods} or replicas > len(pods):
+        raise InvalidConfig(
+            f"Invalid --pod or --replicas. The StatefulSet has these pods: {join_names(pods)}."
+        )
+    return chosen

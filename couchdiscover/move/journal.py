@@ -55,7 +55,7 @@ class Journal(Struct):
     """The applier writes it, and the planner reads it."""
 
     maps_changed_at: float
-    """When this run has last changed a shard map or seen a new move, on the program's clock."""
+    """When this run has last changed a shard map, or could have, on the program's clock."""
     replaced_maps: set[MapRevision] = field(default_factory=set)
     """The revisions that this run has edited."""
     filled: set[Copy] = field(default_factory=set)

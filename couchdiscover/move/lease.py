@@ -1,83 +1,235 @@
-"""Lets only one run move data at a time.
+"""Lets only one run move data at a time, from its first observation to its verdict.
 
-The lease is a setting in the memory of the node that edits the shard maps. It ends at a certain
-uptime of that node, so no clocks are compared. A paused process cannot know that its lease has
-ended: ``couch/writer.py`` has CouchDB refuse its dangerous requests.
+The lease is a setting in the memory of the first pod's node, its *keeper*. It ends at a certain
+uptime of that node, so no clocks are compared. It names its last owner also after it has ended. So
+a run that reads its own name knows that no other run has had the lease, and a run that reads no
+name knows that the keeper has restarted.
+
+A paused process cannot know that its lease has ended: ``couch/writer.py`` has CouchDB refuse its
+dangerous requests.
+
+``drain --cancel`` never takes the lease from a drain. It asks the drain to stop, in a second
+setting, and waits.
 """
 
+import contextlib
 import math
 import secrets
+import threading
+from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 
-from couchdiscover.couch.answers import CouchFailure
-from couchdiscover.couch.reader import NodeReader
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.nodes import Unavailability
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.net.deadline import Clock
+from couchdiscover.engine.lock import KEEP_SECONDS, Lock
+from couchdiscover.engine.session import Session
+from couchdiscover.errors import Incomplete, NotReadyYet
+from couchdiscover.move.goals import CancelDrain, Drain, Goal, chosen_pods
+from couchdiscover.net.deadline import Deadline
 
-LEASE_SECONDS = 10
-"""Seconds after which another run can begin if this one has not renewed its lease."""
+LEASE_SECONDS = 20
+"""Seconds after which another run can begin if this one has not renewed its lease. That happens
+between requests, and one request can take 10 s."""
 
-RENEW_SECONDS = 2.0
+SECTION, LEASE, CANCEL = "couchdiscover", "moving", "cancel"
 
-SECTION, KEY = "couchdiscover", "moving"
+RUNNING = "Another `rebalance` or `drain` is running."
+STILL_RUNNING = f"{RUNNING} A cancel stops only a drain of the same pods."
+TAKEN = (
+    "Stopped, because another `rebalance` or `drain` has taken over. Do not scale down on this "
+    "result. Wait for the other run, then repeat this command if it is still needed."
+)
+CANCELLED = "Stopped by `couchdiscover drain --cancel`. Do not scale down: the pods can have data."
 
 
 class _Stored(Struct, frozen=True):
-    """The value of the setting: the node's uptime at which the lease ends, and its owner."""
+    """What the keeper has in its memory."""
 
+    uptime: float
     ends_at: float
-    owner: str
+    """The uptime at which the lease ends."""
+    owner: str | None
+    """None if no run has had the lease since the keeper started."""
+    cancel: str
+    """The last request to stop: a random word, and the pods whose drain is cancelled."""
 
     @classmethod
-    def read(cls, editor: NodeReader) -> "_Stored | None":
-        text = editor.config().get(SECTION, {}).get(KEY, "")
-        ends_at, _, owner = text.partition(" ")
+    def of(cls, uptime: float, settings: Mapping[str, str]) -> "_Stored":
+        text, cancel = settings.get(LEASE, ""), settings.get(CANCEL, "")
         if not text:
-            return None
-        return cls(int(ends_at) if ends_at.isdecimal() else math.inf, owner)  # unknown is not free
+            return cls(uptime, -math.inf, None, cancel)
+        ends_at, _, owner = text.partition(" ")
+        # Unknown is not free.
+        return cls(uptime, int(ends_at) if ends_at.isdecimal() else math.inf, owner, cancel)
 
 
-class Lease:
-    """The lease of this run. Its methods raise CouchFailure."""
+class _Busy(NotReadyYet):
+    retry_after = KEEP_SECONDS
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
+
+@contextlib.contextmanager
+def holding_lease(session: Session, goal: Goal) -> Iterator["Lease"]:
+    """Has ``converge`` take the lease at its first observation. The run keeps it to the end of this
+    block, also through further calls of ``converge``, and releases it however the block ends."""
+    lease = session.lock = Lease(session, goal)
+    try:
+        yield lease
+    finally:
+        session.lock = Lock()
+        lease.release()
+
+
+class Lease(Lock):
+    """The lease of this run. Its methods raise Incomplete if another run has taken it, or has
+    cancelled this drain."""
+
+    def __init__(self, session: Session, goal: Goal) -> None:
+        self._session = session
+        self._goal = goal
+        self._clock = session.runtime.clock
         self._owner = secrets.token_hex(8)
-        self._was_taken = False
-        self._renew_at = -math.inf
+        self._mutex = threading.Lock()  # the keeper's connection is for one thread at a time
+        self._pool: ReaderPool | None = None
+        self._keeper: NodeWriter | None = None
+        self._pods: frozenset[str] = frozenset()
+        self._is_held = False
+        self._was_confirmed = False
+        self._has_waited = False
+        self._renewed_at = self._tried_at = -math.inf
+        self._known_cancel: str | None = None
+        self._ending: str | None = None
 
-    @property
-    def is_due(self) -> bool:
-        """Whether the lease must be taken or renewed."""
-        return self._clock.now() >= self._renew_at
+    def take(self, observation: Observation) -> bool:
+        """Raises NotReadyYet if another run has the lease. Does nothing without the keeper."""
+        pod = observation.topology.first
+        if pod is None:
+            return False
+        if unavailable := observation.unavailable.get(pod):
+            if unavailable.kind is not Unavailability.NO_ANSWER:
+                self._keeper = None  # it refuses the login, or another node has its address
+            return False
+        with self._mutex:
+            self._pods = chosen_pods(observation.topology, self._goal)
+            keeper = self._keeper = self._connect(observation, pod)
+            if self._is_held:
+                return False
+            self._ask_drains_to_stop(keeper)
+            stored = self._read(keeper)
+            self._has_waited = self._is_busy(stored)
+            if self._has_waited:
+                raise _Busy(STILL_RUNNING if isinstance(self._goal, CancelDrain) else RUNNING)
+            self._write(keeper, stored.uptime + LEASE_SECONDS)
+            self._is_held = True
+            self._renewed_at = self._tried_at = self._clock.now()
+            if not self._was_confirmed:
+                self.taken_at = self._renewed_at
+        return True
 
-    def renew(self, editor: NodeReader) -> bool:
-        """Takes or renews the lease. Returns whether this run had it before: if not, its
-        observation could be outdated. Raises CouchFailure if another run has it.
+    def keep(self) -> None:
+        """Renews the lease if it is time. If that fails, the next ``confirm`` finds out why."""
+        if self._ending is not None:
+            raise Incomplete(self._ending)
+        is_due = self._is_held and self._clock.now() - self._tried_at >= KEEP_SECONDS
+        if is_due and self._mutex.acquire(blocking=False):
+            try:
+                with contextlib.suppress(CouchFailure):
+                    self._renew()
+            finally:
+                self._mutex.release()
 
-        Of two runs that begin at once, one finds the other's lease when it renews its own for the
-        first time. That is before it changes anything.
-        """
-        stored, uptime = _Stored.read(editor), editor.uptime()
-        is_own = stored is not None and stored.owner == self._owner
-        is_free = stored is None or stored.ends_at < uptime
-        was_taken = self._was_taken
-        self.forget()
-        if not is_own and (was_taken or not is_free):
-            raise CouchFailure("another rebalance or drain is running, or has just ended")
-        value = f"{uptime + LEASE_SECONDS:.0f} {self._owner}"
-        NodeWriter(editor).set_config(SECTION, KEY, value, persist=False)
-        self._was_taken = True
-        if is_own:
-            self._renew_at = self._clock.now() + RENEW_SECONDS
-        return is_own
+    def confirm(self) -> None:
+        """Of two runs that take the lease at once, one finds out here, before it has changed
+        anything. It waits like any run that comes second."""
+        with self._mutex:
+            self._renew()
+            self._was_confirmed = True
 
-    def forget(self) -> None:
-        """Begins again as if this run had no lease. A restarted node has forgotten it, too."""
-        self._was_taken, self._renew_at = False, -math.inf
+    def confirm_if_due(self) -> None:
+        """Does the same between the requests of a step, unless it was just done."""
+        if not self._is_held or self._clock.now() - self._renewed_at >= KEEP_SECONDS:
+            self.confirm()
 
-    def release(self, editor: NodeReader) -> None:
-        """Lets another run begin at once, unless one has the lease by now."""
-        if self._was_taken and (stored := _Stored.read(editor)) and stored.owner == self._owner:
-            NodeWriter(editor).set_config(SECTION, KEY, "", persist=False)
+    def release(self) -> None:
+        """Lets another run begin at once, unless one has the lease by now. If this fails, the lease
+        ends by itself."""
+        keeper, self._keeper = self._keeper, None
+        if keeper is None or not self._mutex.acquire(timeout=KEEP_SECONDS):
+            return
+        try:
+            with contextlib.suppress(CouchFailure):
+                if self._stored(keeper).owner == self._owner:
+                    self._write(keeper, 0)
+        finally:
+            self._mutex.release()
+
+    def _connect(self, observation: Observation, pod: str) -> NodeWriter:
+        """Returns a connection that no other request uses, and that works after the deadline."""
+        readers = self._session.readers(observation)
+        if self._pool is None or self._pool.access.credentials != readers.pool.access.credentials:
+            self._pool = readers.pool.with_deadline(Deadline(0, self._clock))
+        reader = Readers(observation, self._pool).of_pod(pod)
+        reader.join_session(readers.of_pod(pod))
+        return NodeWriter(reader)
+
+    def _ask_drains_to_stop(self, keeper: NodeWriter) -> None:
+        """A cancel does this also if the lease is free: a drain could be waiting for it."""
+        if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
+            request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
+            keeper.set_config(SECTION, CANCEL, request, persist=False)
+
+    def _is_busy(self, stored: _Stored) -> bool:
+        """After a restart of the keeper, the run for which this one has waited comes first."""
+        if stored.owner is None:
+            return self._has_waited and stored.uptime < LEASE_SECONDS
+        return stored.owner != self._owner and stored.uptime < stored.ends_at
+
+    def _renew(self) -> None:
+        """Raises CouchFailure unless the lease is renewed."""
+        keeper = self._keeper
+        if keeper is None or not self._is_held:
+            raise CouchFailure("this run does not have the lease for moving data")
+        try:
+            stored = self._read(keeper)
+            if stored.owner != self._owner:
+                self._is_held = False
+                raise CouchFailure("this run has lost the lease for moving data")
+            self._write(keeper, stored.uptime + LEASE_SECONDS)
+            self._renewed_at = self._clock.now()
+        except ErrorAnswer as failure:
+            if failure.status in (401, 403):  # five of these would lock the account
+                self._keeper = None
+            raise
+        finally:
+            self._tried_at = self._clock.now()
+
+    def _read(self, keeper: NodeWriter) -> _Stored:
+        """Reads the lease. Raises Incomplete if this run must end."""
+        stored = self._stored(keeper)
+        is_new = self._known_cancel is not None and stored.cancel != self._known_cancel
+        self._known_cancel = stored.cancel
+        if is_new and self._is_cancelled_by(stored.cancel):
+            self._ending = CANCELLED
+        elif self._was_confirmed and stored.owner not in (None, self._owner):
+            self._ending = TAKEN
+        if self._ending is not None:
+            raise Incomplete(self._ending)
+        return stored
+
+    def _is_cancelled_by(self, request: str) -> bool:
+        """A request without pods is for all pods."""
+        if not request or not isinstance(self._goal, Drain):
+            return False
+        _, *pods = request.split(" ")
+        return not pods or not self._pods.isdisjoint(pods)
+
+    @staticmethod
+    def _stored(keeper: NodeWriter) -> _Stored:
+        return _Stored.of(keeper.uptime(), keeper.config().get(SECTION, {}))
+
+    def _write(self, keeper: NodeWriter, ends_at: float) -> None:
+        keeper.set_config(SECTION, LEASE, f"{ends_at:.0f} {self._owner}", persist=False)

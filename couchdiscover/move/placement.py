@@ -85,6 +85,7 @@ def needed_moves(
     sizes: Mapping[ShardFile, int],
     leaving: Collection[str],
     blocked: Collection[Copy] = (),
+    cordoned: Collection[str] = (),
 ) -> Sequence[Move]:
     """Returns the moves that a cluster needs (see ``plan_moves``). Only ``rebalance`` evens out the
     nodes, and creates missing copies."""
@@ -107,6 +108,7 @@ def needed_moves(
         else 0,
         tolerance=goal.tolerance if isinstance(goal, Rebalance) else None,
         blocked=blocked,
+        cordoned=cordoned,
     )
 
 
@@ -138,15 +140,18 @@ def plan_moves(
     copies: int = 0,
     tolerance: float | None = None,
     blocked: Collection[Copy] = (),
+    cordoned: Collection[str] = (),
 ) -> Sequence[Move]:
     """Returns the moves that empty the ``leaving`` nodes, give each range at least so many
     ``copies``, and give all other nodes the same amount of data within the ``tolerance``, if
     there is one. The largest moves come first.
 
     ``sizes`` are the bytes of each range, ``names`` the names of all nodes. A copy stays in its
-    zone. ``blocked`` are copies that a node cannot get. Raises Unsafe if there are too few nodes.
+    zone. ``blocked`` are copies that a node cannot get. ``cordoned`` nodes get no copies, and
+    keep theirs unless they are leaving. Raises Unsafe if there are too few nodes.
     """
-    loads = {name: 0 for name in sorted(names) if name not in leaving}
+    loads = {name: 0 for name in sorted(names) if name not in leaving and name not in cordoned}
+    untouched = frozenset(cordoned).difference(leaving)
     ranges = [
         _Range(shard_map.file(name), sizes.get(shard_map.file(name), 0) + EMPTY_COPY, owners)
         for shard_map in maps
@@ -155,7 +160,8 @@ def plan_moves(
     ranges.sort(key=lambda range_: (-range_.size, range_.file))
     copies, total = min(copies, len(loads)), 0
     for range_ in ranges:
-        total += range_.size * max(copies, len(range_.owners))
+        count = max(copies, len(range_.owners)) - len(untouched.intersection(range_.owners))
+        total += range_.size * count
         loads |= {name: loads[name] + range_.size for name in range_.owners if name in loads}
     mean = total / max(1, len(loads))
     bounds = (
@@ -171,7 +177,7 @@ def plan_moves(
                 for name in sorted(placement.loads, key=placement.loads.__getitem__)
                 if name not in range_.owners and Copy(name, range_.file) not in blocked
             ]
-            for moves in _choices(range_, free, placement.loads, zones, copies, limit):
+            for moves in _choices(range_, free, placement.loads, untouched, zones, copies, limit):
                 new = _apply(placement, moves, bounds)
                 key = tuple(new.loads.values())
                 if key not in best or new.moved < best[key].moved:
@@ -220,20 +226,23 @@ def _choices(
     range_: _Range,
     free: Sequence[str],
     loads: Mapping[str, int],
+    untouched: Collection[str],
     zones: Mapping[str, str],
     copies: int,
     limit: int,
 ) -> Sequence[tuple[Move, ...]]:
     """Returns ways to move copies of a range.
 
-    Copies must move from nodes that leave, and can move from other nodes. ``free`` are the possible
-    targets, the emptiest first. A new copy comes from the first owner, which keeps its own.
+    Copies must move from nodes that leave, and can move from others that are not ``untouched``.
+    ``free`` are the possible targets, the emptiest first. A new copy comes from the first owner,
+    which keeps its own.
     """
     choices: list[tuple[Move, ...]] = [()]
     owners = range_.owners
     missing: list[str | None] = [None] * (copies - len(owners))
     staying = [name for name in owners if name in loads]
-    for source in [*(name for name in owners if name not in loads), *missing, *staying]:
+    leaving = [name for name in owners if name not in loads and name not in untouched]
+    for source in [*leaving, *missing, *staying]:
         longer = []
         for moves in choices:
             taken = {move.target for move in moves}

@@ -5,7 +5,8 @@ nodes between them. ``phases.py`` decides how moves continue once they have begu
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Never
+from itertools import dropwhile
+from typing import NamedTuple, Never
 
 from couchdiscover.check.plan import wait_for_fix, wait_for_run
 from couchdiscover.cluster.copies import Seqs
@@ -17,7 +18,7 @@ from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
 from couchdiscover.errors import Incomplete, InvalidConfig
-from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
+from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance, chosen_pods
 from couchdiscover.move.internals import OLDEST_FOR_MOVES
 from couchdiscover.move.journal import Departure, Journal
 from couchdiscover.move.placement import immovable_databases
@@ -30,7 +31,7 @@ from couchdiscover.move.steps import (
     MoveStep,
     UncordonNode,
 )
-from couchdiscover.output.listing import describe_size, join_names
+from couchdiscover.output.listing import counted, describe_size, join_names
 
 REPORTED_LAST = frozenset({"files_unmapped", "shards_lost"})
 """Problems that do not stop the moves, but end the command with an error afterwards."""
@@ -61,27 +62,26 @@ def judge_problems(
     return verdict if verdict.error.reason in REPORTED_LAST else wait_for_fix(verdict)
 
 
-def find_leaving(observation: Observation, goal: Goal) -> NodeNames:
-    """Returns the nodes that are to be empty: the chosen ones, and those of earlier drains.
+class Leaving(NamedTuple):
+    """The nodes that are to get no new copies, and those of them that this run empties."""
+
+    cordoned: NodeNames
+    emptied: NodeNames = frozenset()
+
+
+def find_leaving(observation: Observation, goal: Goal) -> Leaving:
+    """Only ``drain`` empties nodes, and only the chosen ones. Others stay cordoned as they are.
 
     Raises InvalidConfig, or Incomplete if copies cannot be moved in this cluster.
     """
-    chosen = frozenset() if isinstance(goal, Rebalance) else _chosen_nodes(observation, goal)
+    pods = chosen_pods(observation.topology, goal)
+    chosen = frozenset(node.name for node in observation.nodes if node.pod in pods)
     _refuse_unsupported(observation)
+    editor = min(observation.nodes, key=lambda node: node.name)
+    cordoned = frozenset(filter(editor.knows_as_leaving, observation.names))
     if isinstance(goal, CancelDrain):
-        return observation.leaving - chosen if chosen else frozenset()
-    return observation.leaving | chosen
-
-
-def _chosen_nodes(observation: Observation, goal: Drain | CancelDrain) -> NodeNames:
-    pods = observation.topology.pod_names
-    replicas = goal.replicas or len(pods)
-    chosen = {*goal.pods, *pods[replicas:]}
-    if chosen - {*pods} or replicas > len(pods):
-        raise InvalidConfig(
-            f"Invalid --pod or --replicas. The StatefulSet has these pods: {join_names(pods)}."
-        )
-    return frozenset(node.name for node in observation.nodes if node.pod in chosen)
+        return Leaving(cordoned - chosen if chosen else frozenset())
+    return Leaving(cordoned | chosen, emptied=chosen)
 
 
 def _refuse_unsupported(observation: Observation) -> None:
@@ -122,6 +122,20 @@ def cordon_nodes(observation: Observation, leaving: NodeNames) -> list[Stage[Mov
         Stage(steps),
         waiting_for(dict.fromkeys(unsettled, "to have the same drain status on all nodes")),
     ]
+
+
+def refuse_other_drain(observation: Observation, goal: Goal, sources: NodeNames) -> Refuse | None:
+    """Leaves the moves from these cordoned ``sources`` to ``drain``: finishing them needs a
+    restart, which no other command does."""
+    if not sources or isinstance(goal, Drain):
+        return None
+    pods = ",".join(node.pod for node in observation.nodes if node.name in sources)
+    return Refuse(
+        Incomplete(
+            "A drain was interrupted while it moved copies. To finish it, run `couchdiscover "
+            f"drain --pod {pods}`. To stop it, run `couchdiscover drain --cancel`."
+        )
+    )
 
 
 def old_copies(observation: Observation) -> list[Copy]:
@@ -191,14 +205,20 @@ def final_doubts(
     return [*leaving, *(step.describe().action for step in completed)]
 
 
-def describe_balance(observation: Observation, sizes: Mapping[ShardFile, int]) -> str:
+def describe_balance(
+    observation: Observation, sizes: Mapping[ShardFile, int], cordoned: NodeNames
+) -> str:
     """Describes a balanced cluster, and how to delete old files if they are large."""
     copies = old_copies(observation)
     size = sum(sizes[copy.file] for copy in copies)
+    result = "The data is balanced."
+    if cordoned:
+        left_out = join_names([node.pod for node in observation.nodes if node.name in cordoned])
+        result = f"The data is balanced, except on pods that are being drained: {left_out}."
     if size < NOTABLE_BYTES:
-        return "The data is balanced."
+        return result
     pods = join_names({observation.pods[copy.node] for copy in copies})
-    stay = f"The data is balanced. Old files stay on {pods} ({describe_size(size)})"
+    stay = f"{result} Old files stay on {pods} ({describe_size(size)})"
     if "_global_changes" in observation.maps:
         return f"{stay}, because `_global_changes` exists."
     return f"{stay}. To delete them, restart these pods and run `couchdiscover rebalance` again."
@@ -257,11 +277,17 @@ def refuse_unknown_file(observation: Observation, copy: Copy | None) -> Refuse |
     )
 
 
-def describe_drain(observation: Observation, goal: Goal, leaving: NodeNames) -> str:
-    """Describes a cluster whose ``leaving`` nodes are empty."""
-    emptied = [node.pod for node in observation.nodes if node.name in leaving]
-    result = f"All data is on other pods, so you can remove these: {join_names(emptied)}."
-    if isinstance(goal, Drain) and goal.replicas and leaving == observation.leaving:
-        statefulset = observation.topology.statefulset
-        result += f" It is safe to scale StatefulSet {statefulset} to {goal.replicas}."
-    return result
+def describe_drain(observation: Observation, emptied: NodeNames) -> str:
+    """Describes the result of a drain, and says only what a scale-down can do with it."""
+    topology = observation.topology
+    statefulset, all_pods = f"StatefulSet {topology.statefulset}", topology.pod_names
+    pods = [node.pod for node in observation.nodes if node.name in emptied]
+    if not pods:
+        return f"Nothing to drain: {statefulset} has only {counted(len(all_pods), 'pod')}."
+    result = f"All data of {join_names(pods)} is on other pods."
+    if observation.policy.dry_run:
+        return f"{result} Run the command without --dry-run before you scale down."
+    staying = [*dropwhile(pods.__contains__, reversed(all_pods))]
+    if len(staying) == len(all_pods):
+        return f"{result} Do not scale down: that removes {all_pods[-1]}. Use `--replicas` for it."
+    return f"{result} It is safe to scale {statefulset} to {len(staying)}."

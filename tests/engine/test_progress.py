@@ -43,7 +43,7 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
 
 @pytest.mark.proof
 def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
-    """Each failure is followed by the fixed wait and a restart. That is not progress."""
+    """The shard maps stay the same, so the node is restarted once, also by a second run."""
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, "couchdb-0", "orders")
 
@@ -52,6 +52,10 @@ def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
         return Response(500, {"error": "error", "reason": "of the test"}) if is_last else None
 
     intercept(sandbox, refuse_last_edit)
-    ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=2m")
-    assert ended.code == 4, ended.last_line
-    assert sum(request.path.endswith("/_restart") for request in ended.requests) <= 3
+    for restarts in (1, 0):
+        ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=30s")
+        assert (ended.code, "of the test" in ended.last_line) == (4, True), ended.last_line
+        assert sum(request.path.endswith("/_restart") for request in ended.requests) == restarts
+    sandbox.intercept = None
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    assert (ended.code, ended.step_kinds) == (0, ["finish_move"]), ended.last_line

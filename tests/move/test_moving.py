@@ -68,7 +68,7 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
     assert run(sandbox, "rebalance").code == 0
     assert holders(sandbox) > {"couchdb-3"}
     again = run(sandbox, "rebalance")
-    assert (again.code, again.json["steps"], again.written) == (0, [], set())
+    assert (again.code, again.json["steps"], again.changed) == (0, [], set())
     ended = run(sandbox, "drain", "--replicas", "3")
     assert "safe to scale StatefulSet couchdb to 3" in ended.last_line
     assert holders(sandbox) == THREE
@@ -445,6 +445,7 @@ def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox: Ma
 
     sandbox.intercept = intercept
     assert run(sandbox, "rebalance").code == 5
+    assert refused.pop("couchdb-0") <= 7, "the lease needs one more"
     assert max(refused.values()) <= 6
 
 
@@ -545,12 +546,12 @@ def test_what_is_refused_writes_nothing(make_sandbox: Make, name: str) -> None:
     happens(sandbox)
     ended = run(sandbox, *words.split(), COUCHDISCOVER_TIMEOUT="6s")
     assert ended.code == code, ended.last_line
-    assert ended.written == set()
+    assert ended.changed == set()
 
 
 def test_an_older_release_is_refused(make_sandbox: Make) -> None:
     ended = run(grown(make_sandbox, version="3.4.3"), "rebalance")
-    assert (ended.code, ended.written) == (2, set())
+    assert (ended.code, ended.changed) == (2, set())
     assert "3.4.3" in ended.last_line
 
 

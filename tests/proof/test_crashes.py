@@ -158,7 +158,7 @@ def test_killed_after_every_write(
             for pod in sandbox.pods:
                 ask(sandbox, pod, f"/{database}/d{number}")
         assert (guard.harmful, guard.unnecessary) == ([], []), at
-        assert run(sandbox, *command.split()).written == set(), "the work was not complete"
+        assert run(sandbox, *command.split()).changed == set(), "the work was not complete"
         sandbox.close()
     assert at > 1
 

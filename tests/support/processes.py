@@ -61,6 +61,12 @@ class Result:
         return {request.pod for request in self.requests if request.is_write}
 
     @property
+    def changed(self) -> set[str]:
+        """The same without the lease of moves, which is only in a node's memory."""
+        writes = (request for request in self.requests if request.is_write)
+        return {write.pod for write in writes if "/_config/couchdiscover/" not in write.path}
+
+    @property
     def steps(self) -> list[str]:
         """The steps in the result, as ``STEP TARGET``."""
         return [f"{step['step']} {step['target']}" for step in self.json["steps"]]

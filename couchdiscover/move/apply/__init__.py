@@ -22,6 +22,7 @@ from couchdiscover.move.apply.pushes import copy_documents
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
+from couchdiscover.move.phases import describe_moves_from
 from couchdiscover.move.steps import (
     CopyLateWrites,
     CopyShard,
@@ -43,11 +44,7 @@ def apply_moves(
     observation: Observation,
     waiter: Waiter,
 ) -> Iterator[Outcome]:
-    """Applies the steps of a stage. Raises CouchFailure.
-
-    The first call only takes the lease, and applies nothing: another run could have moved copies
-    since the observation.
-    """
+    """Applies the steps of a stage. Raises CouchFailure."""
     copies = [step for step in steps if isinstance(step, CopyShard)]
     deletions = [step for step in steps if isinstance(step, DeleteFile)]
     databases = {step.move.file.database for step in copies}
@@ -56,8 +53,7 @@ def apply_moves(
     work = Workplace(
         session.readers(observation), journal, lease, waiter, session.progress, databases
     )
-    if not work.renew_lease():
-        return
+    work.renew_lease()
     if copies:
         yield from map(Outcome, create_copies(work, copies))
     if deletions:
@@ -77,9 +73,7 @@ def _apply_one(
             document = work.editor.node_documents().get(step.name, {})
             work.editor.put_member(step.name, {**document, "decom": isinstance(step, CordonNode)})
         case RestartNode():
-            work.lease.forget()
-            with contextlib.suppress(NoAnswer):  # the connection can end before the answer comes
-                work.writer(step.name).restart()
+            _restart(work, step.name)
             work.waiter.note(Remaining(step.following, Unit.NODES))
         case FinishMoves():
             finish_moves(work, step.databases)
@@ -92,3 +86,12 @@ def _apply_one(
             work.clock.sleep(SPREAD_SECONDS)
         case _:
             assert_never(step)
+
+
+def _restart(work: Workplace, name: str) -> None:
+    """Restarts a node. A note tells later runs that they need not do it again for these moves."""
+    writer = work.writer(name)
+    with contextlib.suppress(CouchFailure):  # without the note, a later run restarts it again
+        writer.put_restart_note(describe_moves_from(work.observation, name))
+    with contextlib.suppress(NoAnswer):  # the connection can end before the answer comes
+        writer.restart()

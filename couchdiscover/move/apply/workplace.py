@@ -1,5 +1,6 @@
 """What all writes of a move need: the nodes, the lease, and a way to wait."""
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from msgspec import Struct
@@ -10,6 +11,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.lock import KEEP_SECONDS
 from couchdiscover.engine.planner import Pending, Waiter
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
@@ -31,6 +33,7 @@ class Workplace(Struct):
     progress: Progress | None = None
     sizes: Mapping[Transfer, int] = {}
     """The bytes of the new copies that are being filled."""
+    _checked_at: float = -math.inf
 
     @property
     def observation(self) -> Observation:
@@ -63,16 +66,16 @@ class Workplace(Struct):
             done = max(self.progress.done, self.journal.bytes_copied + int(filled))
             self.show(replace(self.progress, done=done))
 
-    def renew_lease(self) -> bool:
-        """Renews the lease if it is time. Returns whether this run had it before. Raises
-        CouchFailure if another run has it, or if CouchDB is splitting one of the databases."""
-        if not self.lease.is_due:
-            return True
-        if splitting := self.editor.split_jobs().keys() & self.databases:
-            raise CouchFailure(f"CouchDB is splitting the shards of {min(splitting)}")
-        if self.progress is not None:
-            self.display.show(self.progress)
-        return self.lease.renew(self.editor)
+    def renew_lease(self) -> None:
+        """Renews the lease if it is time. Raises CouchFailure if it is lost, or if CouchDB is
+        splitting one of the databases."""
+        if self.clock.now() - self._checked_at >= KEEP_SECONDS:
+            if splitting := self.editor.split_jobs().keys() & self.databases:
+                raise CouchFailure(f"CouchDB is splitting the shards of {min(splitting)}")
+            self._checked_at = self.clock.now()
+            if self.progress is not None:
+                self.display.show(self.progress)
+        self.lease.confirm_if_due()
 
     def wait(self, poll: Callable[[], Pending | None]) -> None:
         """Polls until nothing is pending, and keeps the lease. Raises TimedOut."""
