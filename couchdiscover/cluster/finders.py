@@ -63,6 +63,15 @@ def unavailable(kind: Unavailability) -> Finder:
     }
 
 
+def credentials_refused(observation: Observation) -> Subjects:
+    """Pods whose refusal is final. With them come other pods whose last try is still to come, but
+    not this run's own pod: its start depends on that try."""
+    final = unavailable(Unavailability.DENIED)(observation).keys()
+    refusing = {pod for pod, node in observation.unavailable.items() if node.refusal}
+    others = {pod for pod in refusing if pod != observation.own_pod}
+    return without_details(final | others) if final else {}
+
+
 def describe_refusals(observation: Observation) -> str:
     """Returns why nodes refuse the login and what to do, each once."""
     refusals = [node.refusal for node in observation.unavailable.values() if node.refusal]
@@ -236,8 +245,8 @@ def way_back_to_data(observation: Observation) -> str:
 def way_back_to_volumes(observation: Observation) -> str:
     """Returns how to get the volumes back that have missing parts of databases."""
     if _missing_ordinals(observation) - {pod.ordinal for pod in observation.topology.expected}:
-        return way_back(observation)
-    return "Start the pods that have the missing volumes"
+        return f"{way_back(observation)}, then run this command again"
+    return "Start the pods that have the missing volumes, then run `couchdiscover adopt`"
 
 
 def way_back(observation: Observation) -> str:

@@ -68,7 +68,7 @@ class Logins(Struct):
         ]
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
         message = f"to accept the login: {refusal.reason}"
-        self.last_refusal = UnavailableNode(message, address)
+        self.last_refusal = UnavailableNode(message, address, refusal=refusal)
         if rollout and not is_locked:
             if len(self.times) >= LOGIN_TRIES:
                 self.next_login_at = self.times[0] + LOCKOUT_SECONDS

@@ -185,7 +185,7 @@ class Refusal(Struct, frozen=True):
 
 class UnavailableNode(Struct, frozen=True):
     """Why a node is unavailable. ``message`` continues "Waiting for POD", unless the node is too
-    old. ``refusal`` is set if it is ``DENIED``."""
+    old. ``refusal`` is set after a refused login, also before it is ``DENIED``."""
 
     message: str
     address: Address | None = None

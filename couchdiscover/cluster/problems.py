@@ -206,9 +206,7 @@ PROBLEMS = (
     RELEASE_ROLLED_BACK,
     Problem(
         "credentials_refused",
-        lambda observation: without_details(
-            finders.unavailable(Unavailability.DENIED)(observation)
-        ),
+        finders.credentials_refused,
         "CouchDB refused the login on {}: {fix}.",
         _everywhere(Effect.DENIED),
         fix=finders.describe_refusals,
@@ -401,8 +399,7 @@ PROBLEMS = (
     Problem(
         "shards_lost",
         lambda observation: without_details(incomplete_databases(observation)),
-        "Part of a database is missing from all volumes: {}. {fix}, then run "
-        "`couchdiscover adopt`.",
+        "Part of a database is missing from all volumes: {}. {fix}.",
         FAILS_WITH_ADOPT,
         fix=finders.way_back_to_volumes,
     ),

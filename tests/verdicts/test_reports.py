@@ -51,7 +51,10 @@ def test_basic_authentication_is_off(newest_or_real: Make, required: str) -> Non
 
 
 def test_a_refused_login_says_everything_once(make_sandbox: Make) -> None:
-    ended = run(make_sandbox(3), **WRONG)
+    """It also names a slower node, whose last try is still to come."""
+    sandbox = make_sandbox(3)
+    intercept(sandbox, lambda pod, _: sandbox.network.sleep(0.4) if pod == "couchdb-0" else None)
+    ended = run(sandbox, **WRONG)
     assert ended.json["message"] == (
         "CouchDB refused the login on couchdb-0, couchdb-1, couchdb-2: Name or password is "
         "incorrect. Correct user 'admin' or the password from couchdiscover's COUCHDB_PASSWORD."
