@@ -76,7 +76,7 @@ def assert_nothing_is_missing(sandbox: Sandbox) -> None:
 
 def two_releases() -> tuple[Path, Path]:
     """Returns the folders of a real 3.3 and a real 3.5 or newer, or skips the test."""
-    homes = sorted(chosen_homes())
+    homes = chosen_homes()
     old = [home for home in homes if is_older(version_of(home), "3.4")]
     new = [home for home in homes if not is_older(version_of(home), "3.5")]
     if not old or not new:
@@ -159,12 +159,13 @@ def test_a_release_that_reads_both_checksums_passes(make_sandbox: Make) -> None:
     assert_refused(run(sandbox, pod=LAST))
 
 
-def test_new_volumes_lead_back(make_sandbox: Make) -> None:
-    sandbox = upgraded(make_sandbox(3, version=OLD))
+def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Release]) -> None:
+    old, new = releases
+    sandbox = upgraded(on_release(make_sandbox, 3, old), new)
     for pod in reversed(sandbox.pods):
         sandbox.stop(pod)
         sandbox.lose_volume(pod)
-        sandbox.upgrade(pod, OLD)
+        sandbox.upgrade(pod, old)
         sandbox.start(pod)
         ended = run(sandbox, pod=pod)
         assert ended.code == 0, ended.err
