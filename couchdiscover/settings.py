@@ -53,6 +53,13 @@ class ClusterState(StrEnum):
     EXISTING = "existing"
 
 
+class Purpose(StrEnum):
+    """What ``check`` asks: whether applications can work, or whether a node may stop."""
+
+    SERVING = "serving"
+    HEALTHY = "healthy"
+
+
 class Via(StrEnum):
     """How to reach the nodes: directly, or through the API server's pod proxy."""
 
@@ -81,6 +88,8 @@ class Policy(Struct, frozen=True):
     allow_one_copy: bool = False
     cluster_state: ClusterState = ClusterState.AUTO
     wait_for_copies: bool = True
+    all_copies: bool = False
+    start_alone: bool = False
     accept_data_loss: bool = False
     pods_by_former_name: Mapping[str, str] = {}
     extra_databases: tuple[str, ...] = ()
@@ -111,6 +120,7 @@ class Settings(Confidential, Policy, frozen=True):
     kubeconfig: str | None = None
     context: str | None = None
     wait: bool = False
+    purpose: Purpose = Purpose.HEALTHY
     write_test: bool = False
     via: Via = Via.DIRECT
     replications: ReplicationChoice | None = None

@@ -13,14 +13,15 @@ from msgspec.structs import replace
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
 from couchdiscover.bootstrap.plan import (
     add_nodes,
+    complete_copies,
     introduce_members,
     mark_checksums,
     mark_volumes,
-    refill_copies,
     remove_old_names,
     sync_settings,
     wait_for_connections,
 )
+from couchdiscover.cluster.coverage import verified_copies
 from couchdiscover.cluster.nodes import UNHEARD, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import FoundProblem, warnings_of
@@ -70,10 +71,11 @@ def plan_adoption(
     closing = list[AdoptStep]()
     if notes.begun:
         closing += [*mark_checksums(observation), *mark_volumes(observation, observation.nodes)]
+    verified = verified_copies(observation)
     return (
         next_stage(remaining_adoption(observation, notes), problems)
         or final_check(observation, problems)
-        or Done(_describe_result(notes, seconds), warnings_of(problems), closing)
+        or Done(_describe_result(notes, seconds), warnings_of(problems), closing, verified)
     )
 
 
@@ -161,7 +163,7 @@ def remaining_adoption(
         yield update
         yield from sync_settings(observation, coordinator)
     yield sync
-    yield refill_copies(observation, coordinator)
+    yield from complete_copies(observation, coordinator)
 
 
 def _revisions(node: Node) -> dict[str, str]:

@@ -49,7 +49,7 @@ class EqualizeCopies(Step, frozen=True):
         return self.databases
 
     def remember(self, memory: Memory) -> Memory:
-        return replace(memory, has_synced_shards=True)
+        return replace(memory, synced_after_stalls=0)
 
 
 AdoptStep = UpdateShardMaps | EqualizeCopies | BootstrapStep

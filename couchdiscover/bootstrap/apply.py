@@ -11,6 +11,7 @@ from couchdiscover.bootstrap.steps import (
     AddCopies,
     AddNode,
     BootstrapStep,
+    CopyFileSettings,
     CreateDatabase,
     DeleteEmptyDatabases,
     EnableCluster,
@@ -29,18 +30,20 @@ from couchdiscover.bootstrap.steps import (
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.checksums import writes_xxhash
 from couchdiscover.cluster.config import config_of
+from couchdiscover.cluster.file_settings import BATCH, read_refills
 from couchdiscover.cluster.nodes import UNSAVED, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.shards import CHECKSUM_MARKER, ShardMap
+from couchdiscover.couch.shards import CHECKSUM_MARKER, Copy, ShardMap
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.kube.topology import Topology
 from couchdiscover.net.deadline import Clock
+from couchdiscover.net.workers import batches
 from couchdiscover.settings import DEFAULT_DATABASES
 
 NODE_COUNT = 3
@@ -165,6 +168,8 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
         case RefillCopies():
             for database in step.databases:
                 writer.sync_shards(database)
+        case CopyFileSettings():
+            _copy_file_settings(writer, step, readers)
         case MarkVolume():
             time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             writer.put_marker(replace(step.marker, at=time))
@@ -322,6 +327,18 @@ def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None
         raise CouchFailure(f"{database} is not empty any more")
     writer.put_maps([new_document])
     writer.sync_shards(database)
+
+
+def _copy_file_settings(writer: NodeWriter, step: CopyFileSettings, readers: Readers) -> None:
+    """Reads the settings again right before it writes them: clients can change them."""
+    observation = readers.observation
+    name = _node_of(observation, step.pod).name
+    for files in batches(step.files, BATCH):
+        copies = [Copy(name, file) for file in files]
+        for copy, refill in read_refills(readers, copies, observation.copies.refilled).items():
+            writer.put_file_settings(copy.file, refill.wanted, refill.present, expires=False)
+            if refill.purge_limit is not None:
+                writer.set_purge_limit(copy.file.database, refill.purge_limit)
 
 
 def _let_settle(steps: Sequence[BootstrapStep], readers: Readers) -> None:

@@ -12,6 +12,7 @@ from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
 from couchdiscover.bootstrap.steps import BootstrapStep, RestoreUuid, SetSessionSecret, SyncSettings
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.observe import finds_rollback
+from couchdiscover.cluster.suspects import Depth
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import Server
@@ -41,6 +42,8 @@ def run(session: Session) -> str:
 
 class Bootstrap(Planner[BootstrapStep]):
     """Plans for the whole StatefulSet, or for this pod."""
+
+    depth = Depth.CATCH_UP
 
     own_reader: NodeReader | None = None
     """The reader of this pod's node, if only this node was asked, and can read its volume."""

@@ -14,6 +14,7 @@ from couchdiscover.bootstrap.steps import (
     AddCopies,
     AddNode,
     BootstrapStep,
+    CopyFileSettings,
     CreateDatabase,
     DeleteEmptyDatabases,
     EnableCluster,
@@ -31,6 +32,7 @@ from couchdiscover.bootstrap.steps import (
 )
 from couchdiscover.cluster.checksums import needs_checksum_marker
 from couchdiscover.cluster.copies import CopyState
+from couchdiscover.cluster.coverage import verified_nodes
 from couchdiscover.cluster.identity import (
     Repair,
     compare_administrators,
@@ -46,7 +48,9 @@ from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.verdicts import (
     Done,
+    Remaining,
     Stage,
+    Unit,
     Verdict,
     Wait,
     final_check,
@@ -84,13 +88,16 @@ def success(
     observation: Observation, message: str, problems: Sequence[FoundProblem]
 ) -> Done[BootstrapStep]:
     """Ends a run that has verified its nodes, and marks their volumes."""
+    done: Done[BootstrapStep] = Done(
+        message, warnings_of(problems), verified=verified_nodes(observation)
+    )
     if observation.policy.dry_run:
-        return Done(NO_CHANGES, warnings_of(problems))
+        return replace(done, message=NO_CHANGES)
     nodes = (
         observation.nodes if observation.memory.has_finished_cluster else observation.target_nodes
     )
     verified = [node for node in nodes if not node.adopting]  # else copies could be missing
-    return Done(message, warnings_of(problems), mark_volumes(observation, verified))
+    return replace(done, closing=mark_volumes(observation, verified))
 
 
 def remaining_stages(
@@ -118,7 +125,7 @@ def remaining_stages(
         yield create_databases(observation, coordinator)
         yield enable_peruser(observation)
         yield from sync_settings(observation, coordinator)
-        yield refill_copies(observation, coordinator)
+        yield from complete_copies(observation, coordinator)
     else:
         yield finish_cluster(observation, coordinator)
 
@@ -386,20 +393,35 @@ def _with_secret(observation: Observation, node: Node) -> Observation:
     return replace(observation, nodes=nodes)
 
 
-def refill_copies(observation: Observation, coordinator: Node) -> SetupStage:
-    """Has CouchDB refill the copies of lost volumes, and waits until they are complete. Until then
-    CouchDB reads incomplete copies."""
+def complete_copies(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
+    """Completes the copies of nodes that were away or have lost their volumes, and waits until that
+    is verified. CouchDB serves clients from incomplete copies."""
+    copies, memory, policy = observation.copies, observation.memory, observation.policy
     incomplete = {
-        node.pod: files
+        node: files
         for node in observation.target_nodes
-        if (files := observation.copies.files_on(node.name, CopyState.INCOMPLETE))
+        if (files := copies.files_on(node.name, CopyState.INCOMPLETE))
     }
-    if incomplete and not observation.memory.has_synced_shards:
-        databases = {file.database for files in incomplete.values() for file in files}
-        return Stage([RefillCopies(coordinator.pod, tuple(sorted(databases)))])
-    if not observation.policy.wait_for_copies:
-        return Stage()
-    return waiting_for(dict.fromkeys(incomplete, "to have complete shard copies"))
+    if incomplete and memory.synced_after_stalls != copies.stalls:
+        databases = sorted({file.database for files in incomplete.values() for file in files})
+        yield Stage([RefillCopies(coordinator.pod, tuple(databases), copies.stalls)])
+    if policy.wait_for_copies or not memory.has_copied_settings:
+        for node in incomplete:  # one after the other, because each step reads from all nodes
+            files = sorted(copy.file for copy in copies.lack_settings if copy.node == node.name)
+            yield Stage([CopyFileSettings(node.pod, tuple(files))] if files else [])
+    if policy.all_copies and copies.tally and (unread := copies.tally.unread):
+        reason = f"Not all shard copies are read yet ({unread:,} left)."
+        yield Stage(wait=Wait(reason=reason, remaining=Remaining(unread, Unit.UNREAD_COPIES)))
+    if policy.wait_for_copies:
+        yield waiting_for({node.pod: _refill_task(observation, node) for node in incomplete})
+
+
+def _refill_task(observation: Observation, node: Node) -> str:
+    """Returns what a node with incomplete copies must do. Without a connection it gets nothing."""
+    for name in sorted(node.connection_errors.keys() & observation.names):
+        peer, error = observation.pods[name], node.connection_errors[name]
+        return f"to connect to {peer} and get complete shard copies: {error}"
+    return "to have complete shard copies"
 
 
 def mark_checksums(observation: Observation) -> list[MarkChecksums]:
@@ -415,16 +437,20 @@ def mark_checksums(observation: Observation) -> list[MarkChecksums]:
 def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[MarkVolume]:
     """Notes on the volumes of these nodes that they belong to them, unless this is known.
 
-    A lost volume is reported until its successor gets a marker. So none is written while a loss of
-    data is not accepted, or while a member is absent that could remember the former volume.
+    A lost volume is reported until its successor gets a marker. So none is written while copies are
+    not verified, while a loss of data is not accepted, or while a member is absent that could
+    remember the former volume.
     """
     uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
-    is_unaccepted = observation.copies.lost and not observation.policy.accept_data_loss
+    copies = observation.copies
+    is_unaccepted = copies.lost and not observation.policy.accept_data_loss
     steps = []
     for node in nodes:
         if is_unaccepted and node.name in lost_volumes(observation):
             continue
-        if node.marker is None and not (node.finished and node.members <= uuids.keys()):
+        unverified = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
+        is_verified = node.finished and node.members <= uuids.keys() and not unverified
+        if node.marker is None and not is_verified:
             continue
         marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
         if node.marker is None or node.adopting or marker != replace(node.marker, at=""):

@@ -23,6 +23,7 @@ from couchdiscover.cluster.problems import (
     warnings_of,
 )
 from couchdiscover.engine.verdicts import (
+    Apply,
     Done,
     Refuse,
     Verdict,
@@ -32,10 +33,15 @@ from couchdiscover.engine.verdicts import (
     unconfirmed_conflict,
 )
 from couchdiscover.errors import Unsafe
-from couchdiscover.output.listing import counted
+from couchdiscover.output.listing import counted, join_names
+from couchdiscover.settings import ClusterState
 
 HARMLESS_ALONE = {"node_name_unsuitable", "single_node_configured"}
 """Problems that only matter once other nodes join."""
+
+
+UNFINISHED = "whether it has all settings and connections"
+"""What is not checked if a member starts at the timeout."""
 
 
 class OwnNode(Struct, frozen=True):
@@ -62,17 +68,23 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
             return confirm
         if blocking.error is not None:
             return Refuse(blocking.error)
-        return Done(f"{seen.own_pod} can start. Its node was not changed.", [blocking.text])
+        message = f"{seen.own_pod} can start. Its node was not changed."
+        return Done(message, [blocking.text], not_checked=["whether it can serve clients"])
 
     # 2. The time is over. Some pods start anyway.
+    earlier_cluster = _wait_for_earlier_cluster(seen)
     if timed_out is not None:
-        return _after_timeout(seen, timed_out, problems)
+        return earlier_cluster or _after_timeout(seen, timed_out, problems)
 
     # 3. The pod starts when nothing is left to do for its node. A node that was in the cluster
     # before this run waits for no connection: it was told to connect to all members.
     was_member = seen.is_in_main_cluster and seen.own_pod not in seen.memory.added
+    left = next_stage(remaining_stages(seen, await_connections=not was_member), problems)
+    if isinstance(left, Apply):
+        return left
     return (
-        next_stage(remaining_stages(seen, await_connections=not was_member), problems)
+        earlier_cluster
+        or left
         or final_check(seen, problems)
         or success(seen, _describe_own_node(seen), problems)
     )
@@ -84,6 +96,37 @@ def forbids_writes(observation: Observation) -> bool:
         return any(problem.effect.stops for problem in find_problems(observation, Role.RUN))
     problems = find_problems(observation, Role.POD)
     return any(_for_this_pod(observation, problem).effect.stops for problem in problems)
+
+
+def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
+    """Keeps an empty node from starting while unavailable pods could have a cluster.
+
+    Applications would create their databases again, and CouchDB would later hide the documents of
+    one side. Only on a new StatefulSet are pods without an address taken for new ones.
+    """
+    policy, pod = observation.policy, observation.own_pod
+    is_empty = not any(node.finished or node.databases for node in observation.nodes)
+    if policy.start_alone or observation.node(pod) is None or not is_empty:
+        return None
+    is_suspicious = (
+        observation.unseen_pods
+        or observation.volumes_may_be_lost
+        or observation.topology.leaving
+        or observation.connected - observation.pods.keys()
+        or policy.cluster_state is ClusterState.EXISTING
+    )
+    if not observation.unavailable or not is_suspicious:
+        return None
+    # If a pod has an address, the reason why it is unavailable tells how to get it up.
+    if unseen := observation.unseen_pods:
+        advice = f"{pod} is empty, and they could have a cluster. If not, use --start-alone."
+        return Wait(unseen, advice=advice)
+    return Wait(
+        reason=f"{pod} is empty, and other pods could have a cluster: "
+        f"{join_names(observation.unavailable, shown=2)}. Start them. With OrderedReady, create "
+        "the StatefulSet again with podManagementPolicy: Parallel.",
+        advice="If there is no cluster, use --start-alone.",
+    )
 
 
 def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProblem:
@@ -110,11 +153,14 @@ def _after_timeout(
     """Lets a member start, and the first pod if it sees no cluster. Otherwise it returns ``wait``,
     and the run times out."""
     node = observation.node(observation.own_pod)
-    if node is None or observation.copies.files_on(node.name, CopyState.INCOMPLETE):
+    if node is None:
+        return wait
+    is_incomplete = observation.copies.files_on(node.name, CopyState.INCOMPLETE)
+    if is_incomplete and observation.policy.wait_for_copies:
         return wait
     warnings = [*warnings_of(problems), _timeout_warning(wait)]
     if observation.is_in_main_cluster and not (node.is_standalone and observation.expects_several):
-        return Done(f"{node.pod} starts after the timeout: not everything was checked.", warnings)
+        return Done(f"{node.pod} starts after the timeout.", warnings, not_checked=[UNFINISHED])
     if (
         node.pod == observation.topology.first
         and node.is_standalone
@@ -135,8 +181,9 @@ def _without_kubernetes(node: OwnNode, wait: Wait | None) -> Done[Never] | Wait 
         return Refuse(Unsafe(sentence(problem.text, {node.pod: ""}), problem.key))
     if wait is None or not node.is_member:
         return wait or Wait(reason="The Kubernetes API has not answered.")
-    message = f"{node.pod} starts after the timeout: only its own node was checked."
-    return Done(message, [_timeout_warning(wait)])
+    message = f"{node.pod} starts after the timeout, because its node is a member."
+    unread = ["the other nodes", "whether its shard copies have caught up"]
+    return Done(message, [_timeout_warning(wait)], not_checked=unread)
 
 
 def _timeout_warning(wait: Wait) -> str:
@@ -145,6 +192,12 @@ def _timeout_warning(wait: Wait) -> str:
 
 def _describe_own_node(observation: Observation) -> str:
     node = observation.node(observation.own_pod)
-    if node is None or (node.is_standalone and observation.expects_several):
-        return f"{observation.own_pod} can start. No other node has joined."
+    if node is None or not observation.cluster_of(node).finished:
+        joined = {observation.pods.get(name) for name in node.members} if node else set()
+        missing = join_names({*observation.topology.pod_names} - joined)
+        return f"{observation.own_pod} can start, but the cluster is not finished" + (
+            f". These pods have not joined yet: {missing}." if missing else "."
+        )
+    if node.is_standalone and observation.expects_several:
+        return f"{node.pod} can start. No other node has joined."
     return f"{node.pod} is a member of the cluster ({counted(len(node.members), 'member')})."

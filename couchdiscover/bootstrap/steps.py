@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import UUID
 from couchdiscover.cluster.observation import Memory
-from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.couch.shards import ShardFile, VolumeMarker
 from couchdiscover.engine.steps import Description, Step, Verb
 from couchdiscover.output.listing import join_names
 
@@ -273,6 +273,8 @@ class RefillCopies(SetupStep, frozen=True):
     symptom = "started to refill incomplete shard copies"
 
     databases: tuple[str, ...]
+    stalls: int = 0
+    """``Copies.stalls``. After each stall this is a new step, because pushes can be lost."""
 
     def describe(self) -> Description:
         return Description(
@@ -286,7 +288,30 @@ class RefillCopies(SetupStep, frozen=True):
         return self.databases
 
     def remember(self, memory: Memory) -> Memory:
-        return replace(memory, has_synced_shards=True)
+        return replace(memory, synced_after_stalls=self.stalls)
+
+
+class CopyFileSettings(SetupStep, frozen=True):
+    """Gives refilled copies what CouchDB does not bring (``cluster/file_settings.py``)."""
+
+    key = "copy_database_settings"
+    symptom = "got the settings of refilled shard copies"
+
+    files: tuple[ShardFile, ...]
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.COPY,
+            f"permissions, limits and local documents of {join_names(self.subjects)} to {self.pod}",
+            "CouchDB refills only the documents",
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return sorted({file.database for file in self.files})
+
+    def remember(self, memory: Memory) -> Memory:
+        return replace(memory, has_copied_settings=True)
 
 
 class MarkVolume(SetupStep, frozen=True, eq=False):
@@ -330,6 +355,7 @@ BootstrapStep = (
     | SyncSettings
     | RestoreUuid
     | RefillCopies
+    | CopyFileSettings
     | MarkVolume
     | MarkChecksums
 )

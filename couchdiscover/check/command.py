@@ -2,12 +2,14 @@
 
 from typing import Never
 
-from couchdiscover.check.plan import plan_check
+from couchdiscover.check.plan import for_serving, plan_check, plan_serving
 from couchdiscover.check.write_test import run_write_test
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import Role, find_problems
 from couchdiscover.cluster.suspects import Depth
+from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
@@ -15,7 +17,7 @@ from couchdiscover.engine.steps import Outcome
 from couchdiscover.engine.verdicts import Verdict
 from couchdiscover.errors import Incomplete, InvalidConfig
 from couchdiscover.net.deadline import Deadline
-from couchdiscover.settings import Via
+from couchdiscover.settings import Purpose, Via
 
 
 def check(session: Session) -> str:
@@ -23,7 +25,7 @@ def check(session: Session) -> str:
     settings = session.settings
     if settings.write_test and settings.via is Via.API_PROXY:
         raise InvalidConfig("--write-test does not work with --via api-proxy. Run it in a Job.")
-    planner = Check(session)
+    planner = Serving(session) if settings.purpose is Purpose.SERVING else Check(session)
     result = converge(session, planner, _no_steps) if settings.wait else inspect(session, planner)
     observation = session.history.observation
     if not settings.write_test or observation is None:
@@ -35,7 +37,7 @@ def check(session: Session) -> str:
 
 
 class Check(Planner[Never]):
-    """Has no steps."""
+    """Asks whether the cluster is healthy. It has no steps."""
 
     depth = Depth.THOROUGH
 
@@ -47,6 +49,33 @@ class Check(Planner[Never]):
         problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
         self.session.history.problems = problems
         return plan_check(observation, problems, may_wait=may_wait)
+
+
+class Serving(Check):
+    """Asks only whether applications can work."""
+
+    depth = Depth.QUICK
+
+    def plan(self, observation: Observation) -> Verdict[Never]:
+        problems = find_problems(observation, Role.WAIT)
+        self.session.history.problems = [*map(for_serving, problems)]
+        return plan_serving(observation, problems, self._open_databases(observation))
+
+    def _open_databases(self, observation: Observation) -> dict[str, str]:
+        """Returns, by pod, the first database that its node cannot open, with the reason."""
+
+        def first_failure(reader: NodeReader) -> str:
+            for database in observation.policy.databases:
+                try:
+                    reader.database_info(database)
+                except CouchFailure as failure:
+                    return f"{database}: {str(failure).rstrip('.')}"
+            return ""
+
+        answers = self.session.readers(observation).ask_nodes(observation.names, first_failure)
+        unheard = {name: f"the databases: {reason}" for name, reason in answers.failures.items()}
+        failures = answers.values | unheard
+        return {observation.pods[name]: text for name, text in sorted(failures.items()) if text}
 
 
 def _no_steps(*_: object) -> list[Outcome]:

@@ -1,14 +1,17 @@
 """Whether the cluster is ready. Whatever ``run`` would do is something to wait for. Pure."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Never
+
+from msgspec.structs import replace
 
 from couchdiscover.bootstrap.plan import remaining_stages
 from couchdiscover.bootstrap.steps import RemoveOldName, SetupStep
+from couchdiscover.cluster.coverage import verified_nodes
 from couchdiscover.cluster.observation import Observation, describe_cluster
-from couchdiscover.cluster.problems import FoundProblem, warnings_of
+from couchdiscover.cluster.problems import Effect, FoundProblem, warnings_of
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
-from couchdiscover.output.listing import SHOWN, join_names
+from couchdiscover.output.listing import SHOWN, counted, join_names
 
 
 def plan_check(
@@ -25,8 +28,53 @@ def plan_check(
         return wait
     result = final_check(observation, problems)
     if may_wait and isinstance(result, Refuse):
-        return wait_for_fix(result)
-    return result or Done(describe_cluster(observation), warnings_of(problems))
+        return refuse_loss(observation, problems) or wait_for_fix(result)
+    verified = verified_nodes(observation)
+    return result or Done(describe_cluster(observation), warnings_of(problems), verified=verified)
+
+
+def refuse_loss(observation: Observation, problems: Sequence[FoundProblem]) -> Refuse | None:
+    """Ends a wait if documents are known to be lost: they do not come back by waiting."""
+    for problem in problems:
+        if problem.error and problem.key == "shards_lost" and observation.copies.lost:
+            return Refuse(problem.error, warnings_of(problems))
+    return None
+
+
+def for_serving(problem: FoundProblem) -> FoundProblem:
+    """Makes a warning of a problem, unless the writes of applications could make it worse."""
+    is_weakened = problem.effect in (Effect.ERROR, Effect.DENIED)
+    return replace(problem, effect=Effect.WARNING) if is_weakened else problem
+
+
+def plan_serving(
+    observation: Observation, problems: Sequence[FoundProblem], failures: Mapping[str, str]
+) -> Verdict[Never]:
+    """Decides whether applications can work: through a node that gets requests, a copy of each
+    range of their databases must answer. ``failures`` says by pod why its node cannot do that."""
+    serving = [node for node in observation.nodes if node.up == "ok" and node.pod not in failures]
+    if serving:
+        problems = [*map(for_serving, problems)]
+    if verdict := refusal(observation, problems):
+        return verdict
+    missing = wait_for_run(observation, for_clients=True)
+    if not serving:
+        is_finished = any(node.finished for node in observation.nodes)
+        if is_finished and failures:
+            return Wait({pod: f"to open {failure}" for pod, failure in failures.items()})
+        errors = [problem.text for problem in problems if problem.error]
+        return missing or Wait(reason=errors[0] if errors else "No node can serve clients.")
+    warnings = [*warnings_of(problems)]
+    if missing:
+        warnings.append(f"{missing.describe('Not healthy. Expected', 'Not healthy:')}.")
+    warnings += [f"{pod} cannot open {failure}." for pod, failure in failures.items()]
+    databases = counted(len({*observation.policy.databases}), "database")
+    return Done(
+        "The cluster serves clients.",
+        warnings,
+        verified=[f"{databases} through {counted(len(serving), 'node')}"],
+        not_checked=["whether a node may stop"],
+    )
 
 
 def wait_for_run(observation: Observation, *, for_clients: bool) -> Wait | None:

@@ -17,6 +17,7 @@ from couchdiscover.settings import (
     TOLERANCE,
     ClusterState,
     CommandName,
+    Purpose,
     ReplicationChoice,
     Scope,
     Settings,
@@ -37,7 +38,7 @@ app = typer.Typer(
 )
 
 
-FORMING, SHARED, LOST = "Forming the cluster", "Shared settings", "After a volume was lost"
+FORMING, SHARED, COPIES = "Forming the cluster", "Shared settings", "Shard copies"
 """Panels of the help."""
 
 # --- options of several commands ---
@@ -119,6 +120,24 @@ SyncSettingsFrom = Annotated[
         help="Pod from which to copy these settings, and also the other administrators",
     ),
 ]
+AllCopies = Annotated[
+    bool,
+    Option(
+        "--all-copies",
+        envvar="COUCHDISCOVER_ALL_COPIES",
+        rich_help_panel=COPIES,
+        help="Compare all shard copies. Otherwise, with many databases, only a sample is read",
+    ),
+]
+StartAlone = Annotated[
+    bool,
+    Option(
+        "--start-alone",
+        envvar="COUCHDISCOVER_START_ALONE",
+        rich_help_panel=FORMING,
+        help="Let an empty pod start although unavailable pods could have a cluster",
+    ),
+]
 ViaOption = Annotated[
     Via,
     Option(
@@ -170,6 +189,7 @@ def run(
     scope: ScopeOption = Scope.AUTO,
     cluster_state: State = ClusterState.AUTO,
     allow_one_copy: AllowOneCopy = False,
+    start_alone: StartAlone = False,
     sync_settings: SyncSettingsFlag = True,
     sync_settings_from: SyncSettingsFrom = None,
     wait_for_copies: Annotated[
@@ -177,16 +197,17 @@ def run(
         Option(
             "--wait-for-copies/--no-wait-for-copies",
             envvar="COUCHDISCOVER_WAIT_FOR_COPIES",
-            rich_help_panel=LOST,
-            help="Wait until CouchDB has copied the data to the new volume",
+            rich_help_panel=COPIES,
+            help="Wait until a restarted node or a new volume has the data of the other nodes",
         ),
     ] = True,
+    all_copies: AllCopies = False,
     accept_data_loss: Annotated[
         bool,
         Option(
             "--accept-data-loss",
-            rich_help_panel=LOST,
-            help="Accept that documents were lost with a volume, and stop the warning about it",
+            rich_help_panel=COPIES,
+            help="Accept that documents were lost with a volume, so that commands succeed again",
         ),
     ] = False,
 ) -> int:
@@ -206,6 +227,8 @@ def run(
         sync_settings=sync_settings,
         sync_settings_from=sync_settings_from,
         wait_for_copies=wait_for_copies,
+        all_copies=all_copies,
+        start_alone=start_alone,
         accept_data_loss=accept_data_loss,
     )
     return _execute(CommandName.RUN, common, settings)
@@ -243,6 +266,17 @@ def plan(
 @_command
 def check(
     common: Common,
+    purpose: Annotated[
+        Purpose,
+        Option(
+            "--for",
+            envvar="COUCHDISCOVER_FOR",
+            case_sensitive=False,
+            metavar="PURPOSE",
+            help="`healthy`: stopping a node loses nothing that has several copies. `serving`: "
+            "applications can use the system databases and those of --ensure-db",
+        ),
+    ] = Purpose.HEALTHY,
     wait: Annotated[
         bool, Option("--wait", help="Wait until the cluster is ready, or until the timeout")
     ] = False,
@@ -256,6 +290,7 @@ def check(
     timeout: Timeout = TIMEOUT,
     ensure_db: EnsureDb = None,
     allow_one_copy: AllowOneCopy = False,
+    all_copies: AllCopies = False,
     via: ViaOption = Via.DIRECT,
 ) -> int:
     """Check the cluster and list its problems.
@@ -263,10 +298,14 @@ def check(
     Exits with 0 if the cluster is ready. Otherwise the exit code depends on the problem. Nothing is
     written, except by --write-test.
     """
+    if all_copies and (purpose is Purpose.SERVING or via is Via.API_PROXY):
+        raise typer.BadParameter("--all-copies does not work with --for serving or api-proxy.")
     settings = replace(
         common.settings,
         scope=Scope.STATEFULSET,
         sync_settings=False,
+        purpose=purpose,
+        all_copies=all_copies,
         wait=wait,
         write_test=write_test,
         timeout=timeout,

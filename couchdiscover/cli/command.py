@@ -36,7 +36,7 @@ def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime
         gc.enable()
         session = Session(settings, runtime, history, redactor)
         with closing(session.progress):
-            ending = Ending.of_success(command(session), history.warnings)
+            ending = Ending.of_success(command(session), history)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too
         ending = Ending.of_failure(error)
     return end(history, ending, runtime.clock.now() - started, outputs, redactor)

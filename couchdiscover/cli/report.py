@@ -1,6 +1,6 @@
 """Makes the report from what a run has seen and done."""
 
-from collections.abc import Callable, Sized
+from collections.abc import Callable
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ from couchdiscover.cluster.problems import SEVERITIES, FoundProblem
 from couchdiscover.engine.history import History
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError, Interrupted
-from couchdiscover.output.listing import counted, join_names
+from couchdiscover.output.listing import LONGEST, counted, first_of, join_names, shorten
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.report import NodeReport, ProblemReport, Report, StepReport, docs_url
 from couchdiscover.settings import CommandName
@@ -31,10 +31,25 @@ class Ending(Struct, frozen=True):
     reason: str | None = None
 
     @classmethod
-    def of_success(cls, message: str, warnings: Sized) -> "Ending":
-        """Returns the ending of a command that has succeeded. Its message counts the warnings."""
-        note = f" {counted(len(warnings), 'warning')}." if len(warnings) else ""
-        return cls("done", 0, message + note)
+    def of_success(cls, message: str, history: History) -> "Ending":
+        """Returns the ending of a command that has succeeded. Its message says what was verified,
+        what was not checked, and how many warnings there are. These limits are never cut off."""
+
+        def limits(shown: int) -> str:
+            text = ""
+            if history.verified:
+                text += f" Verified: {' and '.join(history.verified)}."
+            if history.not_checked:
+                text += f" Not checked: {first_of(history.not_checked, '; ', shown=shown)}."
+            if history.warnings:
+                text += f" {counted(len(history.warnings), 'warning')}."
+            return text
+
+        line = shorten(lambda shown: message + limits(shown))
+        if len(line) > LONGEST:
+            LOGGER.info(line)
+            line = f"{message[: LONGEST - len(limits(1)) - 4]} ...{limits(1)}"
+        return cls("done", 0, line)
 
     @classmethod
     def of_failure(cls, error: BaseException) -> "Ending":
@@ -76,6 +91,8 @@ def make_report(
         conditions=[
             replace(condition, message=clean(condition.message)) for condition in conditions
         ],
+        verified=[] if ending.exit_code else history.verified,
+        not_checked=history.not_checked,
         warnings=[clean(warning) for warning in history.warnings],
         elapsed_seconds=round(elapsed_seconds, 3),
         problems=[_problem(problem, clean) for problem in history.problems] if is_check else None,

@@ -40,6 +40,26 @@ class Comparison(Struct):
     _update_goals: Seqs = field(default_factory=dict)
     _purge_goals: Seqs = field(default_factory=dict)
     _verified: set[Transfer] = field(default_factory=set)
+    _reached: Seqs = field(default_factory=dict)
+    """How far the checkpoints have come."""
+    _compared: dict[Transfer, "_Compared"] = field(default_factory=dict)
+
+    @property
+    def progress(self) -> int:
+        """A number that grows whenever a target is known to have more of its source's changes."""
+        compared = sum(position.seq for position in self._compared.values())
+        return len(self._verified) + sum(self._reached.values()) + compared
+
+    def forget(self, node: str) -> None:
+        """Forgets all transfers from and to a node, because it has another volume."""
+
+        def concerns(transfer: Transfer) -> bool:
+            return node in (transfer.source.node, transfer.target.node)
+
+        self._verified.difference_update([*filter(concerns, self._verified)])
+        for known in (self._update_goals, self._purge_goals, self._reached, self._compared):
+            for transfer in [*filter(concerns, known)]:
+                del known[transfer]
 
     def is_verified(self, transfer: Transfer) -> bool:
         """Whether a comparison has shown that the target has everything."""
@@ -58,7 +78,8 @@ class Comparison(Struct):
 
         CouchDB writes to all copies, and replicates between them 5 s later. After a split, it
         writes no checkpoints before the next change. So revisions are compared, too, if few are
-        left, or if the target could have all of them. Without ``all_pages``, at most ``PAGES``.
+        left, or if the target could have all of them. Without ``all_pages``, at most ``PAGES``:
+        the next call continues there.
         """
         readings = readers.ask_copies(
             {copy for transfer in transfers for copy in transfer},
@@ -66,7 +87,9 @@ class Comparison(Struct):
         ).values
         behind = self.judge(transfers, readings)
         left = {
-            transfer: seq for transfer, seq in behind.items() if _is_near(readings, transfer, seq)
+            transfer: max(seq, self._compared_seq(transfer, readings))
+            for transfer, seq in behind.items()
+            if _is_near(readings, transfer, seq)
         }
         for _ in count() if all_pages else range(PAGES):
             if not left:
@@ -100,7 +123,13 @@ class Comparison(Struct):
                 self._verified.add(transfer)
             else:
                 behind[transfer] = seq
+                self._reached[transfer] = max(seq, self._reached.get(transfer, 0))
         return behind
+
+    def _compared_seq(self, transfer: Transfer, readings: Readings) -> int:
+        """Returns up to which sequence the revisions of these very files were found equal."""
+        known = self._compared.get(transfer)
+        return known.seq if known and known.uuids == _uuids(transfer, readings) else 0
 
     def _compare_revisions(self, readers: Readers, behind: Seqs, readings: Readings) -> Seqs:
         """Compares the next revisions after a source's sequence. Returns where more are left."""
@@ -130,7 +159,19 @@ class Comparison(Struct):
                 self._verified.add(transfer)
             elif has_page:
                 left[transfer] = page.last_seq
+                self._compared[transfer] = _Compared(_uuids(transfer, readings), page.last_seq)
         return left
+
+
+class _Compared(NamedTuple):
+    """The target has the source's revisions up to ``seq``. ``uuids`` identify the two files."""
+
+    uuids: tuple[str, ...]
+    seq: int
+
+
+def _uuids(transfer: Transfer, readings: Readings) -> tuple[str, ...]:
+    return tuple(info.uuid for copy in transfer if (info := readings[copy].info))
 
 
 class _Start(NamedTuple):

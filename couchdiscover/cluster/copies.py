@@ -23,13 +23,24 @@ class CopyState(Enum):
     """What is known about a copy that was in doubt."""
 
     COMPLETE = auto()
-    """It has everything that the other copies had when they were first read."""
+    """It has everything that the other copies had when they were first read
+    (``file_settings.py``)."""
     INCOMPLETE = auto()
-    """It could lack documents that an available node has."""
+    """It could lack documents or settings that an available node has."""
     NOT_CHECKED = auto()
     """The nodes with the other copies are unavailable."""
     LOST = auto()
     """Its volume was lost, and no complete copy is left."""
+
+
+class Tally(Struct, frozen=True):
+    """How many copies on the nodes of a run are verified, and how many are not checked."""
+
+    verified: int = 0
+    unread: int = 0
+    """The search has not come to them."""
+    unmatched: int = 0
+    """The nodes with the other copies are unavailable."""
 
 
 class Copies(Struct, frozen=True, dict=True):
@@ -44,6 +55,18 @@ class Copies(Struct, frozen=True, dict=True):
     says whether the copies that the shard map names had other documents."""
     doubtful: frozenset[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
+    refilled: frozenset[Copy] = frozenset()
+    """Copies whose files are new, because the former ones were lost or missing."""
+    lack_settings: frozenset[Copy] = frozenset()
+    """Refilled copies that this observation has found to lack settings."""
+    unequal_security: frozenset[str] = frozenset()
+    """Databases whose copies have different security objects."""
+    tally: Tally | None = Tally()
+    """None if the copies cannot be read at all, as through the API server's proxy."""
+    progress: int = 0
+    """A number that grows whenever a copy in doubt gets nearer to being verified."""
+    stalls: int = 0
+    """How often it has not grown for a while."""
 
     def files_on(self, node: str, *states: CopyState) -> list[ShardFile]:
         """Returns the files of a node that are in one of these states."""

@@ -23,6 +23,7 @@ from couchdiscover.cluster.volumes import (
     duplicated_volumes,
     former_names_of,
     incomplete_databases,
+    lost_volumes,
     pods_by_old_name,
     retired_names,
     unmapped_databases,
@@ -459,6 +460,50 @@ def copies_incomplete(observation: Observation) -> Subjects:
         for node in observation.nodes
         if (files := observation.copies.files_on(node.name, *states))
     }
+
+
+def how_to_refill(observation: Observation) -> str:
+    """Returns the command that finds the incomplete copies which this run has found."""
+    return f"`couchdiscover run{' --all-copies' if observation.policy.all_copies else ''}`"
+
+
+def documents_lost(observation: Observation) -> Subjects:
+    """Databases that have lost the last complete copy of a range, unless the user accepts that."""
+    return {} if observation.policy.accept_data_loss else without_details(observation.copies.lost)
+
+
+def volume_unverified(observation: Observation) -> Subjects:
+    """Pods with a new volume whose copies are complete, which only ``run`` can record."""
+    states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED, CopyState.LOST
+    lost = lost_volumes(observation).keys() & observation.named.keys()
+    return _pods_where(
+        observation,
+        lambda node: node.name in lost and not observation.copies.files_on(node.name, *states),
+    )
+
+
+def copies_unavailable(observation: Observation) -> Subjects:
+    """Databases with several copies of each range, which depend on one node or are closed, because
+    members without a pod do not answer."""
+    if not (stale := members_stale(observation).keys()):
+        return {}
+    return without_details(
+        database
+        for database, shard_map in observation.maps.items()
+        if shard_map.count_copies(observation.listed - stale)
+        < min(2, shard_map.count_copies(observation.listed))
+    )
+
+
+def copies_single(observation: Observation) -> Subjects:
+    """Databases with a range of which only one member has a copy."""
+    if observation.policy.allow_one_copy:
+        return {}
+    return without_details(
+        database
+        for database, shard_map in observation.maps.items()
+        if shard_map.count_copies(observation.listed) == 1
+    )
 
 
 def nodes_empty(observation: Observation) -> Subjects:

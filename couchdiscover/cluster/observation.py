@@ -57,7 +57,9 @@ class Memory(Struct, frozen=True):
     added: frozenset[str] = frozenset()
     """The pods that this run has added, and those to which it has added them."""
     has_finished_cluster: bool = False
-    has_synced_shards: bool = False
+    synced_after_stalls: int | None = None
+    """``Copies.stalls`` when CouchDB was last told to refill copies, None if it never was."""
+    has_copied_settings: bool = False
     doubts: tuple[str, ...] = ()
     """What the previous observation has shown, and this one must confirm."""
 
@@ -349,5 +351,5 @@ def describe_cluster(observation: Observation) -> str:
     if not topology.expected:
         return f"StatefulSet {topology.statefulset} is scaled to 0, so no node is expected."
     if observation.expects_several:
-        return f"The cluster is ready: {len(observation.nodes)} nodes, each verified."
+        return "The cluster is ready."
     return f"The cluster is ready: 1 node, the only one of StatefulSet {topology.statefulset}."

@@ -11,6 +11,7 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.checksums import reads_only_md5
 from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.connectivity import Connector
+from couchdiscover.cluster.copies import Copies
 from couchdiscover.cluster.identity import uuid_seems_generated
 from couchdiscover.cluster.join_conflicts import find_join_conflicts
 from couchdiscover.cluster.logins import LOGIN_TRIES, Logins, explain_refusal
@@ -78,7 +79,7 @@ class Observer(Struct):
         )
         observation = find_join_conflicts(Readers(observation, self.pool))
         if self.pool.access.proxied:  # the proxy cannot pass the path of a shard file on
-            return observation
+            return replace(observation, copies=Copies(tally=None))
         copies = self.copies.read(Readers(observation, self.pool), depth)
         return replace(observation, copies=copies)
 

@@ -34,7 +34,7 @@ class Role(Enum):
     """The same in a pod, which must be able to start."""
     CHECK = auto()
     WAIT = auto()
-    """``check --wait``, for which applications wait. Moves wait for the same."""
+    """``check --wait``. Moves wait for the same."""
     ADOPT = auto()
 
 
@@ -111,9 +111,10 @@ FAILS = Effects(run=Effect.ERROR, pod=Effect.WARNING, check=Effect.ERROR, wait=E
 FAILS_WITH_ADOPT = replace(FAILS, adopt=Effect.ERROR)
 """The same, and ``adopt`` cannot fix it."""
 FAILS_EXCEPT_WAIT = replace(FAILS, wait=Effect.WARNING)
-"""The same as ``FAILS``, but all reads are right, so applications need not wait."""
+"""The same as ``FAILS``, but no data is at risk, so nothing needs to wait."""
 FAILS_CHECK = Effects(check=Effect.ERROR, wait=Effect.ERROR)
 WARNS = _everywhere(Effect.WARNING)
+WARNS_CHECK = Effects(check=Effect.WARNING, wait=Effect.WARNING)
 INFORMS = Effects(run=Effect.WARNING, pod=Effect.WARNING, check=Effect.INFO, wait=Effect.INFO)
 INFORMS_CHECK = Effects(check=Effect.INFO, wait=Effect.INFO)
 
@@ -447,9 +448,17 @@ PROBLEMS = (
     Problem(
         "copies_incomplete",
         finders.copies_incomplete,
-        "Shard copies are not verified as complete: {}. Run `couchdiscover run` to refill them. "
-        "Stop no other node until then.",
+        "Shard copies are not verified as complete: {}. Run {fix} to refill them. Stop no other "
+        "node until then.",
         FAILS,
+        fix=finders.how_to_refill,
+    ),
+    Problem(
+        "copies_unavailable",
+        finders.copies_unavailable,
+        "Databases have at most one running copy of a range: {}. Start the members that have the "
+        "other copies, then drain them. Stop no other node until then.",
+        FAILS_CHECK,
     ),
     Problem(
         "volume_duplicated",
@@ -513,10 +522,38 @@ PROBLEMS = (
     ),
     Problem(
         "shards_lost",
-        lambda observation: without_details(observation.copies.lost),
+        finders.documents_lost,
         "The last complete copies of a shard range were lost with their volumes: {}. Restore a "
         "backup, or accept the loss with `couchdiscover run --accept-data-loss`.",
+        replace(FAILS, adopt=Effect.WARNING),
+    ),
+    Problem(
+        "shards_lost",
+        lambda observation: without_details(observation.copies.lost),
+        "The loss of documents is accepted in these databases: {}.",
+        Effects(run=Effect.WARNING, pod=Effect.WARNING),
+    ),
+    Problem(
+        "security_differs",
+        lambda observation: without_details(observation.copies.unequal_security),
+        "The copies of databases have different permissions: {}. The node that a client reaches "
+        "decides about its access. Send the right permissions to `PUT /DATABASE/_security`.",
         WARNS,
+    ),
+    Problem(
+        "volume_unverified",
+        finders.volume_unverified,
+        "Pods have new volumes with complete copies, but `run` has not recorded this: {}. Run "
+        "`couchdiscover run` before you replace another volume.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        "copies_single",
+        finders.copies_single,
+        "Databases have only one copy of a range: {}. They are closed while its node is down, and "
+        "lost with its volume. Add copies with `couchdiscover rebalance`, or use "
+        "`--allow-one-copy`.",
+        WARNS_CHECK,
     ),
     Problem(
         "versions_differ",
@@ -608,7 +645,7 @@ PROBLEMS = (
         lambda observation: observation.splits or {},
         "CouchDB has not finished splitting the shards of databases: {}. If a job has stopped or "
         "failed, resume or delete it in /_reshard/jobs.",
-        Effects(check=Effect.WARNING, wait=Effect.WARNING),
+        WARNS_CHECK,
     ),
     Problem(
         "files_obsolete",

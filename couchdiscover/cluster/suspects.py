@@ -1,5 +1,6 @@
-"""Searches for shard copies that could be incomplete, and watches them until they are verified."""
+"""Watches shard copies that could be incomplete, until they are verified."""
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from itertools import permutations, starmap
@@ -7,119 +8,137 @@ from itertools import permutations, starmap
 from msgspec import Struct, field
 
 from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.comparison import Comparison, read_copy
-from couchdiscover.cluster.copies import (
-    Copies,
-    CopyState,
-    Reading,
-    Readings,
-    knows_later_state,
-    spread_sample,
-)
-from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.comparison import Comparison
+from couchdiscover.cluster.copies import Copies, CopyState, Readings, Tally
+from couchdiscover.cluster.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.search import SAMPLE, SEARCH_SECONDS, Findings, Limit, Search
 from couchdiscover.cluster.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.cluster.volumes import lost_volumes
-from couchdiscover.couch.shards import Copy, Transfer, count_copies
-from couchdiscover.output.log import LOGGER
+from couchdiscover.couch.shards import Copy, NodeNames, Transfer, count_copies
+from couchdiscover.net.workers import batches
 
-TRANSFERS = 500
-"""The highest number of pairs of copies that one observation compares."""
-
-SAMPLE = 100
-"""If there are more files than this, the search reads only some of them."""
+WATCHED = 250
+"""The highest number of copies that one observation compares with their sources."""
 
 UNNAMED_SAMPLE = 500
-"""The same for files that no shard map names. ``rebalance`` can leave thousands."""
+"""The highest number of files that no shard map names in a sample. ``rebalance`` can leave
+thousands."""
+
+SHORTEST_SEARCH = 1.0
+"""Seconds that a search may take even if the deadline is near."""
+
+STALL_SECONDS = 15.0
+"""Seconds without progress after which a push counts as lost. CouchDB does not repeat it: a
+restarted node once got nothing for 170 s (src/mem3/src/mem3_sync_event.erl, ``wait_for_rexi``)."""
 
 
 class Depth(Enum):
-    """How much a command reads beyond the questions that every node gets."""
+    """How much a command reads beyond the questions that every node gets. Each depth includes the
+    copies on lost volumes, and those whose files are missing."""
 
     QUICK = auto()
-    """Copies on volumes that could be other ones than before, and a sample of unnamed files."""
+    """A sample of the copies on volumes without a marker, and a sample of unnamed files."""
+    CATCH_UP = auto()
+    """The copies on the nodes of this run, for ``SEARCH_SECONDS``, and a sample of unnamed
+    files."""
     THOROUGH = auto()
-    """A sample of the copies on all nodes, all unnamed files, zones, drains and shard splits."""
+    """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
+    drains and shard splits."""
+
+
+class _Stalls(Struct):
+    """Counts how often the incomplete copies have stopped to advance."""
+
+    count: int = 0
+    _progress: int = -1
+    _since: float = math.inf
+
+    def note(self, progress: int, now: float) -> None:
+        if progress != self._progress:
+            self._progress, self._since = progress, now
+        elif now - self._since >= STALL_SECONDS:
+            self.count, self._since = self.count + 1, now
 
 
 class CopyWatch(Struct):
     """What a run knows about copies that could be incomplete, from all its observations."""
 
+    _search: Search = field(default_factory=Search)
     _comparison: Comparison = field(default_factory=Comparison)
-    _suspects: set[Copy] = field(default_factory=set)
-    _searched: set[str] = field(default_factory=set)
-    _older: frozenset[str] = frozenset()
+    _suspects: dict[Copy, None] = field(default_factory=dict)
+    """In the order in which they are compared next."""
+    _refilled: set[Copy] = field(default_factory=set)
+    _settled: set[Copy] = field(default_factory=set)
+    """The refilled copies whose settings are verified."""
+    _volumes: dict[str, str] = field(default_factory=dict)
+    _older: set[str] = field(default_factory=set)
+    _unequal_security: set[str] = field(default_factory=set)
     _unnamed: UnnamedFiles = UnnamedFiles()
+    _stalls: _Stalls = field(default_factory=_Stalls)
 
     def read(self, readers: Readers, depth: Depth) -> Copies:
         """Searches the copies of finished members for evidence that they are incomplete, and
-        verifies those. It searches each node once."""
-        observation, is_thorough = readers.observation, depth is Depth.THOROUGH
-        to_search = set[str]()
-        for node in _finished_members(observation):
-            named = observation.named.get(node.name, set())
-            doubtful = named if node.name in lost_volumes(observation) else named - node.files
-            self._suspects.update(Copy(node.name, file) for file in doubtful)
-            is_marked = node.marker is not None and node.marker.node == node.name
-            if is_thorough or (not is_marked and node.name in observation.prior):
-                to_search.add(node.name)
-        if to_search - self._searched:
-            self._search(readers, to_search, SAMPLE, suspect_if_behind=is_thorough)
-        return self._verify(readers, None if is_thorough else UNNAMED_SAMPLE)
+        verifies those. The search begins again if more nodes answer."""
+        observation = readers.observation
+        self._forget_replaced_volumes(observation)
+        self._suspect_new_files(observation)
+        names, search = _nodes_to_search(observation, depth), self._search
+        if names - search.names or (names and observation.names - search.available):
+            self._search = Search(names, observation.names, _limit(readers, depth))
+        for findings in self._search.advance(readers, _search_seconds(readers)):
+            self._suspect(findings, if_behind=depth is not Depth.QUICK)
+            if depth is Depth.THOROUGH:
+                databases = {file.database for file in findings.files}
+                self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
+        return self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
 
     def read_all(self, readers: Readers) -> Copies:
         """Like ``read``, but searches all copies of all nodes, and all unnamed files."""
-        self._search(readers, readers.observation.names, None, suspect_if_behind=False)
+        names = readers.observation.names
+        self._search = Search(names, names)
+        for findings in self._search.advance(readers, math.inf):
+            self._suspect(findings, if_behind=False)
         return self._verify(readers, None)
 
     def expect_equal(self, copies: Collection[Copy], readings: Readings) -> None:
         """Watches copies of one range until each has what the others have in these readings."""
-        self._suspects.update(copies)
+        self._suspects |= dict.fromkeys(copies)
         self._comparison.judge(starmap(Transfer, permutations(copies, 2)), readings)
 
     def expect_purges(self, transfer: Transfer, seq: int) -> None:
         """Verifies a target only after the source has replicated its purges up to ``seq``."""
         self._comparison.expect_purges(transfer, seq)
 
-    def _search(
-        self,
-        readers: Readers,
-        names: Collection[str],
-        sample: int | None,
-        *,
-        suspect_if_behind: bool,
-    ) -> None:
-        """Finds copies on these nodes that are empty although others are not, that cannot be read,
-        or that are older than their peers remember. It reads at most ``sample`` files, or all."""
-        observation = readers.observation
-        all_files = sorted({file for name in names for file in observation.named.get(name, ())})
-        files = spread_sample(all_files, sample)
-        if len(files) < len(all_files):
-            LOGGER.info(f"Reading a sample of {len(files)} of {len(all_files):,} shard ranges")
-        copies = dict.fromkeys(copy for file in files for copy in observation.copies_near(file))
-        answers = readers.ask_copies(copies, read_copy)
-        readings = answers.values
-        transfers = [
-            Transfer(source, target)
-            for target in copies
-            for source in observation.copies_near(target.file)
-            if source.node != target.node
-        ]
-        witnesses = dict[Copy, list[Reading]]()
-        for source, target in transfers:
-            own, peer = readings.get(target), readings.get(source)
-            if target.node not in names or own is None or own.info is None or peer is None:
-                continue
-            if own.is_blank and not peer.is_blank:
-                self._suspects.add(target)
-            if source.file == target.file and knows_later_state(peer, own.info):
-                witnesses.setdefault(target, []).append(peer)
-        self._older |= _still_older(readers, witnesses)
-        if suspect_if_behind:
-            behind = self._comparison.judge(transfers, readings)
-            self._suspects.update(transfer.target for transfer in behind)
-        self._suspects.update(copy for copy in answers.failures if copy.node in observation.names)
-        self._searched.update(names)
+    # --- finding suspects ---
+
+    def _forget_replaced_volumes(self, observation: Observation) -> None:
+        """What was verified on a volume says nothing about its successor."""
+        for node in observation.nodes:
+            if self._volumes.get(node.name, node.uuid) != node.uuid:
+                self._comparison.forget(node.name)
+                self._settled = {copy for copy in self._settled if copy.node != node.name}
+                self._search = Search()
+            self._volumes[node.name] = node.uuid
+
+    def _suspect_new_files(self, observation: Observation) -> None:
+        """Suspects the copies on lost volumes, and those without a file. CouchDB refills them."""
+        members = _finished_members(observation)
+        for node in (node for node in observation.nodes if node.name in members):
+            named = observation.named.get(node.name, set())
+            files = named if node.name in lost_volumes(observation) else named - node.files
+            copies = [Copy(node.name, file) for file in sorted(files)]
+            self._refilled.update(copies)
+            self._suspects |= dict.fromkeys(copies)
+
+    def _suspect(self, findings: Findings, *, if_behind: bool) -> None:
+        self._older.update(findings.older)
+        self._suspects |= dict.fromkeys(findings.doubtful)
+        if if_behind:
+            self._comparison.judge(findings.behind, findings.readings)  # this sets their goals
+            self._suspects |= dict.fromkeys(transfer.target for transfer in findings.behind)
+
+    # --- verifying them ---
 
     def _verify(self, readers: Readers, unnamed_sample: int | None) -> Copies:
         """Reads the unnamed files, and compares the suspects with their sources."""
@@ -127,51 +146,133 @@ class CopyWatch(Struct):
         self._unnamed = read_unnamed_files(readers, comparison, self._unnamed, unnamed_sample)
         suspects = [
             copy
-            for copy in sorted(self._suspects)
+            for copy in self._suspects
             if copy.node in observation.names and copy.file in observation.named.get(copy.node, ())
         ]
-        transfers = [
-            Transfer(source, copy)
-            for copy in suspects
-            for source in _sources_of(observation, copy)
-            if source.node in observation.names
-            and not comparison.is_verified(Transfer(source, copy))
-        ]
-        comparison.compare(readers, transfers[:TRANSFERS])
-        unverified = {
-            transfer.target for transfer in transfers if not comparison.is_verified(transfer)
-        }
-        states = {
-            copy: CopyState.INCOMPLETE if copy in unverified else _judge_rest(observation, copy)
-            for copy in suspects
-        }
-        return Copies(states, self._older, self._unnamed.unshared, self._unnamed.doubtful)
+        watched = self._take_turn(observation, suspects)
+        comparison.compare(readers, [t for copy in watched for t in self._left(observation, copy)])
+        lack_settings = self._compare_settings(readers, watched)
+        self._unequal_security = find_unequal_security(
+            readers, self._unequal_security, self._refilled - self._settled
+        )
+        states = {copy: self._judge(observation, copy) for copy in sorted(suspects)}
+        progress = comparison.progress + len(self._settled)
+        self._stalls.note(progress, readers.pool.runtime.clock.now())
+        return Copies(
+            states,
+            older=frozenset(self._older),
+            unshared=self._unnamed.unshared,
+            doubtful=self._unnamed.doubtful,
+            refilled=frozenset(self._refilled),
+            lack_settings=lack_settings,
+            unequal_security=frozenset(self._unequal_security),
+            tally=self._count(observation, states),
+            progress=progress,
+            stalls=self._stalls.count,
+        )
+
+    def _take_turn(self, observation: Observation, suspects: Iterable[Copy]) -> list[Copy]:
+        """Returns the copies to compare now, and puts them last: CouchDB fills copies in an order
+        of its own. Those of this run's nodes come first."""
+        own = {node.name for node in observation.target_nodes}
+        left = [copy for copy in suspects if self._judge(observation, copy) is CopyState.INCOMPLETE]
+        watched = sorted(left, key=lambda copy: copy.node not in own)[:WATCHED]
+        for copy in watched:
+            self._suspects[copy] = self._suspects.pop(copy)
+        return watched
+
+    def _left(self, observation: Observation, copy: Copy) -> list[Transfer]:
+        """Returns the transfers to a copy that are not verified, from the available nodes."""
+        transfers = (Transfer(source, copy) for source in _available_sources(observation, copy))
+        return [transfer for transfer in transfers if not self._comparison.is_verified(transfer)]
+
+    def _lacks_settings(self, observation: Observation, copy: Copy) -> bool:
+        """Whether a refilled copy has a file whose settings are not verified."""
+        if copy not in self._refilled or copy in self._settled:
+            return False
+        return any(node.name == copy.node and copy.file in node.files for node in observation.nodes)
+
+    def _compare_settings(self, readers: Readers, copies: Sequence[Copy]) -> frozenset[Copy]:
+        """Verifies the settings of refilled copies. Returns those that certainly lack some."""
+        lacking = set[Copy]()
+        unsettled = [copy for copy in copies if self._lacks_settings(readers.observation, copy)]
+        for batch in batches(unsettled, BATCH):
+            for copy, refill in read_refills(readers, batch, self._refilled).items():
+                (self._settled if refill.is_done else lacking).add(copy)
+                if refill.is_disputed:
+                    self._unequal_security.add(copy.file.database)
+        return frozenset(lacking)
+
+    def _judge(self, observation: Observation, copy: Copy) -> CopyState:
+        if self._lacks_settings(observation, copy) or self._left(observation, copy):
+            return CopyState.INCOMPLETE
+        return _judge_rest(observation, copy)
+
+    def _count(self, observation: Observation, states: Mapping[Copy, CopyState]) -> Tally:
+        """Counts the copies on the nodes that the search concerns."""
+        search, verified, unread, unmatched = self._search, 0, 0, 0
+        for name in search.names & observation.names:
+            for file in observation.named.get(name, ()):
+                copy = Copy(name, file)
+                if copy in states:
+                    verified += states[copy] is CopyState.COMPLETE
+                    unmatched += states[copy] is CopyState.NOT_CHECKED
+                elif not search.has_read(copy):
+                    unread += 1
+                elif _judge_rest(observation, copy) is CopyState.NOT_CHECKED:
+                    unmatched += 1
+                else:
+                    verified += 1
+        return Tally(verified, unread, unmatched)
 
 
-def _finished_members(observation: Observation) -> list[Node]:
-    return [
-        node
+def _finished_members(observation: Observation) -> NodeNames:
+    return frozenset(
+        node.name
         for cluster in observation.clusters
         if cluster.finished and len(cluster.names) > 1
         for node in cluster.nodes
-    ]
+    )
 
 
-def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) -> set[str]:
-    """Reads copies again whose peers know a later state, since a client could have written between
-    two answers. Returns the databases of those that are still older."""
-    return {
-        copy.file.database
-        for copy, reading in readers.ask_copies(witnesses, read_copy).values.items()
-        if reading.info and any(knows_later_state(peer, reading.info) for peer in witnesses[copy])
-    }
+def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:
+    nodes = observation.target_nodes
+    if depth is Depth.QUICK:
+        nodes = tuple(
+            node
+            for node in nodes
+            if node.name in observation.prior
+            and not (node.marker and node.marker.node == node.name)
+        )
+    return _finished_members(observation) & {node.name for node in nodes}
 
 
-def _sources_of(observation: Observation, copy: Copy) -> list[Copy]:
-    """Returns the copies that can fill this one: those on other nodes that kept their volumes."""
+def _limit(readers: Readers, depth: Depth) -> Limit:
+    if readers.observation.policy.all_copies:
+        return Limit()
+    return Limit(seconds=_search_seconds(readers)) if depth is Depth.CATCH_UP else Limit(SAMPLE)
+
+
+def _search_seconds(readers: Readers) -> float:
+    """Returns how long an observation may search. Most of the run's time is for the rest."""
+    deadline = readers.pool.deadline
+    if not deadline.allows_waiting:
+        return SEARCH_SECONDS
+    return max(SHORTEST_SEARCH, min(SEARCH_SECONDS, deadline.seconds_left / 4))
+
+
+def _available_sources(observation: Observation, copy: Copy) -> list[Copy]:
+    """Returns the copies on other available nodes that could have documents for this one. Clients
+    also write to a new volume, but not before it has the file."""
     lost = lost_volumes(observation)
-    near = observation.copies_near(copy.file)
-    return [other for other in near if other.node != copy.node and other.node not in lost]
+    files = {node.name: node.files for node in observation.nodes}
+    return [
+        other
+        for other in observation.copies_near(copy.file)
+        if other.node != copy.node
+        and other.node in files
+        and (other.node not in lost or other.file in files[other.node])
+    ]
 
 
 def _judge_rest(observation: Observation, copy: Copy) -> CopyState:
@@ -180,11 +281,11 @@ def _judge_rest(observation: Observation, copy: Copy) -> CopyState:
     def cover(sources: Iterable[Copy]) -> bool:
         return count_copies(tuple(source.file.range for source in sources), copy.file.range) > 0
 
-    sources = _sources_of(observation, copy)
-    if cover(sources):
-        available = [source for source in sources if source.node in observation.names]
+    lost, near = lost_volumes(observation), observation.copies_near(copy.file)
+    kept = [other for other in near if other.node != copy.node and other.node not in lost]
+    if cover(kept):
+        available = [source for source in kept if source.node in observation.names]
         return CopyState.COMPLETE if cover(available) else CopyState.NOT_CHECKED
-    last_seen = lost_volumes(observation).get(copy.node)
-    if last_seen is not None and not copy.file.made_after(last_seen):
+    if copy.node in lost and not copy.file.made_after(lost[copy.node]):
         return CopyState.LOST
     return CopyState.COMPLETE  # it is the only copy

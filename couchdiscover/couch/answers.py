@@ -26,6 +26,10 @@ SYNC_DOCUMENTS = (CHANGES_CHECKPOINT, PURGES_CHECKPOINT)
 """The prefixes of the checkpoints of CouchDB's internal replication (CouchDB's source,
 src/mem3/src/mem3_rep.erl)."""
 
+OWN_LOCAL_DOCUMENTS = (CHANGES_CHECKPOINT, "_local/purge-")
+"""The prefixes of local documents that describe one file only: these checkpoints, and those of its
+indexes (src/couch/src/couch_db_split.erl)."""
+
 Document = dict[str, Any]
 """The content of a document."""
 
@@ -339,6 +343,12 @@ def checkpoint_of(name: str, document: Document | None) -> Checkpoint | None:
         return None
     reached = max((entry.target_seq for entry in _entries(document)), default=0)
     return Checkpoint(seq, reached, plain(document.get("_rev", ""), 64))
+
+
+def local_revision(document: Document) -> int:
+    """Returns the number in a local document's revision, such as 7 for "0-7". 0 if it has none."""
+    number = str(document.get("_rev")).rpartition("-")[2]
+    return int(number) if number.isascii() and number.isdigit() else 0
 
 
 @cache

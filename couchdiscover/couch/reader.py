@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 from msgspec import Struct, field
 
 from couchdiscover.couch.answers import (
-    SYNC_DOCUMENTS,
+    OWN_LOCAL_DOCUMENTS,
     ActiveTask,
     Changes,
     Document,
@@ -102,7 +102,7 @@ class FileSettings(Struct, frozen=True):
     revisions, and local documents by id, such as the checkpoints of clients."""
 
     security: object
-    revs_limit: object
+    revs_limit: int
     local_documents: Mapping[str, Document]
 
 
@@ -223,10 +223,14 @@ class NodeReader:
     def rows_of(self, database: str) -> Iterator[Row]:
         """Yields the documents at a database's path with their conflicts, except design documents.
         Some come twice."""
-        query = {"include_docs": "true", "conflicts": "true", "limit": PAGE}
+        rows = self._pages(f"{database}/_all_docs", include_docs="true", conflicts="true")
+        return (row for row in rows if not row.id.startswith("_design/"))
+
+    def _pages(self, path: str, **query: str) -> Iterator[Row]:
+        query["limit"] = str(PAGE)
         while True:
-            rows = self._read(f"{database}/_all_docs?{urlencode(query)}", Rows).rows
-            yield from (row for row in rows if not row.id.startswith("_design/"))
+            rows = self._read(f"{path}?{urlencode(query)}", Rows).rows
+            yield from rows
             if len(rows) < PAGE:
                 return
             # Without "skip": the last document could be deleted now, and the next one be skipped.
@@ -319,18 +323,22 @@ class NodeReader:
     def file_settings(self, file: ShardFile) -> FileSettings:
         """Returns the settings of a file on this node."""
         return FileSettings(
-            self._read(f"{path_of(file)}/_security", object),
-            self._read(f"{path_of(file)}/_revs_limit", object),
+            self.file_security(file),
+            self._read(f"{path_of(file)}/_revs_limit", int),
             self.local_documents(file),
         )
 
+    def file_security(self, file: ShardFile) -> object:
+        """Returns the security object of a file on this node."""
+        return self._read(f"{path_of(file)}/_security", object)
+
     def local_documents(self, file: ShardFile) -> dict[str, Document]:
         """Returns the local documents in a file by id, except CouchDB's own."""
-        rows = self._read(f"{path_of(file)}/_local_docs?include_docs=true", Rows)
+        rows = self._pages(f"{path_of(file)}/_local_docs", include_docs="true")
         return {
-            str(document.get("_id")): document
-            for document in rows.documents
-            if not str(document.get("_id")).startswith(SYNC_DOCUMENTS)
+            row.id: row.doc
+            for row in rows
+            if row.doc and not row.id.startswith(OWN_LOCAL_DOCUMENTS)
         }
 
     def file_documents_at(
@@ -407,6 +415,10 @@ class NodeReader:
         """Returns the sorted node names by range that this node presently uses for a database."""
         answer = self._read(f"/{quote(database, safe='')}/_shards", Shards)
         return {range_: sorted(names) for range_, names in answer.shards.items()}
+
+    def database_info(self, database: str) -> None:
+        """Reads a database's description, for which a copy of each range must answer."""
+        self._read(f"/{quote(database, safe='')}", Document)
 
     def purge_limit(self, database: str) -> int:
         """Returns the number of purges that CouchDB remembers for copies that missed them."""

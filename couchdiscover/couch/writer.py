@@ -18,10 +18,12 @@ from couchdiscover.couch.answers import (
     MoveNote,
     RestartNote,
     Written,
+    local_revision,
     plain,
 )
 from couchdiscover.couch.reader import (
     MOVE_NOTE,
+    PAGE,
     RESTART_NOTE,
     VOLUME_MARKER,
     FileSettings,
@@ -31,6 +33,7 @@ from couchdiscover.couch.reader import (
 from couchdiscover.couch.sessions import expiring_session
 from couchdiscover.couch.shards import Copy, ShardFile, VolumeMarker
 from couchdiscover.couch.wire import Request
+from couchdiscover.net.workers import batches
 
 LOGIN_SECONDS = 5
 """Seconds for which the login of a dangerous request is valid. A paused process cannot know that
@@ -195,19 +198,21 @@ class NodeWriter(NodeReader):
         return not refused.content
 
     def put_file_settings(
-        self, file: ShardFile, wanted: FileSettings, present: FileSettings
+        self, file: ShardFile, wanted: FileSettings, present: FileSettings, *, expires: bool = True
     ) -> None:
-        """Gives a file the settings of another one."""
-        login = self._expiring_login()
+        """Gives a file other settings. Without ``expires``, CouchDB also accepts a late request,
+        and the node needs no session secret."""
 
         def send(method: str, name: str, body: object) -> None:
+            login = self._expiring_login() if expires else {}
             self._connection.send(Request(method, f"{path_of(file)}/{name}", body, headers=login))
 
         if present.security != wanted.security:
             send("PUT", "_security", wanted.security)
         if present.revs_limit != wanted.revs_limit:
             send("PUT", "_revs_limit", wanted.revs_limit)
-        if documents := _local_changes(wanted.local_documents, present.local_documents):
+        changes = _local_changes(wanted.local_documents, present.local_documents)
+        for documents in batches(changes, PAGE):
             send("POST", "_bulk_docs", {"docs": documents})
 
 
@@ -222,8 +227,7 @@ def _local_changes(
     documents = list[Document]()
     for name, document in wanted.items():
         if present.get(name) != document:
-            number = int(str(document["_rev"]).rpartition("-")[2])
-            documents.append({**document, "_rev": f"0-{number - 1}"})
+            documents.append({**document, "_rev": f"0-{local_revision(document) - 1}"})
     for name, document in present.items():
         if name not in wanted:
             documents.append({"_id": name, "_rev": document["_rev"], "_deleted": True})

@@ -5,10 +5,12 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
+from couchdiscover.cluster.coverage import not_checked
 from couchdiscover.cluster.nodes import host_of
 from couchdiscover.cluster.observation import Memory, Observation
 from couchdiscover.cluster.problems import FoundProblem
 from couchdiscover.engine.steps import Step
+from couchdiscover.engine.verdicts import Done
 from couchdiscover.kube.topology import Topology
 
 
@@ -40,6 +42,19 @@ class History(Struct):
     attempts: dict[Step, Attempts] = {}
     """The steps that were tried, the last one at the end."""
     warnings: list[str] = []
+    success: Done[Step] | None = None
+    """The verdict with which the command has succeeded."""
+
+    @property
+    def verified(self) -> Sequence[str]:
+        """What the command has verified. After a failure, it claims nothing."""
+        return self.success.verified if self.success else ()
+
+    @property
+    def not_checked(self) -> Sequence[str]:
+        """What the command has not read, although its result could depend on it."""
+        own = self.success.not_checked if self.success else ()
+        return [*own, *(not_checked(self.observation) if self.observation else ())]
 
     @property
     def completed(self) -> list[Step]:

@@ -16,6 +16,7 @@ from typing import Generic
 
 from msgspec.structs import replace
 
+from couchdiscover.cluster.copies import Copies
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.couch.answers import CouchFailure, Failure
 from couchdiscover.engine.history import Attempts
@@ -95,7 +96,7 @@ def inspect(session: Session, planner: Planner[OwnStep]) -> str:
             case Wait() if verdict.planned is not None:
                 _report_plan(session, verdict.planned)
             case Wait():
-                if _is_same(verdict, previous) or session.elapsed > CONFIRMATION_SECONDS:
+                if _is_same(verdict, previous) or _has_looked_too_long(session):
                     raise _not_ready(session, verdict)
                 previous = verdict
                 session.deadline.sleep(SPREAD_SECONDS)
@@ -178,17 +179,24 @@ def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
     session.warn(verdict.warnings)
     if isinstance(verdict, Refuse):
         raise verdict.error
+    session.history.success = verdict
     return verdict.message
 
 
 def _confirm(session: Session, verdict: Confirm) -> None:
     """Notes the doubts, and pauses. Raises TimedOut if there is no time for another observation."""
     deadline, failure = session.deadline, session.failures.take()
-    if deadline.passed if deadline.allows_waiting else session.elapsed > CONFIRMATION_SECONDS:
+    if deadline.passed if deadline.allows_waiting else _has_looked_too_long(session):
         wait = Wait(reason="a second check could confirm the result", failure=failure)
         raise TimedOut(f"{wait.describe('', 'Timed out before')}. Run the command again.")
     session.history.memory = replace(session.history.memory, doubts=verdict.doubts)
     deadline.sleep(SPREAD_SECONDS)
+
+
+def _has_looked_too_long(session: Session) -> bool:
+    """Whether a command without a deadline gives up. Reading many copies takes as long as it
+    takes."""
+    return session.elapsed - session.copies_verified_at > CONFIRMATION_SECONDS
 
 
 def _is_same(wait: Wait, other: Wait | None) -> bool:
@@ -247,6 +255,7 @@ class _Patience:
 
     * a step succeeds whose class has ``is_progress``,
     * an amount that remains (``Remaining``) reaches a new minimum since the last such step,
+    * an incomplete shard copy advances (``Copies.progress``),
     * ``Pending.amount`` falls while an applier waits. Nested waits and waits after a failed step do
       not count, so that endless retries time out.
     """
@@ -260,6 +269,7 @@ class _Patience:
         self._failed: Outcome | None = None
         self._logged_at = -math.inf
         self._most_copies = 0
+        self._refill_progress = 0
         self._restart_deadline()
 
     def _restart_deadline(self) -> None:
@@ -300,11 +310,15 @@ class _Patience:
             self._last_wait = wait
 
     def _note_refill(self) -> None:
-        """Every command waits for as long as CouchDB completes more shard copies."""
+        """Every command waits for as long as CouchDB brings more changes to shard copies."""
         observation = self._session.history.observation
-        left = len(observation.copies.incomplete) if observation else 0
+        copies = observation.copies if observation else Copies()
+        left = len(copies.incomplete)
         self._most_copies = total = max(self._most_copies, left)
         if left:
+            if copies.progress > self._refill_progress:
+                self._restart_deadline()
+            self._refill_progress = copies.progress
             self.note(Remaining(left, Unit.COPIES))
             progress = Progress("Refilling", total - left, total, "shard copies")
             self._session.progress.show(progress)

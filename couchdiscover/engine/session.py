@@ -52,6 +52,9 @@ class Session:
         self._started = runtime.clock.now()
         self._topology_read_at = -math.inf
         self._refused_logins = 0
+        self._most_verified = 0
+        self.copies_verified_at = 0.0
+        """``elapsed`` when more shard copies were verified than ever before."""
 
     @property
     def elapsed(self) -> float:
@@ -120,6 +123,8 @@ class Session:
         if self.deadline.cuts_short and observation.unavailable and previous is not None:
             raise NotReadyYet("The deadline passed before all nodes had answered.")
         _log_changes(observation, previous)
+        if (tally := observation.copies.tally) and tally.verified > self._most_verified:
+            self._most_verified, self.copies_verified_at = tally.verified, self.elapsed
         self.history.observation = observation
         return observation
 

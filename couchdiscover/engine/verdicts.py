@@ -32,6 +32,7 @@ class Unit(Enum):
 
     SECONDS = auto()
     COPIES = auto()
+    UNREAD_COPIES = auto()
     SHARD_MAPS = auto()
     DATABASES = auto()
     NODES = auto()
@@ -111,11 +112,17 @@ class Confirm(Struct, frozen=True):
 
 class Done(Struct, Generic[AnyStep], frozen=True):
     """End with exit code 0. The ``closing`` steps leave evidence for later runs. If they fail, that
-    is only a warning."""
+    is only a warning.
+
+    ``verified`` and ``not_checked`` are phrases for the last line (``cluster/coverage.py``). The
+    loop adds what the observation has not read.
+    """
 
     message: str
     warnings: Sequence[str] = ()
     closing: Sequence[AnyStep] = ()
+    verified: Sequence[str] = ()
+    not_checked: Sequence[str] = ()
 
 
 class Refuse(Struct, frozen=True):

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import dropwhile
 from typing import NamedTuple, Never
 
-from couchdiscover.check.plan import wait_for_fix, wait_for_run
+from couchdiscover.check.plan import refuse_loss, wait_for_fix, wait_for_run
 from couchdiscover.cluster.copies import Seqs
 from couchdiscover.cluster.finders import members_scaled_away, way_back, without_details
 from couchdiscover.cluster.nodes import have_equal_maps
@@ -44,6 +44,8 @@ def wait_until_ready(
     observation: Observation, problems: Sequence[FoundProblem]
 ) -> Verdict[Never] | None:
     """Returns what must happen before data can be moved, None if the cluster is ready."""
+    if loss := refuse_loss(observation, problems):  # a move would remove the evidence of it
+        return loss
     has_errors = any(problem.error and problem.key not in REPORTED_LAST for problem in problems)
     if (observation.unavailable or not has_errors) and (
         wait := wait_for_run(observation, for_clients=True)

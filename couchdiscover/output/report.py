@@ -70,6 +70,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     nodes: Sequence[NodeReport]
     steps: Sequence[StepReport]
     conditions: Sequence[Condition]
+    verified: Sequence[str]
+    not_checked: Sequence[str]
     warnings: Sequence[str]
     elapsed_seconds: float
     problems: Sequence[ProblemReport] | None = None

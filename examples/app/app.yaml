@@ -1,4 +1,4 @@
-# An application that starts only when the CouchDB cluster is ready. Kubernetes 1.29 or newer.
+# An application that starts only when CouchDB can serve it. Kubernetes 1.29 or newer.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -27,9 +27,9 @@ spec:
       initContainers:
         - name: wait-for-couchdb
           image: ghcr.io/couchdiscover/couchdiscover:1.0.0
-          # This command changes nothing. Different settings and members left over from a scale-down are
-          # only warnings, so they do not stop the application from starting.
-          args: [check, --wait, --statefulset=couchdb, --timeout=10m]
+          # This command changes nothing. It waits until the system databases answer: add your own with
+          # --ensure-db. A node that is down is only a warning, so it does not stop the application.
+          args: [check, --for=serving, --wait, --statefulset=couchdb, --timeout=10m]
           # Only an administrator can read the list of members. The application below does not need these
           # credentials.
           env:

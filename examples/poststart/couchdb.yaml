@@ -166,10 +166,10 @@ spec:
                 # needs to start, including the download of its image. The output goes to the pod's log.
                 # Otherwise Kubernetes would show the output of a failed hook in the pod's status.
                 #
-                # --no-wait-for-copies: after a lost volume, CouchDB fills the copies again, which can
-                # take hours. The hook must not wait for this. Until then the pod is Ready, but reads
+                # --no-wait-for-copies: after a restart or a lost volume, the node must catch up, which
+                # can take hours. The hook must not wait for this. Until then the pod is Ready, but reads
                 # through any node can miss documents. Do not stop another node before `couchdiscover
-                # check` exits with 0.
+                # run` has exited with 0 in a Job.
                 command:
                   - /bin/sh
                   - -c

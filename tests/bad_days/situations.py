@@ -40,9 +40,9 @@ BLOCKS = (6, 6, 6, 6)
 """The expected exit codes of ``run`` in a Job, ``run`` in a pod, ``check`` and ``check --wait``."""
 BLOCKS_EXCEPT_PODS = (6, 0, 6, 6)
 FAILS = (3, 0, 3, 4)
-"""A person must fix the problem. Pods start, but applications wait."""
+"""A person must fix the problem. Pods start, but ``check --wait`` waits."""
 FAILS_EXCEPT_WAIT = (3, 0, 3, 0)
-"""The same, but all reads are right, so applications need not wait."""
+"""The same, but no data is at risk, so nothing needs to wait."""
 FIXED_BY_RUN = (0, 0, 3, 0)
 WARNS = (0, 0, 0, 0)
 """Also for problems that only inform."""
@@ -479,7 +479,9 @@ def a_database_that_does_not_exist(make: Make) -> Iterator[Sandbox]:
 
 @situation("nodes_disconnected", ((3, 4), 0, 3, 4))
 def a_member_that_is_cut_off(make: Make) -> Iterator[Sandbox]:
+    """Its pod starts, because no client has written since."""
     sandbox = make_cluster(make)
+    pass_time(sandbox)
     separate(sandbox, "couchdb-1")
     yield sandbox
     reconnect(sandbox, "couchdb-1")
@@ -595,7 +597,46 @@ def no_session_secret(make: Make) -> Iterator[Sandbox]:
 # --- problems that only check reports ---
 
 
-@situation("copies_incomplete", (ANY, 0, 3, ANY))
+@situation("copies_unavailable", FAILS)
+def the_second_copy_was_scaled_away(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make, 4)
+    create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[2:]})
+    volume = sandbox.volume("couchdb-3")
+    sandbox.scale(3)
+    pass_time(sandbox)
+    yield sandbox
+    sandbox.scale(4)
+    sandbox.restore("couchdb-3", volume)
+
+
+@situation("copies_single", WARNS)
+def a_database_with_one_copy(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    put(sandbox, "couchdb-0", "/single?n=1")
+    yield sandbox
+    assert run(sandbox, "rebalance").code == 0
+
+
+@situation("security_differs", WARNS)
+def permissions_were_changed_while_a_node_was_away(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make, 2)
+    sandbox.stop("couchdb-1")
+    put(sandbox, "couchdb-0", "/orders/_security", {})
+    sandbox.start("couchdb-1")
+    pass_time(sandbox)
+    yield sandbox
+    put(sandbox, "couchdb-0", "/orders/_security", {})
+
+
+@situation("volume_unverified", WARNS)
+def a_lost_volume_that_couchdb_has_refilled(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    sandbox.wipe("couchdb-1", config=False)
+    pass_time(sandbox)
+    yield sandbox
+
+
+@situation("copies_incomplete", (4, 4, 3, 4))
 def a_copy_without_the_latest_documents(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     sandbox.pause_replication("couchdb-1")
@@ -624,7 +665,7 @@ def a_snapshot_from_before_a_purge(make: Make) -> Iterator[Sandbox]:
 # --- warnings and information ---
 
 
-@situation("shards_lost", WARNS)
+@situation("shards_lost", (3, 0, 3, 3))
 def the_last_copies_were_lost(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     lost = sandbox.pods[1:]
@@ -637,7 +678,7 @@ def the_last_copies_were_lost(make: Make) -> Iterator[Sandbox]:
     for pod in lost:
         sandbox.start(pod)
     pass_time(sandbox)
-    assert run(sandbox).code == 0
+    assert run(sandbox).code == 3
     yield sandbox
     assert run(sandbox, "run", "--accept-data-loss").code == 0
     assert "shards_lost" not in run(sandbox, "check").problems

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.cluster.suspects import SAMPLE
+from couchdiscover.cluster.search import SAMPLE
 from couchdiscover.sandbox.couchdb.documents import Document
 from couchdiscover.sandbox.couchdb.volume import File
 from couchdiscover.sandbox.http import Request, Response, Wire

@@ -77,7 +77,7 @@ def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
         sandbox.set_phase(pod, "running")
     ended = run(sandbox, *QUICK, pod="couchdb-0")
     written = {request.path for request in ended.requests if request.is_write}
-    assert (ended.code, written) == (0, {"/_node/_local/couchdiscover-xxhash"}), ended.err
+    assert (ended.code, written) == (4, {"/_node/_local/couchdiscover-xxhash"}), ended.err
     for pod in sandbox.pods[1:]:
         start_pod(sandbox, pod)
     intercept(sandbox, lambda pod, _: answer if pod in sandbox.pods[1:] else None)

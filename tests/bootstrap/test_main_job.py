@@ -54,7 +54,8 @@ def test_a_rolling_restart(real_sandbox: Make) -> None:
     for pod in reversed(sandbox.pods):
         sandbox.restart(pod)
         ended = run(sandbox, pod=pod)
-        assert (ended.code, ended.steps) == (0, [f"sync_settings {pod}"]), ended.err
+        steps = [step for step in ended.steps if not step.startswith("sync_shards")]
+        assert (ended.code, steps) == (0, [f"sync_settings {pod}"]), ended.err
     assert ask(sandbox, "couchdb-0", "/")["uuid"] == uuid
     assert_whole(sandbox)
 

@@ -113,10 +113,10 @@ def test_a_member_whose_peers_are_down(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize(("pod", "code"), [("couchdb-0", 0), ("couchdb-1", 4)])
 def test_a_fresh_pod_waits_for_every_other(make_sandbox: Make, pod: str, code: int) -> None:
-    """At the deadline the first one may start, and forms nothing."""
+    """At the deadline the option lets the first one start, and it forms nothing."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
-    ended = run(sandbox, "--timeout", "5s", pod=pod)
+    ended = run(sandbox, "--timeout", "5s", "--start-alone", pod=pod)
     assert ended.code == code, ended.err
     assert "finish_cluster" not in ended.step_kinds
     assert any("couchdb-2" in each for each in [ended.json["message"], *ended.json["warnings"]])

@@ -115,8 +115,8 @@ def short(stage: Stage[Step]) -> str:
             ),
             "",
         ),
-        (observation(*cluster(0, 1), size=2, copies=LOST), "sync_shards 0"),
-        (observation(*cluster(0, 1), size=2, copies=LOST, has_synced_shards=True), "wait 1"),
+        (observation(*cluster(0, 1), size=2, copies=LOST), "sync_shards 0 | wait 1"),
+        (observation(*cluster(0, 1), size=2, copies=LOST, synced_after_stalls=0), "wait 1"),
         (observation(*cluster(0, 1), size=2, copies=LOST, own_pod=0), ""),
     ],
 )

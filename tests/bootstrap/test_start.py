@@ -8,6 +8,7 @@ from couchdiscover.cluster.nodes import Config, Unavailability, UnavailableNode
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
+from couchdiscover.settings import ClusterState
 from tests.support.observations import (
     cluster,
     database,
@@ -55,7 +56,27 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
     "the first pod, others do not answer": (
         observation(node(0), own_pod=0),
         "waits",
+        "waits",
+    ),
+    "the same with --start-alone": (
+        observation(node(0), own_pod=0, start_alone=True),
+        "waits",
         "starts, warns",
+    ),
+    "the first pod of an old StatefulSet is empty": (
+        observation(node(0), own_pod=0, absent=(1, 2), age=86400.0),
+        "waits",
+        "waits",
+    ),
+    "the first pod is empty, and a cluster must exist": (
+        observation(node(0), own_pod=0, absent=(1, 2), cluster_state=ClusterState.EXISTING),
+        "waits",
+        "waits",
+    ),
+    "two empty pods, and the third does not answer": (
+        observation(node(0, 1), node(1, 0), own_pod=1),
+        "waits",
+        "waits",
     ),
     "a later pod, the first does not answer": (observation(node(1), own_pod=1), "waits", "waits"),
     "its own node does not answer": (observation(*cluster(0, 1), own_pod=2), "waits", "waits"),
@@ -83,7 +104,7 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
             *cluster(0, 1, 2, maps=[ORDERS]),
             own_pod=1,
             copies=incomplete(1, ORDERS),
-            has_synced_shards=True,
+            synced_after_stalls=0,
         ),
         "waits",
         "waits",
@@ -93,11 +114,11 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
             *cluster(0, 1, 2, maps=[ORDERS]),
             own_pod=1,
             copies=incomplete(1, ORDERS),
-            has_synced_shards=True,
+            synced_after_stalls=0,
             wait_for_copies=False,
         ),
         "starts, warns",
-        "waits",
+        "starts, warns",
     ),
     "copies of another pod are incomplete": (
         observation(*cluster(0, 1, 2, maps=[ORDERS]), own_pod=0, copies=incomplete(1, ORDERS)),

@@ -56,7 +56,7 @@ BOTH = frozenset(f"couchdb@{host}" for host in SHORT)
         (observation(*named(*SHORT), size=2), "node_name_unsuitable"),
         (observation(*named(*SHORT, connected=BOTH), size=2), ""),  # with -sname
         # members without a pod
-        (observation(member(0, DEAD), size=1), "members_stale"),
+        (observation(member(0, DEAD), size=1), "members_stale copies_unavailable"),
         # settings
         (observation(*cluster(0, 1, 2, **config(copies=2))), "cluster_n_unsuitable"),
         (observation(*cluster(0, 1, **config(copies=2)), size=2), ""),
@@ -73,9 +73,12 @@ BOTH = frozenset(f"couchdb@{host}" for host in SHORT)
         # copies
         (
             observation(*cluster(0, 1, maps=[database("orders", 0, 7)]), size=2),
-            "shards_underreplicated",
+            "copies_single shards_underreplicated",
         ),
-        (observation(*cluster(0, 1, maps=[database("orders", 0)]), size=2), "copies_too_few"),
+        (
+            observation(*cluster(0, 1, maps=[database("orders", 0)]), size=2),
+            "copies_single copies_too_few",
+        ),
     ],
 )
 def test_problems(observed: Observation, keys: str) -> None:

@@ -12,7 +12,12 @@ from typing import Any
 import pytest
 import trustme
 
-from couchdiscover.errors import CouchdiscoverError, Denied, InvalidConfig, NotReadyYet
+from couchdiscover.errors import (
+    ApiUnavailable,
+    CouchdiscoverError,
+    Denied,
+    InvalidConfig,
+)
 from couchdiscover.kube import access
 from couchdiscover.kube.client import DeniedForNow, InvalidAnswer, Kube, Missing
 from couchdiscover.kube.objects import DataKind
@@ -69,8 +74,8 @@ def failure(kube: Kube) -> CouchdiscoverError:
         (Response(200, "null"), InvalidAnswer, "returned no Kubernetes object", 1.0),
         (Response(503, {"error": "odd"}), InvalidAnswer, "returned status 503", 1.0),
         (Response(302, {}, {"location": "/"}), InvalidAnswer, "returned status 302", 1.0),
-        (Wire(reset=True), NotReadyYet, "connection reset by peer", None),
-        (Wire((60.0,)), NotReadyYet, "request timed out", None),
+        (Wire(reset=True), ApiUnavailable, "connection reset by peer", None),
+        (Wire((60.0,)), ApiUnavailable, "request timed out", None),
     ],
 )
 def test_errors_and_invalid_answers(

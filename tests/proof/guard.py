@@ -5,6 +5,7 @@ import random
 from collections.abc import Callable
 from urllib.parse import unquote
 
+from couchdiscover.cluster.file_settings import ADMINS_ONLY
 from couchdiscover.sandbox.couchdb import Node
 from couchdiscover.sandbox.http import Request, Response, Wire
 from couchdiscover.sandbox.testbed import API, Proceed
@@ -97,6 +98,10 @@ class Guard:
                 return "CouchDB 3.3 writes no xxHash checksums" if node.is_old else ""
             case ["_node", name, path] if request.method == "DELETE":
                 return self._check_deletion(self._nodes.get(name, node), path)
+            case ["_node", "_local", path, "_security" | "_revs_limit" | "_bulk_docs" as part] if (
+                path in self._mapped(node)
+            ):
+                return self._check_refill(node, path, part, request)
             case ["_node", "_local", path, *_]:  # creates a file, or writes documents or settings
                 return "a shard map contains the file" if path in self._mapped(node) else ""
             case [database] if request.method == "PUT":
@@ -134,6 +139,18 @@ class Guard:
             for hash_range, names in shards.by_range.items()
             if node.name in names
         ]
+
+    def _check_refill(self, node: Node, path: str, part: str, request: Request) -> str:
+        """A copy that clients use may get only local documents, and settings of other copies."""
+        if part == "_bulk_docs":
+            documents = request.json()["docs"]
+            is_local = all(
+                d["_id"].startswith("_local/") and "_deleted" not in d for d in documents
+            )
+            return "" if is_local else "a shard map contains the file"
+        files = [other.volume.file(path) for other in self._nodes.values() if other is not node]
+        known = [file.settings.get(part) for file in files if file]
+        return "" if request.json() in [*known, ADMINS_ONLY] else "no other copy has this value"
 
     def _check_marker(self, node: Node) -> str:
         missing = [path for path in self._mapped(node) if self._lacks(node, path)]

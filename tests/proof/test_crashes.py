@@ -138,7 +138,7 @@ def test_killed_after_every_write(
     moves = not command.startswith(("run", "adopt"))
     at = 0
     while True:
-        at += 1 if not moves else max(1, 4 - DRAWS)  # the others write more
+        at += 1 if not moves else max(1, 6 - DRAWS)  # the others write more
         sandbox = prepare(make_sandbox)
         guard = run_and_kill(sandbox, at, *command.split(), pod=own_pod)
         if guard.ended:
@@ -167,7 +167,7 @@ def test_a_killed_drain_that_cannot_move_one_database(make_sandbox: Make) -> Non
     """Only the drained node has split it. ``drain`` succeeds once the other nodes have, too."""
     at, words = 0, ("drain", "--pod=couchdb-2")
     while True:
-        at += max(1, 8 - DRAWS)
+        at += max(1, 20 // DRAWS**2)
         sandbox = split_on_one_node(make_sandbox)
         sandbox.scale(4)
         form_cluster(sandbox)

@@ -14,6 +14,9 @@ from tests.support.sandbox import Sandbox
 
 TIMED_OUT = 4
 
+MOST_CASES = 14 * DRAWS**2
+"""The highest number of answers of one command that are lost. A move needs a thousand requests."""
+
 
 def complete(make_sandbox: Make) -> Sandbox:
     sandbox = form_cluster(make_sandbox(3))
@@ -125,7 +128,7 @@ def test_each_answer_is_lost_once(
             return Wire(reset=True)
         return proceed()
 
-    total, step = 1, max(1, 8 - DRAWS)
+    total = 1
     while lost <= total:
         sandbox = prepare(make_sandbox)
         sandbox.intercept, requests = lose, 0
@@ -138,4 +141,4 @@ def test_each_answer_is_lost_once(
             if ended.code == expected[0]:
                 assert ended.reason == expected[1], f"answer {lost} of {total}: {ended.last_line}"
         sandbox.close()
-        lost = lost + step if lost else 1
+        lost = lost + max(1, 8 - DRAWS, total // MOST_CASES) if lost else 1

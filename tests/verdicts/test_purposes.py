@@ -1,0 +1,57 @@
+"""``check`` asks what applications need, or whether a node may stop."""
+
+import pytest
+
+from tests.support.nodes import Make, ask, create_database_on, put
+from tests.support.runs import form_cluster, run
+
+pytestmark = pytest.mark.proof
+
+SERVING = ("check", "--for=serving")
+
+
+def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(3))
+    single = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
+    sandbox.stop("couchdb-2")
+    ended = run(sandbox, *SERVING, "--wait")
+    assert (ended.code, ended.json["verified"]) == (0, ["2 databases through 2 nodes"])
+    assert "couchdb-2" in str(ended.json["warnings"])
+    assert "Not checked: whether a node may stop; couchdb-2" in ended.last_line
+    assert run(sandbox, "check").code == 3
+    closed = run(sandbox, *SERVING, f"--ensure-db={single}")
+    assert (closed.code, f"to open {single}" in closed.last_line) == (3, True)
+
+
+def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    ended = run(sandbox, *SERVING, "--wait", "--timeout=5s")
+    assert (ended.code, "have not joined the cluster" in ended.last_line) == (4, True)
+    ended = run(form_cluster(sandbox), *SERVING)
+    assert (ended.code, ended.json["warnings"], ended.written) == (0, [], set())
+
+
+def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    put(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/maintenance_mode", "nolb")
+    ended = run(sandbox, *SERVING)
+    assert (ended.code, "nolb" in ended.last_line) == (3, True)
+
+
+def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.rename(namespace="restored")
+    ended = run(sandbox, *SERVING)
+    assert (ended.code, ended.reason) == (6, "shard_maps_outdated")
+
+
+def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox: Make) -> None:
+    """The second copy was on a pod that a scale-down has removed."""
+    sandbox = form_cluster(make_sandbox(4))
+    names = {sandbox.nodes[pod].name for pod in ("couchdb-2", "couchdb-3")}
+    database = create_database_on(sandbox, names)
+    sandbox.scale(3)
+    ended = run(sandbox, "check", "--wait", "--timeout=5s")
+    assert (ended.code, ended.problems["copies_unavailable"]) == (4, "error")
+    assert ask(sandbox, "couchdb-0", f"/{database}")
+    assert run(sandbox, *SERVING, f"--ensure-db={database}").code == 0
