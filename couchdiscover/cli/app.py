@@ -26,7 +26,8 @@ from couchdiscover.settings import (
 
 EPILOG = (
     "Exit codes: 0 success, 1 bug, 2 invalid configuration, 3 changes or a manual fix needed, "
-    "4 timed out, 5 access denied, 6 data at risk, 130 or 143 interrupted."
+    "4 timed out or no answer from Kubernetes, 5 access denied, 6 data at risk, "
+    "130 or 143 interrupted."
 )
 
 app = typer.Typer(
