@@ -86,7 +86,9 @@ def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox: Make, status
     for pod in (None, "couchdb-2"):
         ended = run(sandbox, "--timeout=3s", pod=pod)
         assert ended.code == 4
-        assert "Timed out waiting for couchdb-2" in ended.last_line
+        assert re.search(
+            "Timed out waiting for .*couchdb-2.* failed to ask couchdb-2", ended.last_line
+        )
         assert f"{status} badmatch: eio" in ended.last_line
         assert len(ended.json["message"]) <= LONGEST
 
