@@ -560,7 +560,7 @@ PROBLEMS = (
         finders.md5_beside_xxhash,
         "Nodes run different CouchDB versions: {}. Replications may not run, and going back to 3.3 "
         "hides what the newer release wrote. Finish the upgrade.",
-        WARNS,
+        replace(WARNS, adopt=Effect.UNSAFE),  # it could be a rollback without a checksum marker
     ),
     Problem(
         "versions_differ",

@@ -95,7 +95,7 @@ def _refuse_unsupported(observation: Observation) -> None:
     if old:
         raise InvalidConfig(
             "Cannot move data: all nodes must report CouchDB 3.5.1 or newer. These do not: "
-            f"{join_names(old)}. Upgrade them, or stop hiding the Server header."
+            f"{join_names(old)}. Upgrade them, or stop hiding the version."
         )
     others = observation.listed - observation.names
     if others:
