@@ -178,6 +178,12 @@ class NodeWriter(NodeReader):
         """Creates an empty file, unless it exists."""
         self._write("PUT", path_of(file), ignore=412)
 
+    def touch(self, file: ShardFile | None) -> None:
+        """Has CouchDB write to a file, or to ``_dbs``, without changing anything in it."""
+        path = f"{path_of(file) if file else '/_node/_local/_dbs'}/_revs_limit"
+        login = self._expiring_login()  # a late request could reverse a client's change
+        self._connection.send(Request("PUT", path, self._read(path, int), headers=login))
+
     def delete_empty_file(self, file: ShardFile) -> None:
         """Deletes a shard file of an empty database, which no shard map names any more."""
         self._write("DELETE", path_of(file))

@@ -60,6 +60,8 @@ class Journal(Struct):
     """The revisions that this run has edited."""
     filled: set[Copy] = field(default_factory=set)
     """The new copies that this run has begun to fill."""
+    never_named: set[Copy] = field(default_factory=set)
+    """Those of them that had no file before, and that this run has not tried to name."""
     sources: dict[Copy, str] = field(default_factory=dict)
     """The copies from which it did, with the UUIDs of their files."""
     copied: dict[Transfer, TransferState] = field(default_factory=dict)

@@ -73,6 +73,8 @@ class Guard:
                 return self._check_setting(node, section, key, request)
             case ["_node", "_local", "_dbs", "_local", _]:  # the volume marker
                 return self._check_marker(node)
+            case ["_node", "_local", "_dbs", "_revs_limit"]:  # tests whether the volume has room
+                return "" if request.json() == 1000 else "it changes the limit"
             case ["_node", "_local", "_dbs", name] if request.method == "DELETE":
                 shards = node.map_of(name)
                 paths = map(shards.path, shards.by_range) if shards else ()

@@ -5,10 +5,13 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover.errors import Interrupted
+from couchdiscover.move import observe
 from couchdiscover.move.lease import LEASE_SECONDS
 from couchdiscover.sandbox.couchdb.documents import Document
-from couchdiscover.sandbox.couchdb.volume import has_hash
-from couchdiscover.sandbox.http import Request
+from couchdiscover.sandbox.couchdb.volume import File, has_hash
+from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover.sandbox.testbed import Proceed
+from tests.proof.guard import Guard
 from tests.support.nodes import Make, ask, create_documents, intercept, put
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run, start
@@ -179,6 +182,69 @@ def test_a_cancel_during_a_drain(real_sandbox: Make) -> None:
     ended = drain.wait()
     assert (cancelled.code, ended.code) == (0, 3), (cancelled.last_line, ended.last_line)
     assert run(sandbox, "check").problems.keys() <= {"nodes_empty"}
+
+
+# --- a full volume ---
+
+NO_SPACE = Response(500, {"error": "{{badmatch,{error,enospc}},\n [{couch_bt_engine,commit_data,1"})
+
+
+def fill_volume(sandbox: Sandbox, pod: str, is_full: Callable[[], bool]) -> Guard:
+    """As measured with CouchDB 3.5.2: only writes of settings are answered."""
+
+    def refuse(asked: str, request: Request, proceed: Proceed) -> Response | Wire:
+        needs_room = (
+            request.is_write and request.method != "DELETE" and "/_config/" not in request.path
+        )
+        if asked != pod or not needs_room or "_sync_shards" in request.path or not is_full():
+            return proceed()
+        return NO_SPACE if request.path.endswith("/_revs_limit") else Wire(reset=True)
+
+    return Guard(sandbox, refuse)
+
+
+@pytest.mark.parametrize("case", ["large", "small", "_global_changes", "an older file"])
+def test_a_full_volume_stops_the_move(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    if case == "_global_changes":
+        put(sandbox, "couchdb-0", "/_global_changes")
+    sandbox.scale(4)
+    files = form_cluster(sandbox).node("couchdb-3").volume.shards
+    if case == "an older file":  # a shard map could have named it
+        path = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
+        files[path] = File()
+    before = {*files}
+    if case != "small":
+        monkeypatch.setattr(observe, "FEW", -1)
+        sandbox.pause_replication("couchdb-3")
+    guard = fill_volume(sandbox, "couchdb-3", lambda: len(files) > len(before))
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    assert (ended.code, guard.harmful) == (3, []), ended.last_line
+    assert "The volume of couchdb-3 is full: CouchDB reports `enospc`." in ended.last_line
+    assert ({*files} == before) == (case != "_global_changes")
+    assert ("delete_unused_copies" in ended.step_kinds) == (case != "_global_changes")
+    assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
+    assert is_released(sandbox)
+
+
+def test_named_copies_stay_on_a_full_volume(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    files = sandbox.node("couchdb-3").volume.shards
+
+    def fail_once_named(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if pod == "couchdb-3" and request.path.endswith("/_dbs/_revs_limit"):
+            return NO_SPACE
+        answer = proceed()
+        return Wire(reset=True) if b'"moves"' in request.body else answer
+
+    sandbox.intercept = fail_once_named
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    assert (ended.code, "is full" in ended.last_line) == (3, True), ended.last_line
+    assert files
+    assert "DELETE" not in [request.method for request in ended.requests]
 
 
 # --- each command does and says what its name promises ---

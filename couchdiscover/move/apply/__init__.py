@@ -1,8 +1,8 @@
 """Sends the steps of ``rebalance`` and ``drain``.
 
 ``copies.py`` fills and finishes new copies, with the help of ``pushes.py``, ``file_settings.py``
-and ``indexes.py``. ``maps.py`` edits shard maps, ``files.py`` deletes old files, and
-``workplace.py`` has what all of them need.
+and ``indexes.py``. ``maps.py`` edits shard maps, ``files.py`` deletes files, ``room.py`` notices
+full volumes, and ``workplace.py`` has what all of them need.
 """
 
 import contextlib
@@ -17,12 +17,13 @@ from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.engine.verdicts import Remaining, Unit
 from couchdiscover.move.apply.copies import create_copies, finish_moves
-from couchdiscover.move.apply.files import delete_unused
+from couchdiscover.move.apply.files import delete_unused, give_up_copies
 from couchdiscover.move.apply.pushes import copy_documents
+from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
-from couchdiscover.move.phases import describe_moves_from
+from couchdiscover.move.phases import describe_moves_from, editor_of
 from couchdiscover.move.steps import (
     CopyLateWrites,
     CopyShard,
@@ -44,7 +45,7 @@ def apply_moves(
     observation: Observation,
     waiter: Waiter,
 ) -> Iterator[Outcome]:
-    """Applies the steps of a stage. Raises CouchFailure."""
+    """Applies the steps of a stage. Raises CouchFailure, or Incomplete if a volume is full."""
     copies = [step for step in steps if isinstance(step, CopyShard)]
     deletions = [step for step in steps if isinstance(step, DeleteFile)]
     databases = {step.move.file.database for step in copies}
@@ -54,14 +55,17 @@ def apply_moves(
         session.readers(observation), journal, lease, waiter, session.progress, databases
     )
     work.renew_lease()
-    if copies:
-        yield from map(Outcome, create_copies(work, copies))
-    if deletions:
-        yield from map(Outcome, delete_unused(work, deletions))
-    for step in steps:
-        if not isinstance(step, CopyShard | DeleteFile):
-            _apply_one(work, step)
-            yield Outcome(step)
+    try:
+        if copies:
+            yield from map(Outcome, create_copies(work, copies))
+        if deletions:
+            yield from map(Outcome, delete_unused(work, deletions))
+        for step in steps:
+            if not isinstance(step, CopyShard | DeleteFile):
+                _apply_one(work, step)
+                yield Outcome(step)
+    except VolumeFull as full:
+        yield from map(Outcome, give_up_copies(work, full))
 
 
 def _apply_one(
@@ -71,7 +75,9 @@ def _apply_one(
     match step:
         case CordonNode() | UncordonNode():
             document = work.editor.node_documents().get(step.name, {})
-            work.editor.put_member(step.name, {**document, "decom": isinstance(step, CordonNode)})
+            cordoned = isinstance(step, CordonNode)
+            with work.watching({editor_of(work.observation): None}):
+                work.editor.put_member(step.name, {**document, "decom": cordoned})
         case RestartNode():
             _restart(work, step.name)
             work.waiter.note(Remaining(step.following, Unit.NODES))

@@ -7,12 +7,13 @@ from functools import partial
 from couchdiscover.cluster.comparison import REVISIONS
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.reader import ChangedDocuments, NodeReader
-from couchdiscover.couch.shards import NewCopy, ShardFile, Transfer, is_replicator
+from couchdiscover.couch.shards import Copy, NewCopy, ShardFile, Transfer, is_replicator
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.file_settings import copy_settings, equalize_settings
 from couchdiscover.move.apply.indexes import wait_for_indexes
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.pushes import copy_documents, push_to_named, push_to_unnamed
+from couchdiscover.move.apply.room import noticing_full_volume
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.journal import TransferState
@@ -61,17 +62,23 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
 def _create(work: Workplace, databases: Sequence[str], moves: Sequence[Move]) -> None:
     transfers = [move.transfer for move in moves]
     work.sizes = {move.transfer: move.size for move in moves}
-    purge_limits = _fill(work, transfers)
-    copy_settings(work, transfers)
-    wait_for_indexes(work, [transfer.target for transfer in transfers])
+    targets = [transfer.target for transfer in transfers]
+    files = {node.name: node.files for node in work.observation.nodes}
+    work.journal.never_named.update(copy for copy in targets if copy.file not in files[copy.node])
+    with work.watching({copy.node: copy.file for copy in targets}):
+        purge_limits = _fill(work, transfers)
+        copy_settings(work, transfers)
+        wait_for_indexes(work, targets)
     notes = {
         move.file: NewCopy(
             move.source, move.target, move.removes_source, purge_limits[move.file.database]
         )
         for move in moves
     }
-    edit_maps(work, databases, partial(with_new_copies, notes=notes))
-    equalize_settings(work, find_changed(work.readers, work.journal, transfers))
+    work.journal.never_named.difference_update(targets)  # also if the edit seems to fail
+    with work.watching({copy.node: None for copy in targets}):
+        edit_maps(work, databases, partial(with_new_copies, notes=notes))
+        equalize_settings(work, find_changed(work.readers, work.journal, transfers))
 
 
 def _keep_files_with_own_revisions(work: Workplace, transfers: Iterable[Transfer]) -> None:
@@ -118,10 +125,8 @@ def _fill(work: Workplace, transfers: Sequence[Transfer]) -> dict[str, int]:
     journal.sources |= {transfer.source: state.source.uuid for transfer, state in before.items()}
 
     tiny = [transfer for transfer, state in before.items() if state.source.is_tiny]
-    work.readers.ask_copies(
-        [transfer.target for transfer in tiny],
-        lambda reader, file: NodeWriter(reader).create_file(file),
-    ).complete()
+    targets = [transfer.target for transfer in tiny]
+    work.readers.ask(targets, lambda copy: copy.node, _create_file).complete()
     done = {transfer for transfer in tiny if copy_documents(work, transfer, since=0)}
     large = {transfer: state for transfer, state in before.items() if transfer not in done}
     _push_until_short(work, large)
@@ -131,6 +136,11 @@ def _fill(work: Workplace, transfers: Sequence[Transfer]) -> dict[str, int]:
         if info.purge_seq - state.source.counts.purges > purge_limits[transfer.file.database]:
             raise CouchFailure(f"{transfer.file.path} had more purges than CouchDB remembers")
     return purge_limits
+
+
+def _create_file(reader: NodeReader, copy: Copy) -> None:
+    with noticing_full_volume(copy.node):
+        NodeWriter(reader).create_file(copy.file)
 
 
 def _push_until_short(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
@@ -153,13 +163,14 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
     done = 0
     for batch in batches(databases, DATABASES):
         work.show(Progress("Finishing", done, len(databases), "shard maps"))
-        _finish(work, batch)
+        notes = _read_named_copies(work, batch)
+        with work.watching({transfer.target.node: None for transfer in notes}):
+            _finish(work, batch, notes)
         done += len(batch)
     work.display.close()
 
 
-def _finish(work: Workplace, databases: Sequence[str]) -> None:
-    notes = _read_named_copies(work, databases)
+def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
     changed = find_changed(work.readers, work.journal, notes)
     push_to_named(work, changed)
     equalize_settings(work, changed)

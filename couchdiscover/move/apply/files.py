@@ -1,14 +1,26 @@
-"""Deletes old files. Nothing else in couchdiscover deletes a file with documents."""
+"""Deletes old and unfinished files. Nothing else in couchdiscover deletes a file with documents."""
 
+import contextlib
 from collections.abc import Collection, Iterator, Sequence
 
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy
+from couchdiscover.errors import Incomplete
+from couchdiscover.move.apply.maps import edit_maps_without_waiting
+from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.observe import find_unsaved
+from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.plan import is_deleted
 from couchdiscover.move.steps import DeleteFile
+from couchdiscover.output.listing import counted
+
+PUSH_SECONDS = 5.0
+"""Seconds in which a push that is still running creates a deleted file again."""
+
+LOOKS = 6
+"""How often such files are deleted."""
 
 
 def delete_unused(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
@@ -24,10 +36,71 @@ def delete_unused(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[Dele
         if copy in work.journal.kept:
             continue
         work.renew_lease()
-        if copy in moved and copy.node in writer.shards(copy.file.database)[copy.file.range]:
-            raise CouchFailure(f"the shard map of {copy.file.database} has changed")
+        if copy in moved:
+            _refuse_named(writer, copy)
         writer.delete_file(copy)
         yield step
+
+
+def give_up_copies(work: Workplace, full: VolumeFull) -> Iterator[DeleteFile]:
+    """Makes room on a full volume, yields what it has deleted, and raises Incomplete.
+
+    It deletes only files that this run has created there, and that no shard map has ever named: no
+    client has written to them. With ``_global_changes`` they stay, because CouchDB would report
+    that their databases were deleted.
+    """
+    pod = work.observation.pods[full.node]
+    begun = {copy for copy in work.journal.never_named if copy.node == full.node}
+    sizes = {transfer.target: size for transfer, size in work.sizes.items()}
+    deleted = set[Copy]()
+    may_delete = "_global_changes" not in work.observation.maps
+    try:
+        _clean_up(work, full.node, begun if may_delete else (), deleted)
+        count = counted(len(deleted), "unfinished copy", "unfinished copies")
+        result = f"Deleted {count} there. " if deleted else ""
+    except CouchFailure:
+        result = "Unfinished copies could still be there. "
+    if begun and not may_delete:
+        result = "Unfinished copies stay there, because `_global_changes` exists. "
+    yield from (DeleteFile(pod, copy, sizes.get(copy, 0)) for copy in sorted(deleted))
+    raise Incomplete(
+        f"The volume of {pod} is full: CouchDB reports `{full.code}`. {result}Enlarge the volume "
+        "or make room, then run the command again."
+    )
+
+
+def _clean_up(work: Workplace, node: str, copies: Collection[Copy], deleted: set[Copy]) -> None:
+    """Deletes these files until they stay away, and adds them to ``deleted``. Also takes the
+    placeholders out of the shard maps, which can need the room. Raises CouchFailure."""
+    writer = work.writer(node)
+
+    def delete_present() -> bool:
+        files = writer.files()
+        present = [copy for copy in sorted(copies) if copy.file in files]
+        for copy in present:
+            work.lease.confirm_if_due()
+            _refuse_named(writer, copy)
+            writer.delete_file(copy)
+            deleted.add(copy)
+        return bool(present)
+
+    try:
+        delete_present()
+    finally:
+        with contextlib.suppress(CouchFailure):  # otherwise the next run does it
+            edit_maps_without_waiting(work, work.with_placeholders, without_old_copies)
+    if not copies:
+        return
+    for _ in range(LOOKS):
+        work.clock.sleep(PUSH_SECONDS)
+        if not delete_present():
+            return
+    raise CouchFailure("CouchDB keeps creating the files again")
+
+
+def _refuse_named(reader: NodeReader, copy: Copy) -> None:
+    if copy.node in reader.shards(copy.file.database).get(copy.file.range, ()):
+        raise CouchFailure(f"the shard map of {copy.file.database} has changed")
 
 
 def _originals_among(work: Workplace, orphans: Collection[Copy]) -> list[Copy]:

@@ -19,16 +19,7 @@ def edit_maps(
 ) -> None:
     """Changes shard maps, and waits until all members use them. Raises CouchFailure."""
     work.renew_lease()
-    for shard_map in find_undeleted(work.editor, work.journal):
-        work.editor.delete_map(shard_map.database, shard_map.revision)
-        raise CouchFailure(f"{shard_map.database} was deleted")
-    documents = list[Document]()
-    for document in work.editor.map_documents(databases).values():
-        shard_map = shard_map_of(document)
-        work.journal.replaced_maps.add(MapRevision.of(shard_map))
-        changed = change(shard_map)
-        if updated := update_document(document, changed.by_range, changed.moving):
-            documents.append(updated)
+    documents = _changed_documents(work, databases, change)
     if not documents:
         return
     # Nodes apply changes in their order. So a node that uses the last map uses all of them.
@@ -40,6 +31,31 @@ def edit_maps(
         _put_and_wait_until_used(work, last)
     finally:  # also if an answer is lost, or if a member does not answer
         work.journal.maps_changed_at = work.clock.now()
+
+
+def edit_maps_without_waiting(
+    work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+) -> None:
+    """Only for the end of a run: a member with a full volume cannot store the new maps."""
+    work.lease.confirm_if_due()
+    if databases and (documents := _changed_documents(work, databases, change)):
+        work.editor.put_maps(documents)
+
+
+def _changed_documents(
+    work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+) -> list[Document]:
+    for shard_map in find_undeleted(work.editor, work.journal):
+        work.editor.delete_map(shard_map.database, shard_map.revision)
+        raise CouchFailure(f"{shard_map.database} was deleted")
+    documents = list[Document]()
+    for document in work.editor.map_documents(databases).values():
+        shard_map = shard_map_of(document)
+        work.journal.replaced_maps.add(MapRevision.of(shard_map))
+        changed = change(shard_map)
+        if updated := update_document(document, changed.by_range, changed.moving):
+            documents.append(updated)
+    return documents
 
 
 def _wait_until_replicated(work: Workplace, databases: Sequence[str]) -> None:

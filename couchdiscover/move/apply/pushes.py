@@ -138,10 +138,12 @@ def _redirect(work: Workplace, transfers: Collection[Transfer], seconds: float) 
             source = work.writer(transfer.source.node)
             source.set_config(REDIRECTS, placeholder, transfer.target.node, persist=False)
         notes[transfer.file] = NewCopy(transfer.source.node, placeholder)
-    databases = sorted({file.database for file in notes})
+    databases = work.with_placeholders = sorted({file.database for file in notes})
     try:
         edit_maps(work, databases, partial(with_new_copies, notes=notes))
         _sync(work, transfers, seconds)
         work.clock.sleep(seconds)
     finally:
-        edit_maps(work, databases, without_old_copies)
+        if not work.is_full:  # otherwise ``give_up_copies`` does it, after it has made room
+            edit_maps(work, databases, without_old_copies)
+            work.with_placeholders = ()

@@ -1,7 +1,8 @@
 """What all writes of a move need: the nodes, the lease, and a way to wait."""
 
+import contextlib
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -13,11 +14,15 @@ from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import KEEP_SECONDS
 from couchdiscover.engine.planner import Pending, Waiter
+from couchdiscover.move.apply.room import Probes, VolumeFull, probe_volumes
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.move.phases import editor_of
 from couchdiscover.net.deadline import Clock
 from couchdiscover.output.progress import Progress, ProgressDisplay
+
+PROBE_SECONDS = 3.0
+"""Seconds between two tests whether the targets still have room."""
 
 
 class Workplace(Struct):
@@ -33,7 +38,13 @@ class Workplace(Struct):
     progress: Progress | None = None
     sizes: Mapping[Transfer, int] = {}
     """The bytes of the new copies that are being filled."""
+    with_placeholders: Sequence[str] = ()
+    """The databases whose shard maps could name a placeholder for a fill now."""
+    is_full: bool = False
+    """Whether a volume was found to be full. Then no shard map can be edited."""
+    _probes: Probes = {}
     _checked_at: float = -math.inf
+    _probed_at: float = -math.inf
 
     @property
     def observation(self) -> Observation:
@@ -77,11 +88,33 @@ class Workplace(Struct):
                 self.display.show(self.progress)
         self.lease.confirm_if_due()
 
+    @contextlib.contextmanager
+    def watching(self, probes: Probes) -> Iterator[None]:
+        """Raises VolumeFull if one of these volumes is full during a wait, or after a failure."""
+        self._probes, self._probed_at = probes, self.clock.now()
+        try:
+            yield
+        except CouchFailure:
+            self._probe()
+            raise
+        finally:
+            self._probes = {}
+
+    def _probe(self) -> None:
+        try:
+            probe_volumes(self.readers, self._probes)
+        except VolumeFull:
+            self.is_full = True
+            raise
+        self._probed_at = self.clock.now()
+
     def wait(self, poll: Callable[[], Pending | None]) -> None:
         """Polls until nothing is pending, and keeps the lease. Raises TimedOut."""
 
         def poll_with_lease() -> Pending | None:
             self.renew_lease()
+            if self._probes and self.clock.now() - self._probed_at >= PROBE_SECONDS:
+                self._probe()
             return poll()
 
         self.waiter.until_done(poll_with_lease)

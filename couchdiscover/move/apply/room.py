@@ -1,0 +1,56 @@
+"""Finds out whether the volume of a node is full.
+
+CouchDB pushes in the background, and only logs a failure. With a full volume, 3.5.2 never answers
+a node-local write of a document, and says ``internal_server_error`` to a clustered one. Only a
+write of a setting is answered with the cause. So the probe sets ``_revs_limit`` to the value that
+it has, which needs one block on the disk.
+"""
+
+import contextlib
+from collections.abc import Iterator, Mapping
+
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import ShardFile
+from couchdiscover.couch.writer import NodeWriter
+
+FULL = ("enospc", "edquot")
+"""The error codes of the system, as CouchDB passes them on."""
+
+Probes = Mapping[str, ShardFile | None]
+"""By node name, a file that no shard map names there. With None, the node's ``_dbs`` is used."""
+
+
+class VolumeFull(Exception):
+    """The node with this name cannot write. Not a CouchFailure: another try would do harm."""
+
+    def __init__(self, node: str, code: str) -> None:
+        super().__init__(node, code)
+        self.node = node
+        self.code = code
+
+
+@contextlib.contextmanager
+def noticing_full_volume(node: str) -> Iterator[None]:
+    """Raises VolumeFull instead of an answer of this node that says so."""
+    try:
+        yield
+    except ErrorAnswer as failure:
+        for code in FULL:
+            if code in f"{failure.error} {failure.reason}":
+                raise VolumeFull(node, code) from failure
+        raise
+
+
+def probe_volumes(readers: Readers, probes: Probes) -> None:
+    """Raises VolumeFull if one of these nodes says so. Other failures prove nothing."""
+
+    def probe(reader: NodeReader, node: str) -> None:
+        # There could have been no room to create the file.
+        for file in dict.fromkeys([probes[node], None]):
+            with contextlib.suppress(CouchFailure), noticing_full_volume(node):
+                return NodeWriter(reader).touch(file)
+        return None
+
+    readers.ask(probes, lambda node: node, probe)
