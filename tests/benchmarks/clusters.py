@@ -52,8 +52,9 @@ def time_to_finish(runs: int, nodes: int, home: Path | None) -> list[Row]:
             ended = time.monotonic()
             if home is None:
                 last = sandbox.pods[-1]
-                times = [r.time for r in sandbox.requests() if r.pod == last and r.time >= first]
-                reactions.append(times[0] - first)
+                began = first + sandbox.network.now() - time.monotonic()  # on the sandbox's clock
+                times = [r.time for r in sandbox.requests() if r.pod == last and r.time >= began]
+                reactions.append(times[0] - began)
             return ended - first
 
     def by_hand() -> float:

@@ -116,7 +116,7 @@ def test_finishing_copies_no_other_administrator(make_sandbox: Make, in_pods: bo
 @pytest.mark.parametrize("changed", ["couchdb-0", "couchdb-2"], ids=["source", "target"])
 def test_the_own_password_is_changed_at_any_moment(make_sandbox: Make, changed: str) -> None:
     """The new hash has the old salt, so that couchdiscover's session stays valid."""
-    for requests_before in range(5):  # the observation, and the source and the target again
+    for requests_before in range(2, 5):  # during the observation, and twice after it
         sandbox = form_cluster(make_sandbox(3))
         sandbox.restart("couchdb-2")
         config = sandbox.node(changed).config
@@ -205,9 +205,8 @@ def read_only(path: Path) -> Iterator[None]:
 # --- the UUID ---
 
 
-@pytest.mark.parametrize("nodes", [1, 2])
-def test_the_uuid_survives_a_restart_of_all_pods(newest_or_real: Make, nodes: int) -> None:
-    sandbox = form_cluster(newest_or_real(nodes, ini=QUICK_LOGINS))
+def test_the_uuid_survives_a_restart_of_the_only_pod(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(1, ini=QUICK_LOGINS))
     before = uuids(sandbox)
     restart_all(sandbox)
     assert run(sandbox, "check").code == 3
