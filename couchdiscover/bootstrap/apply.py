@@ -63,6 +63,9 @@ SECONDS_A_SUBJECT = 5.0
 WRITE_SECONDS = 1.0
 """Seconds for writes to end that began before a shard map was deleted."""
 
+COPY_ROUNDS = 3
+"""How often one step writes the settings of a copy if clients keep changing them."""
+
 SETTLING = (0.05,) * 8
 """The pauses in seconds after a step: the nodes learn of a new member within 0.1 s to 0.4 s."""
 
@@ -330,15 +333,20 @@ def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None
 
 
 def _copy_file_settings(writer: NodeWriter, step: CopyFileSettings, readers: Readers) -> None:
-    """Reads the settings again right before it writes them: clients can change them."""
+    """Reads the settings right before it writes them, and again afterwards: a client could have
+    changed them in between, and a revoked permission must not come back."""
     observation = readers.observation
     name = _node_of(observation, step.pod).name
     for files in batches(step.files, BATCH):
         copies = [Copy(name, file) for file in files]
-        for copy, refill in read_refills(readers, copies, observation.copies.refilled).items():
-            writer.put_file_settings(copy.file, refill.wanted, refill.present, expires=False)
-            if refill.purge_limit is not None:
-                writer.set_purge_limit(copy.file.database, refill.purge_limit)
+        for _ in range(COPY_ROUNDS):
+            refills = read_refills(readers, copies, observation.copies.without_vote)
+            copies = [copy for copy, refill in refills.items() if not refill.is_done]
+            for copy in copies:
+                refill = refills[copy]
+                writer.put_file_settings(copy.file, refill.wanted, refill.present, expires=False)
+                if refill.purge_limit is not None:
+                    writer.set_purge_limit(copy.file.database, refill.purge_limit)
 
 
 def _let_settle(steps: Sequence[BootstrapStep], readers: Readers) -> None:

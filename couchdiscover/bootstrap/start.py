@@ -39,6 +39,11 @@ from couchdiscover.settings import ClusterState
 HARMLESS_ALONE = {"node_name_unsuitable", "single_node_configured"}
 """Problems that only matter once other nodes join."""
 
+START_OTHERS = (
+    "This pod is empty, and pods that have not started could have a cluster. Start them. With "
+    "OrderedReady, create the StatefulSet again with podManagementPolicy: Parallel and "
+    "--cluster-state existing."
+)
 
 UNFINISHED = "whether it has all settings and connections"
 """What is not checked if a member starts at the timeout."""
@@ -85,7 +90,7 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
     return (
         earlier_cluster
         or left
-        or final_check(seen, problems)
+        or final_check(seen, problems, _silent_peers(seen))
         or success(seen, _describe_own_node(seen), problems)
     )
 
@@ -104,29 +109,31 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
     Applications would create their databases again, and CouchDB would later hide the documents of
     one side. Only on a new StatefulSet are pods without an address taken for new ones.
     """
-    policy, pod = observation.policy, observation.own_pod
-    is_empty = not any(node.finished or node.databases for node in observation.nodes)
-    if policy.start_alone or observation.node(pod) is None or not is_empty:
+    policy, topology = observation.policy, observation.topology
+    node = observation.node(observation.own_pod)
+    is_empty = not any(other.finished or other.databases for other in observation.nodes)
+    if policy.start_alone or node is None or not is_empty:
         return None
-    is_suspicious = (
-        observation.unseen_pods
-        or observation.volumes_may_be_lost
-        or observation.topology.leaving
-        or observation.connected - observation.pods.keys()
-        or policy.cluster_state is ClusterState.EXISTING
-    )
-    if not observation.unavailable or not is_suspicious:
-        return None
-    # If a pod has an address, the reason why it is unavailable tells how to get it up.
-    if unseen := observation.unseen_pods:
-        advice = f"{pod} is empty, and they could have a cluster. If not, use --start-alone."
-        return Wait(unseen, advice=advice)
-    return Wait(
-        reason=f"{pod} is empty, and other pods could have a cluster: "
-        f"{join_names(observation.unavailable, shown=2)}. Start them. With OrderedReady, create "
-        "the StatefulSet again with podManagementPolicy: Parallel.",
-        advice="If there is no cluster, use --start-alone.",
-    )
+    option = "If there is no cluster, use --start-alone." if node.pod == topology.first else ""
+    if unseen := observation.unseen_pods:  # their reasons tell how to get them up
+        return Wait(unseen, advice=f"This pod is empty, and they could have a cluster. {option}")
+    strangers = observation.connected - observation.listed - observation.pods.keys()
+    if running := join_names({*topology.leaving, *strangers}, shown=1):
+        return Wait(reason=f"This pod is empty, and {running} could have a cluster.", advice=option)
+    keeps_data = topology.volume(node.config.folder).persistent is not False
+    is_old = observation.volumes_may_be_lost and keeps_data
+    if observation.unavailable and (is_old or policy.cluster_state is ClusterState.EXISTING):
+        return Wait(reason=START_OTHERS, advice=option)
+    return None
+
+
+def _silent_peers(observation: Observation) -> list[str]:
+    """Returns the pods whose nodes run but have not answered, if copies were not compared because
+    of this. They get a second chance: a busy node misses single requests."""
+    if not (tally := observation.copies.tally) or not tally.unmatched:
+        return []
+    running = {observation.pods.get(name) for name in observation.connected}
+    return [pod for pod in observation.unseen_pods if pod in running]
 
 
 def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProblem:

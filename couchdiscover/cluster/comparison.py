@@ -48,7 +48,17 @@ class Comparison(Struct):
     def progress(self) -> int:
         """A number that grows whenever a target is known to have more of its source's changes."""
         compared = sum(position.seq for position in self._compared.values())
-        return len(self._verified) + sum(self._reached.values()) + compared
+        return sum(self._reached.values()) + compared
+
+    def was_behind(self, transfer: Transfer) -> bool:
+        """Whether a reading has shown that the target could lack changes, and still could."""
+        return transfer in self._reached and transfer not in self._verified
+
+    def begin_again(self, node: str) -> None:
+        """Lets the targets on a node need what their sources have from now on: it was away."""
+        for transfer in [known for known in self._update_goals if known.target.node == node]:
+            self._verified.discard(transfer)
+            del self._update_goals[transfer]
 
     def forget(self, node: str) -> None:
         """Forgets all transfers from and to a node, because it has another volume."""
@@ -85,13 +95,23 @@ class Comparison(Struct):
             {copy for transfer in transfers for copy in transfer},
             lambda reader, file: Reading(reader.file_info(file), reader.checkpoints(file)),
         ).values
+        return self.compare_readings(readers, transfers, readings, None if all_pages else PAGES)
+
+    def compare_readings(
+        self,
+        readers: Readers,
+        transfers: Collection[Transfer],
+        readings: Readings,
+        pages: int | None,
+    ) -> Seqs:
+        """Does the same with copies that were just read, and at most so many ``pages``."""
         behind = self.judge(transfers, readings)
         left = {
             transfer: max(seq, self._compared_seq(transfer, readings))
             for transfer, seq in behind.items()
             if _is_near(readings, transfer, seq)
         }
-        for _ in count() if all_pages else range(PAGES):
+        for _ in count() if pages is None else range(pages):
             if not left:
                 break
             left = self._compare_revisions(readers, left, readings)

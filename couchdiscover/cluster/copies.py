@@ -29,6 +29,10 @@ class CopyState(Enum):
     """It could lack documents or settings that an available node has."""
     NOT_CHECKED = auto()
     """The nodes with the other copies are unavailable."""
+    ELSEWHERE = auto()
+    """The other copies are on members outside the StatefulSet, which couchdiscover does not ask."""
+    UNREADABLE = auto()
+    """Its node keeps answering with an error."""
     LOST = auto()
     """Its volume was lost, and no complete copy is left."""
 
@@ -40,7 +44,7 @@ class Tally(Struct, frozen=True):
     unread: int = 0
     """The search has not come to them."""
     unmatched: int = 0
-    """The nodes with the other copies are unavailable."""
+    """No other copy of their ranges could be read."""
 
 
 class Copies(Struct, frozen=True, dict=True):
@@ -55,8 +59,8 @@ class Copies(Struct, frozen=True, dict=True):
     says whether the copies that the shard map names had other documents."""
     doubtful: frozenset[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
-    refilled: frozenset[Copy] = frozenset()
-    """Copies whose files are new, because the former ones were lost or missing."""
+    without_vote: frozenset[Copy] = frozenset()
+    """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()
     """Refilled copies that this observation has found to lack settings."""
     unequal_security: frozenset[str] = frozenset()

@@ -27,7 +27,7 @@ def not_checked(observation: Observation) -> list[str]:
     if tally is None:
         return [*phrases, "the shard copies (the API server's proxy cannot read them)"]
     if tally.unmatched:
-        phrases.append(f"{_copies(tally.unmatched)} whose other copies are unavailable")
+        phrases.append(f"{_copies(tally.unmatched)} without another copy to compare")
     if tally.unread:
         phrases.append(f"{_copies(tally.unread)} outside the sample (see `check --all-copies`)")
     return phrases

@@ -8,6 +8,7 @@ refilled copy takes it from the *voters*: the copies that were not refilled them
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 
 from msgspec import Struct
 
@@ -36,8 +37,14 @@ class Refill(Struct, frozen=True):
 
     @property
     def is_done(self) -> bool:
-        """Whether the copy lacks nothing."""
-        return self.present == self.wanted and self.purge_limit is None
+        """Whether the copy lacks nothing. Local documents only have to exist: clients update some
+        of them all the time, and do not write to a node in maintenance mode."""
+        present, wanted = self.present, self.wanted
+        return (
+            (present.security, present.revs_limit) == (wanted.security, wanted.revs_limit)
+            and present.local_documents.keys() >= wanted.local_documents.keys()
+            and self.purge_limit is None
+        )
 
 
 class _Read(Struct, frozen=True):
@@ -47,38 +54,38 @@ class _Read(Struct, frozen=True):
 
 
 def read_refills(
-    readers: Readers, copies: Iterable[Copy], refilled: Collection[Copy]
+    readers: Readers, copies: Iterable[Copy], without_vote: Collection[Copy]
 ) -> dict[Copy, Refill]:
-    """Returns what these copies lack. ``refilled`` are the copies without a vote.
+    """Returns what these copies lack. A copy is left out if it or an available voter was not read.
 
-    A copy is left out if it or one of its available voters could not be read.
+    All ranges of a database vote on its permissions: with two copies, a range has only one voter.
     """
     observation = readers.observation
-    voters = {copy: voters_of(observation, copy, refilled) for copy in copies}
-    # The voters come first. Then a client's write in between makes the copy newer, not older.
-    votes = readers.ask_copies({voter for own in voters.values() for voter in own}, _read).values
-    present = readers.ask_copies(voters, _read).values
-    refills = {}
-    for copy, own in present.items():
-        if all(voter in votes for voter in voters[copy]):
-            # CouchDB can set the limit of purges only for all copies together.
-            all_answer = observation.maps[copy.file.database].names <= observation.names
-            read = [votes[voter] for voter in voters[copy]]
-            refills[copy] = _refill(own, read, can_set_purge_limit=all_answer)
-    return refills
-
-
-def voters_of(observation: Observation, copy: Copy, refilled: Collection[Copy]) -> list[Copy]:
-    """Returns the available copies that tell a refilled one's settings: those of its range, or else
-    those of the database's other ranges."""
 
     def voters(others: Iterable[Copy]) -> list[Copy]:
         return [
-            other for other in others if other.node in observation.names and other not in refilled
+            other
+            for other in others
+            if other.node in observation.names and other not in without_vote
         ]
 
-    near = voters(observation.copies_near(copy.file))
-    return near or voters(_copies_of(observation, copy.file.database))
+    everyone = {copy: voters(_copies_of(observation, copy.file.database)) for copy in copies}
+    near = {copy: voters(observation.copies_near(copy.file)) or everyone[copy] for copy in everyone}
+    # The voters come first. Then a client's write in between makes the copy newer, not older.
+    permissions = readers.ask_copies(chain(*everyone.values()), NodeReader.file_security).values
+    votes = readers.ask_copies(chain(*near.values()), _read).values
+    refills = {}
+    for copy, own in readers.ask_copies(everyone, _read).values.items():
+        if permissions.keys() >= {*everyone[copy]} and votes.keys() >= {*near[copy]}:
+            # CouchDB can set the limit of purges only for all copies together.
+            all_answer = observation.maps[copy.file.database].names <= observation.names
+            refills[copy] = _refill(
+                own,
+                [votes[voter] for voter in near[copy]],
+                [permissions[voter] for voter in everyone[copy]],
+                can_set_purge_limit=all_answer,
+            )
+    return refills
 
 
 def _copies_of(observation: Observation, database: str) -> list[Copy]:
@@ -95,14 +102,15 @@ def _read(reader: NodeReader, file: ShardFile) -> _Read:
     return _Read(file, reader.file_settings(file), reader.purge_limit(file.database))
 
 
-def _refill(own: _Read, votes: Sequence[_Read], *, can_set_purge_limit: bool) -> Refill:
+def _refill(
+    own: _Read, votes: Sequence[_Read], permissions: Sequence[object], *, can_set_purge_limit: bool
+) -> Refill:
     """If the voters disagree, the copy gives the least access, and remembers the most."""
     if not votes:
         return Refill(own.settings, own.settings)
-    security = votes[0].settings.security
-    is_disputed = any(vote.settings.security != security for vote in votes)
+    is_disputed = any(security != permissions[0] for security in permissions)
     wanted = FileSettings(
-        ADMINS_ONLY if is_disputed else security,
+        ADMINS_ONLY if is_disputed else permissions[0],
         max(vote.settings.revs_limit for vote in votes),
         _newest_local_documents(own, votes),
     )

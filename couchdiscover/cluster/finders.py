@@ -462,6 +462,15 @@ def copies_incomplete(observation: Observation) -> Subjects:
     }
 
 
+def copies_unreadable(observation: Observation) -> Subjects:
+    """Pods with shard files for which their nodes keep answering with errors."""
+    return {
+        node.pod: join_names([file.path for file in files], shown=1)
+        for node in observation.nodes
+        if (files := observation.copies.files_on(node.name, CopyState.UNREADABLE))
+    }
+
+
 def how_to_refill(observation: Observation) -> str:
     """Returns the command that finds the incomplete copies which this run has found."""
     return f"`couchdiscover run{' --all-copies' if observation.policy.all_copies else ''}`"

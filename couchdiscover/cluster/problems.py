@@ -446,6 +446,13 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
+        "copies_unreadable",
+        finders.copies_unreadable,
+        "CouchDB cannot read shard files: {}. Read the log of CouchDB on these pods. Stop no other "
+        "node until this is fixed.",
+        FAILS,
+    ),
+    Problem(
         "copies_incomplete",
         finders.copies_incomplete,
         "Shard copies are not verified as complete: {}. Run {fix} to refill them. Stop no other "

@@ -35,7 +35,9 @@ class Findings(Struct, frozen=True):
     behind: Collection[Transfer]
     """Transfers whose checkpoints do not prove that the target has everything."""
     doubtful: Collection[Copy]
-    """Copies that are empty although others are not, or for which a request has failed."""
+    """Copies that are empty although others are not, or one of whose sources was not read."""
+    unread: Collection[Copy]
+    """Copies for which a request has failed."""
     older: Collection[str]
     """Databases with a copy that is older than its peers remember."""
 
@@ -88,7 +90,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
         if copy.node in observation.names
     )
     answers = readers.ask_copies(copies, read_copy)
-    readings, doubtful = answers.values, set(answers.failures)
+    readings, doubtful = answers.values, set[Copy]()
     transfers = [
         Transfer(source, target)
         for target in copies
@@ -99,13 +101,14 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
     witnesses = dict[Copy, list[Reading]]()
     for source, target in transfers:
         own, peer = readings.get(target), readings.get(source)
-        if own is None or peer is None or (own.is_blank and not peer.is_blank):
+        if peer is None or (own is not None and own.is_blank and not peer.is_blank):
             doubtful.add(target)
         is_same_range = source.file == target.file
         if is_same_range and own and own.info and peer and knows_later_state(peer, own.info):
             witnesses.setdefault(target, []).append(peer)
     behind = Comparison().judge(transfers, readings)
-    return Findings(files, readings, behind.keys(), doubtful, _still_older(readers, witnesses))
+    older = _still_older(readers, witnesses)
+    return Findings(files, readings, behind.keys(), doubtful, answers.failures.keys(), older)
 
 
 def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) -> set[str]:

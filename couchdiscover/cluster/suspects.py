@@ -1,9 +1,10 @@
 """Watches shard copies that could be incomplete, until they are verified."""
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
-from itertools import permutations, starmap
+from itertools import chain, permutations, starmap
 
 from msgspec import Struct, field
 
@@ -12,6 +13,7 @@ from couchdiscover.cluster.comparison import Comparison
 from couchdiscover.cluster.copies import Copies, CopyState, Readings, Tally
 from couchdiscover.cluster.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.outages import Outages
 from couchdiscover.cluster.search import SAMPLE, SEARCH_SECONDS, Findings, Limit, Search
 from couchdiscover.cluster.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.cluster.volumes import lost_volumes
@@ -40,8 +42,8 @@ class Depth(Enum):
     QUICK = auto()
     """A sample of the copies on volumes without a marker, and a sample of unnamed files."""
     CATCH_UP = auto()
-    """The copies on the nodes of this run, for ``SEARCH_SECONDS``, and a sample of unnamed
-    files."""
+    """The copies on the nodes of this run with their security objects, for ``SEARCH_SECONDS``, and
+    a sample of unnamed files."""
     THOROUGH = auto()
     """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
     drains and shard splits."""
@@ -54,11 +56,14 @@ class _Stalls(Struct):
     _progress: int = -1
     _since: float = math.inf
 
-    def note(self, progress: int, now: float) -> None:
+    def note(self, progress: int, now: float) -> bool:
+        """Returns whether this is a stall."""
         if progress != self._progress:
             self._progress, self._since = progress, now
         elif now - self._since >= STALL_SECONDS:
             self.count, self._since = self.count + 1, now
+            return True
+        return False
 
 
 class CopyWatch(Struct):
@@ -71,7 +76,7 @@ class CopyWatch(Struct):
     _refilled: set[Copy] = field(default_factory=set)
     _settled: set[Copy] = field(default_factory=set)
     """The refilled copies whose settings are verified."""
-    _volumes: dict[str, str] = field(default_factory=dict)
+    _outages: Outages = field(default_factory=Outages)
     _older: set[str] = field(default_factory=set)
     _unequal_security: set[str] = field(default_factory=set)
     _unnamed: UnnamedFiles = UnnamedFiles()
@@ -79,16 +84,17 @@ class CopyWatch(Struct):
 
     def read(self, readers: Readers, depth: Depth) -> Copies:
         """Searches the copies of finished members for evidence that they are incomplete, and
-        verifies those. The search begins again if more nodes answer."""
+        verifies those. The search begins again if more nodes answer, or if one was away."""
         observation = readers.observation
-        self._forget_replaced_volumes(observation)
+        self._forget_outdated(readers)
         self._suspect_new_files(observation)
         names, search = _nodes_to_search(observation, depth), self._search
         if names - search.names or (names and observation.names - search.available):
             self._search = Search(names, observation.names, _limit(readers, depth))
         for findings in self._search.advance(readers, _search_seconds(readers)):
-            self._suspect(findings, if_behind=depth is not Depth.QUICK)
-            if depth is Depth.THOROUGH:
+            self._suspect(readers, findings)
+            if depth is not Depth.QUICK:
+                self._suspect_if_behind(readers, findings)
                 databases = {file.database for file in findings.files}
                 self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
         return self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
@@ -98,7 +104,7 @@ class CopyWatch(Struct):
         names = readers.observation.names
         self._search = Search(names, names)
         for findings in self._search.advance(readers, math.inf):
-            self._suspect(findings, if_behind=False)
+            self._suspect(readers, findings)
         return self._verify(readers, None)
 
     def expect_equal(self, copies: Collection[Copy], readings: Readings) -> None:
@@ -112,14 +118,18 @@ class CopyWatch(Struct):
 
     # --- finding suspects ---
 
-    def _forget_replaced_volumes(self, observation: Observation) -> None:
-        """What was verified on a volume says nothing about its successor."""
-        for node in observation.nodes:
-            if self._volumes.get(node.name, node.uuid) != node.uuid:
-                self._comparison.forget(node.name)
-                self._settled = {copy for copy in self._settled if copy.node != node.name}
-                self._search = Search()
-            self._volumes[node.name] = node.uuid
+    def _forget_outdated(self, readers: Readers) -> None:
+        """Forgets what was verified on nodes that were away since, or have another volume. A node
+        that is being drained does not need what it has missed."""
+        observation = readers.observation
+        returns = self._outages.note_nodes(observation, readers.pool.runtime.clock.now())
+        for name in returns.restarted - observation.leaving:
+            self._comparison.begin_again(name)
+            self._search = Search()
+        for name in returns.new_volume:
+            self._comparison.forget(name)
+            self._settled = {copy for copy in self._settled if copy.node != name}
+            self._search = Search()
 
     def _suspect_new_files(self, observation: Observation) -> None:
         """Suspects the copies on lost volumes, and those without a file. CouchDB refills them."""
@@ -131,12 +141,18 @@ class CopyWatch(Struct):
             self._refilled.update(copies)
             self._suspects |= dict.fromkeys(copies)
 
-    def _suspect(self, findings: Findings, *, if_behind: bool) -> None:
+    def _suspect(self, readers: Readers, findings: Findings) -> None:
         self._older.update(findings.older)
-        self._suspects |= dict.fromkeys(findings.doubtful)
-        if if_behind:
-            self._comparison.judge(findings.behind, findings.readings)  # this sets their goals
-            self._suspects |= dict.fromkeys(transfer.target for transfer in findings.behind)
+        self._suspects |= dict.fromkeys([*findings.doubtful, *findings.unread])
+        if findings.unread:
+            self._outages.read_files(readers, findings.unread)
+
+    def _suspect_if_behind(self, readers: Readers, findings: Findings) -> None:
+        """Checkpoints lag after each write, and for good after a purge. So the last revisions are
+        compared at once, and only copies that lack some become suspects."""
+        behind = Comparison().compare_readings(readers, findings.behind, findings.readings, pages=1)
+        self._comparison.judge(behind, findings.readings)  # this sets their goals
+        self._suspects |= dict.fromkeys(transfer.target for transfer in behind)
 
     # --- verifying them ---
 
@@ -150,20 +166,25 @@ class CopyWatch(Struct):
             if copy.node in observation.names and copy.file in observation.named.get(copy.node, ())
         ]
         watched = self._take_turn(observation, suspects)
-        comparison.compare(readers, [t for copy in watched for t in self._left(observation, copy)])
-        lack_settings = self._compare_settings(readers, watched)
+        transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]
+        comparison.compare(readers, transfers)
+        without_vote = frozenset(self._refilled | self._outages.unreadable)
+        lack_settings = self._compare_settings(readers, watched, without_vote)
         self._unequal_security = find_unequal_security(
             readers, self._unequal_security, self._refilled - self._settled
         )
-        states = {copy: self._judge(observation, copy) for copy in sorted(suspects)}
+        left = [copy for copy in suspects if self._judge(observation, copy) is CopyState.INCOMPLETE]
         progress = comparison.progress + len(self._settled)
-        self._stalls.note(progress, readers.pool.runtime.clock.now())
+        is_stall = self._stalls.note(progress - len(left), readers.pool.runtime.clock.now())
+        # A file that cannot be read could be the cause of a stall.
+        self._outages.read_files(readers, chain(*transfers) if is_stall else ())
+        states = {copy: self._judge(observation, copy) for copy in sorted(suspects)}
         return Copies(
             states,
             older=frozenset(self._older),
             unshared=self._unnamed.unshared,
             doubtful=self._unnamed.doubtful,
-            refilled=frozenset(self._refilled),
+            without_vote=without_vote,
             lack_settings=lack_settings,
             unequal_security=frozenset(self._unequal_security),
             tally=self._count(observation, states),
@@ -182,9 +203,21 @@ class CopyWatch(Struct):
         return watched
 
     def _left(self, observation: Observation, copy: Copy) -> list[Transfer]:
-        """Returns the transfers to a copy that are not verified, from the available nodes."""
-        transfers = (Transfer(source, copy) for source in _available_sources(observation, copy))
-        return [transfer for transfer in transfers if not self._comparison.is_verified(transfer)]
+        """Returns the transfers to a copy that are not verified, and that it must wait for."""
+        lost, outages = lost_volumes(observation), self._outages
+        files = {node.name: node.files for node in observation.nodes}
+
+        def is_awaited(source: Copy) -> bool:
+            if source.node not in files:
+                is_behind = self._comparison.was_behind(Transfer(source, copy))
+                return is_behind and outages.has_just_answered(source.node)
+            # Clients also write to a new volume, but not before it has the file.
+            could_have_more = source.node not in lost or source.file in files[source.node]
+            is_verified = self._comparison.is_verified(Transfer(source, copy))
+            return could_have_more and not is_verified and not outages.is_unreadable(source)
+
+        others = (other for other in observation.copies_near(copy.file) if other.node != copy.node)
+        return [Transfer(source, copy) for source in others if is_awaited(source)]
 
     def _lacks_settings(self, observation: Observation, copy: Copy) -> bool:
         """Whether a refilled copy has a file whose settings are not verified."""
@@ -192,38 +225,58 @@ class CopyWatch(Struct):
             return False
         return any(node.name == copy.node and copy.file in node.files for node in observation.nodes)
 
-    def _compare_settings(self, readers: Readers, copies: Sequence[Copy]) -> frozenset[Copy]:
+    def _compare_settings(
+        self, readers: Readers, copies: Sequence[Copy], without_vote: Collection[Copy]
+    ) -> frozenset[Copy]:
         """Verifies the settings of refilled copies. Returns those that certainly lack some."""
         lacking = set[Copy]()
         unsettled = [copy for copy in copies if self._lacks_settings(readers.observation, copy)]
         for batch in batches(unsettled, BATCH):
-            for copy, refill in read_refills(readers, batch, self._refilled).items():
+            for copy, refill in read_refills(readers, batch, without_vote).items():
                 (self._settled if refill.is_done else lacking).add(copy)
                 if refill.is_disputed:
                     self._unequal_security.add(copy.file.database)
         return frozenset(lacking)
 
     def _judge(self, observation: Observation, copy: Copy) -> CopyState:
-        if self._lacks_settings(observation, copy) or self._left(observation, copy):
+        if self._outages.is_unreadable(copy):
+            return CopyState.UNREADABLE
+        is_open = self._outages.is_failing(copy) or self._lacks_settings(observation, copy)
+        if is_open or self._left(observation, copy):
             return CopyState.INCOMPLETE
-        return _judge_rest(observation, copy)
+        return self._judge_rest(observation, copy)
+
+    def _judge_rest(self, observation: Observation, copy: Copy) -> CopyState:
+        """Judges a copy that has everything that its available sources have."""
+
+        def cover(sources: Iterable[Copy]) -> bool:
+            return count_copies(tuple(other.file.range for other in sources), copy.file.range) > 0
+
+        lost, near = lost_volumes(observation), observation.copies_near(copy.file)
+        kept = [other for other in near if other.node != copy.node and other.node not in lost]
+        readable = [other for other in kept if not self._outages.is_unreadable(other)]
+        if cover(other for other in readable if other.node in observation.names):
+            return CopyState.COMPLETE
+        external = observation.connected & observation.members_without_pod
+        if cover(other for other in readable if other.node in external):
+            return CopyState.ELSEWHERE
+        if cover(kept):
+            return CopyState.NOT_CHECKED
+        if copy.node in lost and not copy.file.made_after(lost[copy.node]):
+            return CopyState.LOST
+        return CopyState.COMPLETE  # it is the only copy
 
     def _count(self, observation: Observation, states: Mapping[Copy, CopyState]) -> Tally:
         """Counts the copies on the nodes that the search concerns."""
-        search, verified, unread, unmatched = self._search, 0, 0, 0
+        search, counts = self._search, Counter[CopyState | None]()
         for name in search.names & observation.names:
             for file in observation.named.get(name, ()):
-                copy = Copy(name, file)
-                if copy in states:
-                    verified += states[copy] is CopyState.COMPLETE
-                    unmatched += states[copy] is CopyState.NOT_CHECKED
-                elif not search.has_read(copy):
-                    unread += 1
-                elif _judge_rest(observation, copy) is CopyState.NOT_CHECKED:
-                    unmatched += 1
-                else:
-                    verified += 1
-        return Tally(verified, unread, unmatched)
+                state = states.get(copy := Copy(name, file))
+                if state is None and search.has_read(copy):
+                    state = self._judge_rest(observation, copy)
+                counts[state] += 1
+        unmatched = counts[CopyState.NOT_CHECKED] + counts[CopyState.ELSEWHERE]
+        return Tally(counts[CopyState.COMPLETE], counts[None], unmatched)
 
 
 def _finished_members(observation: Observation) -> NodeNames:
@@ -259,33 +312,3 @@ def _search_seconds(readers: Readers) -> float:
     if not deadline.allows_waiting:
         return SEARCH_SECONDS
     return max(SHORTEST_SEARCH, min(SEARCH_SECONDS, deadline.seconds_left / 4))
-
-
-def _available_sources(observation: Observation, copy: Copy) -> list[Copy]:
-    """Returns the copies on other available nodes that could have documents for this one. Clients
-    also write to a new volume, but not before it has the file."""
-    lost = lost_volumes(observation)
-    files = {node.name: node.files for node in observation.nodes}
-    return [
-        other
-        for other in observation.copies_near(copy.file)
-        if other.node != copy.node
-        and other.node in files
-        and (other.node not in lost or other.file in files[other.node])
-    ]
-
-
-def _judge_rest(observation: Observation, copy: Copy) -> CopyState:
-    """Judges a copy that has everything that its available sources have."""
-
-    def cover(sources: Iterable[Copy]) -> bool:
-        return count_copies(tuple(source.file.range for source in sources), copy.file.range) > 0
-
-    lost, near = lost_volumes(observation), observation.copies_near(copy.file)
-    kept = [other for other in near if other.node != copy.node and other.node not in lost]
-    if cover(kept):
-        available = [source for source in kept if source.node in observation.names]
-        return CopyState.COMPLETE if cover(available) else CopyState.NOT_CHECKED
-    if copy.node in lost and not copy.file.made_after(lost[copy.node]):
-        return CopyState.LOST
-    return CopyState.COMPLETE  # it is the only copy

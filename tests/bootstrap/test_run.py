@@ -60,7 +60,7 @@ def test_a_fresh_set(
 def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -> None:
     """Where news of members are spread at once, so that nothing is waited for."""
     sandbox = make_sandbox(nodes, pace=0.0)
-    copies = 12  # of the system databases. Each is read once
+    copies = 2 * 12  # of the system databases: their counts, and their permissions
     assert len(run(sandbox).requests) <= 29 * nodes + 12 + copies
     assert len(run(sandbox).requests) <= 12 * nodes + 8 + copies
 

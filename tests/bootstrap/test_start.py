@@ -73,6 +73,16 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         "waits",
         "waits",
     ),
+    "an old StatefulSet without persistent volumes": (
+        observation(node(0), own_pod=0, absent=(1, 2), age=86400.0, volumes={}),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "an empty pod is left after a scale-down, and the others still run": (
+        observation(node(0), size=1, own_pod=0, leaving=("couchdb-1",)),
+        "waits",
+        "waits",
+    ),
     "two empty pods, and the third does not answer": (
         observation(node(0, 1), node(1, 0), own_pod=1),
         "waits",

@@ -108,6 +108,7 @@ def test_problems_and_their_effects() -> None:
     assert sorted(sections) == sorted({key for key, *_ in known | ending})
     tested = {situation.key for situation in SITUATIONS}
     tested.add("volumes_empty")  # it has a test of its own, since it needs an old StatefulSet
+    tested.add("copies_unreadable")  # the same, since it appears after 30 s
     assert tested == {key for key, *_ in known}, "each problem needs a situation"
 
 

@@ -24,7 +24,7 @@ def test_an_empty_first_pod_waits_for_the_earlier_cluster(newest_or_real: Make) 
     sandbox.replace("couchdb-0", data=False)
     ended = run(sandbox, "--timeout=4s", pod="couchdb-0")
     assert ended.code == 4
-    for advice in ("could have a cluster", "podManagementPolicy: Parallel", "--start-alone"):
+    for advice in ("could have a cluster", "Parallel and --cluster-state existing", "--start-alone"):
         assert advice in ended.last_line
     for pod in ("couchdb-1", "couchdb-2"):
         start_pod(sandbox, pod)
@@ -39,7 +39,7 @@ def test_empty_pods_wait_for_a_peer_that_has_an_address(make_sandbox: Make, pod:
     ended = run(sandbox, "--timeout=5s", pod=pod)
     assert ended.code == 4
     assert "couchdb-2 to answer: connection refused" in ended.last_line
-    assert "--start-alone" in ended.last_line
+    assert ("--start-alone" in ended.last_line) is (pod == "couchdb-0")
 
 
 @pytest.mark.parametrize("has_address", [False, True])
