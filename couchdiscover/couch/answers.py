@@ -259,10 +259,10 @@ class MoveNote(Struct, frozen=True):
 
 
 class RestartNote(Struct, frozen=True):
-    """The local document that ``drain`` writes right before it restarts a node: for which moves,
-    and the node's own Unix time then."""
+    """The local document that ``drain`` writes right before it restarts a node: the sequence of
+    its ``_dbs`` up to which old requests have had their time, and the node's own Unix time."""
 
-    moves: str
+    seq: int
     time: float
 
 

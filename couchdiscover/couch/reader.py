@@ -370,6 +370,13 @@ class NodeReader:
         rows = self._read(path, Changes, {"doc_ids": list(databases)}).results
         return {row.id: {change.rev for change in row.changes} for row in rows}
 
+    def map_revisions_until(self, databases: Collection[str], seq: int) -> dict[str, str]:
+        """Returns the revisions of those of these shard maps that have not changed on this node
+        after a sequence of its ``_dbs``."""
+        path = "/_node/_local/_dbs/_changes?filter=_doc_ids"
+        rows = self._read(path, Changes, {"doc_ids": list(databases)}).results
+        return {row.id: change.rev for row in rows if row.seq <= seq for change in row.changes}
+
     def deleted_revision(self, database: str, revision: str) -> str | None:
         """Returns the revision of a shard map that a deletion has replaced, None if ``revision``
         is not a deletion."""
@@ -391,7 +398,7 @@ class NodeReader:
             return None
 
     def restart_note(self) -> RestartNote | None:
-        """Returns for which moves ``drain`` has last tried to restart this node, None if never."""
+        """Returns when ``drain`` has last tried to restart this node, None if never."""
         try:
             return self._read(RESTART_NOTE, RestartNote)
         except ErrorAnswer as failure:

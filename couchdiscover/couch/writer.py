@@ -103,9 +103,9 @@ class NodeWriter(NodeReader):
         """Notes that a shard map names fewer copies on this node from now on."""
         self._write("PUT", MOVE_NOTE, to_builtins(MoveNote(self.uptime(), time.time())))
 
-    def put_restart_note(self, moves: str) -> None:
-        """Notes that this node is about to be restarted for these moves."""
-        self._write("PUT", RESTART_NOTE, to_builtins(RestartNote(moves, self.server_time)))
+    def put_restart_note(self, seq: int) -> None:
+        """Notes that this node is about to be restarted for its shard maps up to a sequence."""
+        self._write("PUT", RESTART_NOTE, to_builtins(RestartNote(seq, self.server_time)))
 
     # --- members ---
 

@@ -197,7 +197,7 @@ class Lease(Lock):
             stored = self._read(keeper)
             if stored.owner != self._owner:
                 self._is_held = False
-                raise CouchFailure("this run has lost the lease for moving data")
+                raise CouchFailure("this run must take the lease for moving data again")
             self._write(keeper, stored.uptime + LEASE_SECONDS)
             self._renewed_at = self._clock.now()
         except ErrorAnswer as failure:

@@ -10,7 +10,7 @@ from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
 from couchdiscover.move.journal import Departure, Journal, MapRevision, SourceState, TransferState
-from couchdiscover.move.phases import describe_moves_from, editor_of
+from couchdiscover.move.phases import editor_of
 
 SMALL_BYTES = 1_000_000
 """The size of a shard copy below which the size of one range tells that of the others."""
@@ -40,11 +40,16 @@ def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Depar
 
 
 def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
-    """Returns those of these nodes that any run has restarted for the present shard maps."""
+    """Returns those of these nodes that any run has restarted for their present moves."""
 
     def has_restarted(reader: NodeReader, name: str) -> bool:
         note = reader.restart_note()
-        if note is None or note.moves != describe_moves_from(readers.observation, name):
+        moving = {
+            database: shard_map.revision
+            for database, shard_map in readers.observation.maps.items()
+            if any(copy.source == name for copy in (shard_map.moving or {}).values())
+        }
+        if note is None or reader.map_revisions_until(moving, note.seq) != moving:
             return False
         uptime = reader.uptime()
         return reader.server_time - uptime >= note.time - 1  # all three are rounded down

@@ -9,7 +9,6 @@ time: the clocks of two runs can differ, and a map can reach a node long after i
 each run measures the wait itself, from the moment at which it has first seen the map.
 """
 
-import hashlib
 import math
 from collections.abc import Collection, Iterator
 from enum import IntEnum, auto
@@ -99,16 +98,6 @@ def continue_moves(
     )
     if databases:
         yield Stage([FinishMoves(observation.pods[editor_of(observation)], tuple(databases))])
-
-
-def describe_moves_from(observation: Observation, name: str) -> str:
-    """Returns a short text that changes with each shard map that moves a copy off this node."""
-    revisions = sorted(
-        f"{shard_map.database}{shard_map.suffix} {shard_map.revision}"
-        for shard_map in observation.maps.values()
-        if any(note.source == name for note in (shard_map.moving or {}).values())
-    )
-    return hashlib.sha256("\n".join(revisions).encode()).hexdigest()
 
 
 def find_sources(observation: Observation) -> NodeNames:

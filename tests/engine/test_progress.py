@@ -9,7 +9,7 @@ from couchdiscover.output import log
 from couchdiscover.output.progress import BYTES, Progress, ProgressDisplay
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.sandbox.http import Request, Response
-from tests.support.nodes import Make, create_documents, intercept
+from tests.support.nodes import Make, create_documents, intercept, put
 from tests.support.runs import form_cluster, run
 
 
@@ -47,8 +47,14 @@ def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, "couchdb-0", "orders")
 
+    put(sandbox, "couchdb-0", "/more?q=4")
+    edits = 0
+
     def refuse_last_edit(_: str, request: Request) -> Response | None:
+        nonlocal edits
         is_last = request.path.endswith("/_dbs/_bulk_docs") and b'"moves"' not in request.body
+        edits += is_last
+        is_last &= edits > 1  # some shard maps are finished
         return Response(500, {"error": "error", "reason": "of the test"}) if is_last else None
 
     intercept(sandbox, refuse_last_edit)

@@ -1,5 +1,7 @@
 """What ``rebalance`` and ``drain`` promise when they end, and who may move data until then."""
 
+import secrets
+import subprocess
 from collections.abc import Callable
 
 import pytest
@@ -10,9 +12,10 @@ from couchdiscover.move.lease import LEASE_SECONDS
 from couchdiscover.sandbox.couchdb.documents import Document
 from couchdiscover.sandbox.couchdb.volume import File, has_hash
 from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover.sandbox.real import RealNode
 from couchdiscover.sandbox.testbed import Proceed
 from tests.proof.guard import Guard
-from tests.support.nodes import Make, ask, create_documents, intercept, put
+from tests.support.nodes import Make, ask, create_database_on, create_documents, intercept, put
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
@@ -230,6 +233,33 @@ def test_a_full_volume_stops_the_move(
     assert is_released(sandbox)
 
 
+@pytest.mark.moves
+def test_a_full_volume_of_a_real_node(real_sandbox: Make) -> None:
+    """Its pod does not edit the shard maps, so it cannot store their last change at first."""
+    sandbox = real_sandbox(4, running=False)
+    node = sandbox.nodes["couchdb-3"]
+    assert isinstance(node, RealNode)
+    data = str(node.data)
+    mount = ["mount", "-t", "tmpfs", "-o", "size=6m", "tmpfs", data]
+    if subprocess.run(mount, check=False, capture_output=True).returncode:
+        pytest.skip("needs the right to mount a small file system")
+    try:
+        for pod in sandbox.pods:
+            sandbox.start(pod)
+        names = {sandbox.nodes[pod].name for pod in sandbox.pods[:3]}
+        large = create_database_on(form_cluster(sandbox), names)
+        for _ in range(10):
+            docs = [{"text": secrets.token_hex(5000)} for _ in range(200)]
+            ask(sandbox, "couchdb-0", f"/{large}/_bulk_docs", "POST", {"docs": docs})
+        ended = start(sandbox, "drain", "--pod=couchdb-2").wait(600)
+        assert (ended.code, "couchdb-3 is full" in ended.last_line) == (3, True), ended.last_line
+        assert f"/{large}." not in str(ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs"))
+        assert run(sandbox, "check", "--wait", "--write-test").code == 0
+        assert "255.255.255.255" not in str(ask(sandbox, "couchdb-3", f"/{large}/_shards"))
+    finally:
+        subprocess.run(["umount", "--lazy", data], check=False)
+
+
 def test_named_copies_stay_on_a_full_volume(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     files = sandbox.node("couchdb-3").volume.shards
@@ -281,6 +311,13 @@ def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
     assert "`couchdiscover drain --pod couchdb-2`" in ended.last_line
     ended = run(sandbox, "drain", "--cancel")
     assert (ended.code, ended.step_kinds) == (0, ["uncordon_node", "finish_move"])
+
+
+def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    for words in ("--pod=couchdb-2", "--cancel", "--pod=couchdb-1", "--cancel", "--pod=couchdb-2"):
+        ended = run(sandbox, "drain", words)
+        assert (ended.code, "restart_node" in ended.step_kinds) == (0, words != "--cancel")
 
 
 def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox: Make) -> None:

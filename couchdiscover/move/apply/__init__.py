@@ -23,7 +23,7 @@ from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
-from couchdiscover.move.phases import describe_moves_from, editor_of
+from couchdiscover.move.phases import editor_of
 from couchdiscover.move.steps import (
     CopyLateWrites,
     CopyShard,
@@ -97,7 +97,8 @@ def _apply_one(
 def _restart(work: Workplace, name: str) -> None:
     """Restarts a node. A note tells later runs that they need not do it again for these moves."""
     writer = work.writer(name)
+    seq = next(node.edits for node in work.observation.nodes if node.name == name)
     with contextlib.suppress(CouchFailure):  # without the note, a later run restarts it again
-        writer.put_restart_note(describe_moves_from(work.observation, name))
+        writer.put_restart_note(seq)
     with contextlib.suppress(NoAnswer):  # the connection can end before the answer comes
         writer.restart()
