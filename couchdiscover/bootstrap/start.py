@@ -51,7 +51,8 @@ UNFINISHED = "whether it has all settings and connections"
 
 class OwnNode(Struct, frozen=True):
     """All that is known if the Kubernetes API has never answered: whether the node of this pod is a
-    member of a finished cluster, and whether its release cannot read its volume."""
+    member of a finished cluster with a volume that was verified before, and whether its release
+    cannot read its volume."""
 
     pod: str
     is_member: bool

@@ -13,6 +13,9 @@ from couchdiscover.cluster.problems import Effect, FoundProblem, warnings_of
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
 from couchdiscover.output.listing import SHOWN, counted, join_names
 
+FRAGILE = {"files_unmapped"}
+"""An application would create these databases again, which hides their files."""
+
 
 def plan_check(
     observation: Observation, problems: Sequence[FoundProblem], *, may_wait: bool
@@ -43,7 +46,7 @@ def refuse_loss(observation: Observation, problems: Sequence[FoundProblem]) -> R
 
 def for_serving(problem: FoundProblem) -> FoundProblem:
     """Makes a warning of a problem, unless the writes of applications could make it worse."""
-    is_weakened = problem.effect in (Effect.ERROR, Effect.DENIED)
+    is_weakened = problem.effect in (Effect.ERROR, Effect.DENIED) and problem.key not in FRAGILE
     return replace(problem, effect=Effect.WARNING) if is_weakened else problem
 
 
@@ -58,11 +61,13 @@ def plan_serving(
     if verdict := refusal(observation, problems):
         return verdict
     missing = wait_for_run(observation, for_clients=True)
+    errors = [problem.text for problem in problems if problem.error]
+    if serving and errors:
+        return Wait(reason=errors[0], advice="")
     if not serving:
         is_finished = any(node.finished for node in observation.nodes)
         if is_finished and failures:
             return Wait({pod: f"to open {failure}" for pod, failure in failures.items()})
-        errors = [problem.text for problem in problems if problem.error]
         return missing or Wait(reason=errors[0] if errors else "No node can serve clients.")
     warnings = [*warnings_of(problems)]
     if missing:

@@ -1,7 +1,7 @@
 """Asks many questions: each node one after the other, and all nodes at once."""
 
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Generic, TypeVar
 
@@ -10,7 +10,7 @@ from msgspec import Struct
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
-from couchdiscover.couch.shards import Copy, ShardFile
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.couch.wire import Server
 
 SECONDS_A_REQUEST = 8.0
@@ -35,20 +35,34 @@ class Answers(Struct, Generic[Item, Answer], frozen=True):
 
 
 class Readers(Struct, frozen=True):
-    """The readers of the nodes that have answered in an observation."""
+    """The readers of the nodes that have answered in an observation.
+
+    ``relays`` has more members whose files can be read, each with the pod that passes the requests
+    on to it.
+    """
 
     observation: Observation
     pool: ReaderPool
+    relays: Mapping[str, str] = {}
 
-    def of_pod(self, name: str) -> NodeReader:
+    @property
+    def names(self) -> NodeNames:
+        """The names of the nodes that can be asked."""
+        return self.observation.names.union(self.relays)
+
+    def of_pod(self, name: str, member: str = "") -> NodeReader:
         """Returns the reader of a pod's node. Raises CouchFailure if it is unavailable."""
         pod, node = self.observation.topology.pod(name), self.observation.node(name)
         if pod is None or node is None:
             raise CouchFailure(f"{name} is not available any more")
-        return self.pool.reader(Server(pod.name, pod.host_name, node.address))
+        return self.pool.reader(Server(pod.name, pod.host_name, node.address, member))
 
     def of_node(self, name: str) -> NodeReader:
         """Returns the reader of the node with this name. Raises CouchFailure likewise."""
+        if name in self.relays:
+            reader = self.of_pod(self.relays[name], member=name)
+            reader.join_session(self.of_pod(self.relays[name]))
+            return reader
         return self.of_pod(self.observation.pods.get(name, name))
 
     def ask_nodes(
@@ -80,7 +94,7 @@ class Readers(Struct, frozen=True):
         queues = dict[str, list[Item]]()
         for item in dict.fromkeys(items):
             queues.setdefault(node_of(item), []).append(item)
-        names = [name for name in queues if name in self.observation.names]
+        names = [name for name in queues if name in self.names]
         given_up = threading.Event()
 
         def note(name: str, failure: CouchFailure) -> None:

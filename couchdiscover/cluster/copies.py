@@ -29,8 +29,6 @@ class CopyState(Enum):
     """It could lack documents or settings that an available node has."""
     NOT_CHECKED = auto()
     """The nodes with the other copies are unavailable."""
-    ELSEWHERE = auto()
-    """The other copies are on members outside the StatefulSet, which couchdiscover does not ask."""
     UNREADABLE = auto()
     """Its node keeps answering with an error."""
     LOST = auto()

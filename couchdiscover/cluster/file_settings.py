@@ -64,9 +64,7 @@ def read_refills(
 
     def voters(others: Iterable[Copy]) -> list[Copy]:
         return [
-            other
-            for other in others
-            if other.node in observation.names and other not in without_vote
+            other for other in others if other.node in readers.names and other not in without_vote
         ]
 
     everyone = {copy: voters(_copies_of(observation, copy.file.database)) for copy in copies}

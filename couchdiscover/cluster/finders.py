@@ -471,6 +471,13 @@ def copies_unreadable(observation: Observation) -> Subjects:
     }
 
 
+def copies_not_compared(observation: Observation) -> Subjects:
+    """Pods that refuse the login, if the copies of this run's nodes have no other to compare."""
+    tally = observation.copies.tally
+    refusing = (pod for pod, node in observation.unavailable.items() if node.refusal)
+    return without_details(refusing) if tally and tally.unmatched else {}
+
+
 def how_to_refill(observation: Observation) -> str:
     """Returns the command that finds the incomplete copies which this run has found."""
     return f"`couchdiscover run{' --all-copies' if observation.policy.all_copies else ''}`"

@@ -461,6 +461,13 @@ PROBLEMS = (
         fix=finders.how_to_refill,
     ),
     Problem(
+        "copies_incomplete",
+        finders.copies_not_compared,
+        "This node could lack documents of nodes that refuse the login: {}. Stop no other node "
+        "until CouchDB has had time to bring them.",
+        Effects(pod=Effect.WARNING),
+    ),
+    Problem(
         "copies_unavailable",
         finders.copies_unavailable,
         "Databases have at most one running copy of a range: {}. Start the members that have the "
@@ -518,14 +525,14 @@ PROBLEMS = (
         "Copies are older than the other nodes remember: {}. If a pod went back from CouchDB 3.5 "
         "to 3.3, start 3.5 again and write nothing. If not, see `copies_outdated` in "
         "docs/problems.md.",
-        FAILS_CHECK,
+        FAILS,
     ),
     Problem(
         "copies_outdated",
         lambda observation: without_details(observation.copies.older),
         "Copies are older than the other nodes remember, as after restoring a snapshot: {}. Purged "
         "documents may come back. Run `couchdiscover adopt` to fix this.",
-        FAILS_CHECK,
+        FAILS,
     ),
     Problem(
         "shards_lost",

@@ -87,7 +87,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
         copy
         for file in files
         for copy in observation.copies_near(file)
-        if copy.node in observation.names
+        if copy.node in readers.names
     )
     answers = readers.ask_copies(copies, read_copy)
     readings, doubtful = answers.values, set[Copy]()

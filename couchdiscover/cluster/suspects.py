@@ -7,6 +7,7 @@ from enum import Enum, auto
 from itertools import chain, permutations, starmap
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.comparison import Comparison
@@ -81,16 +82,20 @@ class CopyWatch(Struct):
     _unequal_security: set[str] = field(default_factory=set)
     _unnamed: UnnamedFiles = UnnamedFiles()
     _stalls: _Stalls = field(default_factory=_Stalls)
+    _reachable: NodeNames = frozenset()
+    """The nodes whose files can be read now, also through another node."""
 
     def read(self, readers: Readers, depth: Depth) -> Copies:
         """Searches the copies of finished members for evidence that they are incomplete, and
         verifies those. The search begins again if more nodes answer, or if one was away."""
         observation = readers.observation
+        readers = replace(readers, relays=_find_relays(observation))
+        self._reachable = readers.names
         self._forget_outdated(readers)
         self._suspect_new_files(observation)
         names, search = _nodes_to_search(observation, depth), self._search
-        if names - search.names or (names and observation.names - search.available):
-            self._search = Search(names, observation.names, _limit(readers, depth))
+        if names - search.names or (names and readers.names - search.available):
+            self._search = Search(names, readers.names, _limit(readers, depth))
         for findings in self._search.advance(readers, _search_seconds(readers)):
             self._suspect(readers, findings)
             if depth is not Depth.QUICK:
@@ -101,7 +106,7 @@ class CopyWatch(Struct):
 
     def read_all(self, readers: Readers) -> Copies:
         """Like ``read``, but searches all copies of all nodes, and all unnamed files."""
-        names = readers.observation.names
+        names = self._reachable = readers.names
         self._search = Search(names, names)
         for findings in self._search.advance(readers, math.inf):
             self._suspect(readers, findings)
@@ -208,7 +213,7 @@ class CopyWatch(Struct):
         files = {node.name: node.files for node in observation.nodes}
 
         def is_awaited(source: Copy) -> bool:
-            if source.node not in files:
+            if source.node not in self._reachable:
                 is_behind = self._comparison.was_behind(Transfer(source, copy))
                 return is_behind and outages.has_just_answered(source.node)
             # Clients also write to a new volume, but not before it has the file.
@@ -255,11 +260,8 @@ class CopyWatch(Struct):
         lost, near = lost_volumes(observation), observation.copies_near(copy.file)
         kept = [other for other in near if other.node != copy.node and other.node not in lost]
         readable = [other for other in kept if not self._outages.is_unreadable(other)]
-        if cover(other for other in readable if other.node in observation.names):
+        if cover(other for other in readable if other.node in self._reachable):
             return CopyState.COMPLETE
-        external = observation.connected & observation.members_without_pod
-        if cover(other for other in readable if other.node in external):
-            return CopyState.ELSEWHERE
         if cover(kept):
             return CopyState.NOT_CHECKED
         if copy.node in lost and not copy.file.made_after(lost[copy.node]):
@@ -275,8 +277,7 @@ class CopyWatch(Struct):
                 if state is None and search.has_read(copy):
                     state = self._judge_rest(observation, copy)
                 counts[state] += 1
-        unmatched = counts[CopyState.NOT_CHECKED] + counts[CopyState.ELSEWHERE]
-        return Tally(counts[CopyState.COMPLETE], counts[None], unmatched)
+        return Tally(counts[CopyState.COMPLETE], counts[None], counts[CopyState.NOT_CHECKED])
 
 
 def _finished_members(observation: Observation) -> NodeNames:
@@ -286,6 +287,16 @@ def _finished_members(observation: Observation) -> NodeNames:
         if cluster.finished and len(cluster.names) > 1
         for node in cluster.nodes
     )
+
+
+def _find_relays(observation: Observation) -> dict[str, str]:
+    """Returns ``Readers.relays``: connected members outside the StatefulSet that accept the login.
+    The node that has the file checks the login, not the one that passes the request on."""
+    return {
+        name: node.pod
+        for node in reversed(observation.target_nodes)
+        for name in observation.others.keys() & node.connected
+    }
 
 
 def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:

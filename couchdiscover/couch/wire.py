@@ -10,6 +10,7 @@ from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import TypeVar
+from urllib.parse import quote
 
 import msgspec
 import requests
@@ -42,7 +43,7 @@ If 3.3 and a newer release run in one cluster, this happens every few seconds: t
 versions of the document, and replicate them to each other (observed with 3.3.3 and 3.5.2).
 """
 
-SESSION = "/_session"
+SESSION, OWN_NODE = "/_session", "/_node/_local/"
 
 Kind = TypeVar("Kind")
 
@@ -72,11 +73,15 @@ class CouchAccess(Struct, frozen=True):
 
 
 class Server(Struct, frozen=True):
-    """One address of a pod's node. ``host_name`` is the name in its TLS certificate."""
+    """One address of a pod's node. ``host_name`` is the name in its TLS certificate.
+
+    With a ``member``, the node passes requests for its own files on to the node with this name.
+    """
 
     pod: str
     host_name: str
     address: Address
+    member: str = ""
 
 
 class Reply(Struct, frozen=True):
@@ -125,6 +130,7 @@ class Connection:
         self.version: str | None = None
         self.server_time = time.time()
         self._access = access
+        self._files_of = f"/_node/{quote(server.member, safe='@')}/" if server.member else OWN_NODE
         self._deadline = deadline
         self._pod = server.pod
         self._failures = failures or FailureLog(deadline)
@@ -226,7 +232,7 @@ class Connection:
             # Not ``Session.request``, which would add cookies of its own, and is much slower.
             prepared = requests.Request(
                 request.method,
-                self._base + request.path,
+                self._base + request.path.replace(OWN_NODE, self._files_of, 1),
                 json=request.body,
                 headers=headers,
                 auth=None if "Cookie" in headers or request.anonymous else self._login,

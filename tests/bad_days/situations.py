@@ -649,7 +649,7 @@ def a_copy_without_the_latest_documents(make: Make) -> Iterator[Sandbox]:
     sandbox.resume_replication("couchdb-1")
 
 
-@situation("copies_outdated", (ANY, 0, 3, ANY))
+@situation("copies_outdated", FAILS)
 def a_snapshot_from_before_a_purge(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     pass_time(sandbox)

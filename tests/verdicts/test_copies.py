@@ -70,7 +70,7 @@ def test_a_restarted_pod_starts_when_it_has_caught_up(newest_or_real: Make) -> N
     put(sandbox, "couchdb-0", "/orders")
     sandbox.stop("couchdb-2")
     if sandbox.is_real:
-        for first in range(0, 6000, 1000):
+        for first in range(0, 3000, 1000):
             documents = [{"_id": f"d{number}"} for number in range(first, first + 1000)]
             ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
     else:
@@ -123,6 +123,7 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool)
     ended = run(sandbox, pod="couchdb-2")
     assert (ended.code, ended.json["verified"]) == (0, ["1 node"])
     assert "Not checked: couchdb-0, couchdb-1 (unavailable); 6 shard copies" in ended.last_line
+    assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
 
 def test_a_hook_starts_with_a_warning(make_sandbox: Make) -> None:

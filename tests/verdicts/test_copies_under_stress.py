@@ -4,6 +4,7 @@ import pytest
 
 from couchdiscover.cluster import suspects
 from couchdiscover.sandbox.http import Request, Response
+from couchdiscover.sandbox.testbed import API
 from tests.support.nodes import (
     Make,
     ask,
@@ -121,7 +122,20 @@ def test_the_other_copies_are_in_another_statefulset(make_sandbox: Make) -> None
     for command in ("run", "check"):
         ended = run(sandbox, command)
         assert ended.code == 0, ended.last_line
-        assert ended.json["not_checked"] == ["1 shard copy without another copy to compare"]
+        assert ended.json["not_checked"] == []
+
+
+def test_a_new_volume_does_not_start_without_the_kubernetes_api(make_sandbox: Make) -> None:
+    """Its node becomes a member within seconds, long before it has the documents."""
+    sandbox, down = form_cluster(make_sandbox(2)), Response(503, {"kind": "Status"})
+    sandbox.lose_volume("couchdb-1")
+    sandbox.network.skip(60)
+    intercept(sandbox, lambda pod, _: down if pod == API else None)
+    for pod, code in ("couchdb-0", 0), ("couchdb-1", 4):
+        login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
+        port = str(sandbox.address(pod)[1])
+        ended = run(sandbox, "--timeout=3s", pod=pod, COUCHDISCOVER_PORT=port, **login)
+        assert ended.code == code, ended.last_line
 
 
 def test_all_ranges_vote_on_the_permissions(make_sandbox: Make) -> None:

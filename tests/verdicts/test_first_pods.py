@@ -5,8 +5,8 @@ import pytest
 from tests.support.nodes import (
     Make,
     ask,
-    create_documents,
     make_statefulset_old,
+    put,
     start_pod,
     stop_pods,
 )
@@ -17,19 +17,23 @@ pytestmark = pytest.mark.proof
 
 def test_an_empty_first_pod_waits_for_the_earlier_cluster(newest_or_real: Make) -> None:
     sandbox = form_cluster(newest_or_real(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    documents = ask(sandbox, "couchdb-0", "/orders")["doc_count"]
+    put(sandbox, "couchdb-0", "/orders")
+    put(sandbox, "couchdb-0", "/orders/first?w=3", {})
     make_statefulset_old(sandbox)
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.replace("couchdb-0", data=False)
     ended = run(sandbox, "--timeout=4s", pod="couchdb-0")
     assert ended.code == 4
-    for advice in ("could have a cluster", "Parallel and --cluster-state existing", "--start-alone"):
+    for advice in (
+        "could have a cluster",
+        "Parallel and --cluster-state existing",
+        "--start-alone",
+    ):
         assert advice in ended.last_line
     for pod in ("couchdb-1", "couchdb-2"):
         start_pod(sandbox, pod)
     assert run(sandbox, pod="couchdb-0").code == 0
-    assert ask(sandbox, "couchdb-0", "/orders")["doc_count"] == documents
+    assert ask(sandbox, "couchdb-0", "/orders")["doc_count"] == 1
 
 
 @pytest.mark.parametrize("pod", ["couchdb-0", "couchdb-1"])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.nodes import Make, ask, create_database_on, put
+from tests.support.nodes import Make, ask, create_database_on, create_documents, put
 from tests.support.runs import form_cluster, run
 
 pytestmark = pytest.mark.proof
@@ -43,6 +43,16 @@ def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: M
     sandbox.rename(namespace="restored")
     ended = run(sandbox, *SERVING)
     assert (ended.code, ended.reason) == (6, "shard_maps_outdated")
+
+
+def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: Make) -> None:
+    """They would create the database again."""
+    sandbox = form_cluster(make_sandbox(1))
+    create_documents(sandbox, "couchdb-0", "orders")
+    dbs = sandbox.node("couchdb-0").volume.dbs
+    dbs.purge("orders", [dbs.docs["orders"].winner.name])
+    ended = run(sandbox, *SERVING)
+    assert (ended.code, ended.problems["files_unmapped"]) == (3, "error")
 
 
 def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox: Make) -> None:
