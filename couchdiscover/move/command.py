@@ -25,7 +25,13 @@ from couchdiscover.move.observe import (
     read_departures,
     read_sizes,
 )
-from couchdiscover.move.phases import continue_moves, editor_of, find_sources, wait_for_requests
+from couchdiscover.move.phases import (
+    accept_moving_copies,
+    continue_moves,
+    editor_of,
+    find_sources,
+    wait_for_requests,
+)
 from couchdiscover.move.placement import needed_moves
 from couchdiscover.move.plan import (
     Leaving,
@@ -94,6 +100,7 @@ class Mover(Planner[MoveStep]):
     def plan(self, observation: Observation) -> Verdict[MoveStep]:
         if not observation.topology.expected:
             return Refuse(Incomplete(describe_cluster(observation)))
+        observation = accept_moving_copies(observation)
         readers, problems = self.session.readers(observation), find_problems(observation, Role.WAIT)
         if verdict := (
             refusal(observation, problems)

@@ -14,9 +14,11 @@ from collections.abc import Collection, Iterator
 from enum import IntEnum, auto
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from couchdiscover.cluster.copies import CopyState
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.shards import NewCopy, NodeNames, ShardMap
+from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Remaining, Stage, Unit, Wait
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.steps import FinishMoves, MoveStep, RestartNode
@@ -105,6 +107,29 @@ def find_sources(observation: Observation) -> NodeNames:
     moves = find_begun_moves(observation, frozenset(), 0.0)
     waiting = (move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS)
     return observation.names.intersection(move.note.source for move in waiting)
+
+
+def accept_moving_copies(observation: Observation) -> Observation:
+    """Returns the observation without the doubts that the moves in the shard maps will end.
+
+    A new copy lacks the writes between its fill and its naming, and an old copy those during its
+    restart. CouchDB may never bring them by itself. But finishing completes the new copy, and the
+    old copy leaves the map. Copies on lost volumes, or without a file, stay in doubt.
+    """
+    copies = observation.copies
+    moving = {
+        Copy(name, shard_map.file(range_))
+        for shard_map in observation.maps.values()
+        for range_, note in (shard_map.moving or {}).items()
+        if note.target in shard_map.by_range.get(range_, ()) and note.target in observation.names
+        for name in ([note.target, note.source] if note.removes_source else [note.target])
+    } - copies.without_vote
+    states = {
+        copy: state
+        for copy, state in copies.states.items()
+        if copy not in moving or state is not CopyState.INCOMPLETE
+    }
+    return replace(observation, copies=replace(copies, states=states))
 
 
 def wait_for_requests(seconds_since_change: float) -> Wait | None:

@@ -313,6 +313,23 @@ def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
     assert (ended.code, ended.step_kinds) == (0, ["uncordon_node", "finish_move"])
 
 
+def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Make) -> None:
+    """The new copy has missed a write before it was named, and the old one during a restart."""
+    sandbox = grown(make_sandbox)
+    after(sandbox, 5, lambda: store(sandbox, "cancel", "now"))
+    assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
+    files = [sandbox.node(pod).volume.shards for pod in sandbox.pods]
+    path = next(path for path in files[3] if "/orders." in path)
+    names = (f"late{number}" for number in range(50))
+    for behind in (2, 3):
+        name = next(name for name in names if has_hash(path.split("/")[1], name))
+        for number in {0, 1, 2, 3} - {behind}:
+            files[number][path].put(Document.of(name, f"1-{'a' * 32}", {}))
+    ended = run(sandbox, "drain", "--cancel", "--timeout=20s")
+    assert ended.code == 0, ended.last_line
+    assert run(sandbox, "check").code == 0
+
+
 def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     for words in ("--pod=couchdb-2", "--cancel", "--pod=couchdb-1", "--cancel", "--pod=couchdb-2"):
