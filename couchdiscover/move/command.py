@@ -119,7 +119,7 @@ class Mover(Planner[MoveStep]):
         begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
         cordon = cordon_nodes(observation, cordoned)
         return (
-            (None if any(cordon) else refuse_other_drain(observation, self._goal, sources))
+            (None if any(cordon) else refuse_other_drain(observation, emptied, sources))
             or next_stage([*cordon, *begun], problems)
             or next_stage([self._begin(readers, emptied, moves)], problems)
             or judge_problems(

@@ -18,7 +18,7 @@ from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
 from couchdiscover.errors import Incomplete, InvalidConfig
-from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance, chosen_pods
+from couchdiscover.move.goals import CancelDrain, Goal, Rebalance, chosen_pods
 from couchdiscover.move.internals import OLDEST_FOR_MOVES
 from couchdiscover.move.journal import Departure, Journal
 from couchdiscover.move.placement import immovable_databases
@@ -126,10 +126,12 @@ def cordon_nodes(observation: Observation, leaving: NodeNames) -> list[Stage[Mov
     ]
 
 
-def refuse_other_drain(observation: Observation, goal: Goal, sources: NodeNames) -> Refuse | None:
-    """Leaves the moves from these cordoned ``sources`` to ``drain``: finishing them needs a
-    restart, which no other command does."""
-    if not sources or isinstance(goal, Drain):
+def refuse_other_drain(
+    observation: Observation, emptied: NodeNames, sources: NodeNames
+) -> Refuse | None:
+    """Leaves the moves from these cordoned ``sources`` to a ``drain`` that empties some node:
+    finishing them needs a restart, which no other run does."""
+    if not sources or emptied:
         return None
     pods = ",".join(node.pod for node in observation.nodes if node.name in sources)
     return Refuse(

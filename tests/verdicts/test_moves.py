@@ -306,9 +306,10 @@ def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "cancel", "now"))
     assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
-    ended = run(sandbox, "rebalance")
-    assert (ended.code, ended.changed) == (3, set())
-    assert "`couchdiscover drain --pod couchdb-2`" in ended.last_line
+    for words in ("rebalance", "drain --replicas=4"):  # neither empties a pod
+        ended = run(sandbox, *words.split())
+        assert (ended.code, ended.changed) == (3, set())
+        assert "`couchdiscover drain --pod couchdb-2`" in ended.last_line
     ended = run(sandbox, "drain", "--cancel")
     assert (ended.code, ended.step_kinds) == (0, ["uncordon_node", "finish_move"])
 
