@@ -28,6 +28,9 @@ ESTABLISHED_SECONDS = 3600.0
 """If only one node has a UUID, and has run for so long, its UUID wins over that of the volume
 markers: the user could have set it, and replications use it by now."""
 
+READS_ALL_HASHES = (3, 4)
+"""The first release that knows all schemes of password hashes."""
+
 LOCAL_SETTINGS = "/opt/couchdb/etc/local.d"
 """The folder in which the official image saves changed settings, and a generated UUID."""
 
@@ -70,9 +73,12 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     if observation.policy.sync_settings_from is not None:
         keys.update(key for node in nodes for key in node.config.hashes)
     is_uuid_lost = _needs_kept_uuid(observation) and not _keeper(observation)
+    takes_any_hash = observation.policy.sync_settings_from is not None and all(
+        node.release >= READS_ALL_HASHES for node in nodes
+    )
     repairs: dict[Repair, list[str]] = {}
     for key in sorted(keys - {UUID} if is_uuid_lost else keys):
-        for group in _groups_by_scheme(nodes, key):
+        for group in [nodes] if takes_any_hash else _groups_by_scheme(nodes, key):
             for repair in _repairs(observation, group, key):
                 repairs.setdefault(repair, []).append(key)
     return SettingsDifferences(

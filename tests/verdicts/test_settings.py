@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from hashlib import pbkdf2_hmac
 from pathlib import Path
 
 import pytest
@@ -271,3 +272,18 @@ def test_a_clone_gets_another_uuid(make_sandbox: Make) -> None:
     restart_all(sandbox)
     succeed(sandbox)
     assert uuids(sandbox) == adopted
+
+
+@pytest.mark.parametrize(("version", "is_copied"), [("3.5.2", True), ("3.3.3", False)])
+def test_a_named_source_with_another_kind_of_hash(
+    make_sandbox: Make, version: str, is_copied: bool
+) -> None:
+    """Helm's ``adminHash`` is often of an older kind than the hashes that CouchDB computes."""
+    sandbox = make_sandbox(2)
+    sandbox.upgrade("couchdb-1", version)
+    key = pbkdf2_hmac("sha1", sandbox.deployment.password.encode(), b"salt", 10).hex()
+    for pod in sandbox.pods:
+        put(sandbox, pod, f"{CONFIG}/admins/admin", f"-pbkdf2-{key},salt,10")
+    set_backup(form_cluster(sandbox), NEW, "couchdb-0")
+    assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-0"), "backup") is not is_copied
+    assert ("couchdb-1" in accepting(sandbox, "backup", NEW)) is is_copied
