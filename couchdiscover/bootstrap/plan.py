@@ -59,6 +59,7 @@ from couchdiscover.engine.verdicts import (
     waiting_for,
 )
 from couchdiscover.output.listing import join_names
+from couchdiscover.settings import DEFAULT_DATABASES
 
 RECONNECT_SECONDS = 50.0
 """Seconds after a node's start by which all members that list it are connected, if they can reach
@@ -270,7 +271,8 @@ def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
 def _may_copy_all_settings(observation: Observation) -> bool:
     """Whether one node's settings can replace those of all others without undoing a change. A
     cluster that was finished before, and has lost a system database, keeps its settings."""
-    was_finished = any(node.kept_uuid for node in observation.nodes)
+    has_system_database = not observation.maps.keys().isdisjoint(DEFAULT_DATABASES)
+    was_finished = has_system_database or any(node.kept_uuid for node in observation.nodes)
     return not was_finished and not compare_administrators(observation.nodes, observation.user)
 
 

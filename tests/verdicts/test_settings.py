@@ -14,6 +14,7 @@ import requests
 from requests.auth import HTTPBasicAuth
 
 from couchdiscover.couch.passwords import is_hash_of
+from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover.sandbox.couchdb.config import hash_password
 from couchdiscover.sandbox.real import RealNode
 from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put, start_pod, stop_pods
@@ -287,3 +288,19 @@ def test_a_named_source_with_another_kind_of_hash(
     set_backup(form_cluster(sandbox), NEW, "couchdb-0")
     assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-0"), "backup") is not is_copied
     assert ("couchdb-1" in accepting(sandbox, "backup", NEW)) is is_copied
+
+
+def forget_markers(sandbox: Sandbox) -> Sandbox:
+    """Makes a cluster look as if somebody else had formed it."""
+    for pod in sandbox.pods:
+        ask(sandbox, pod, f"/_node/_local/_dbs/{VOLUME_MARKER}", "DELETE")
+    return sandbox
+
+
+def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox: Make) -> None:
+    sandbox = forget_markers(form_cluster(make_sandbox(3)))
+    before = uuids(sandbox)
+    ask(sandbox, "couchdb-0", "/_replicator", "DELETE")
+    sandbox.restart("couchdb-0")
+    succeed(sandbox)
+    assert uuids(sandbox) == before
