@@ -206,12 +206,12 @@ def _keeper(observation: Observation) -> Node | None:
 
 
 def changed_uuids(observation: Observation) -> Mapping[str, str]:
-    """Returns the former UUID, if the nodes agree on another one without the user having named a
-    source."""
+    """Returns the former UUID, if the nodes agree on another one. Also a source that the user has
+    named could have generated its UUID after a restart."""
     kept, nodes = kept_uuid(observation), observation.joined_nodes
     present = {node.config.uuid for node in nodes}
     is_changed = kept and len(present) == 1 and present.isdisjoint({kept, ""})
-    return {kept: ""} if is_changed and observation.policy.sync_settings_from is None else {}
+    return {kept: ""} if is_changed else {}
 
 
 def uuid_seems_generated(observation: Observation) -> bool:

@@ -304,3 +304,13 @@ def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox: Make) -> N
     sandbox.restart("couchdb-0")
     succeed(sandbox)
     assert uuids(sandbox) == before
+
+
+def test_a_named_source_that_changes_the_uuid(make_sandbox: Make) -> None:
+    """The user wants to copy administrators, and does not know that a restart changed the UUID."""
+    sandbox = form_cluster(make_sandbox(3))
+    (former,) = uuids(sandbox)
+    sandbox.restart("couchdb-1")
+    ask(sandbox, "couchdb-1", "/")
+    assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-1"), f"former value: {former}")
+    assert not warns(succeed(sandbox), former)
