@@ -92,6 +92,9 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
     """Returns which nodes of a group get a setting from which node, without ``keys``."""
     voters, preferred_source = _voters(observation, group), observation.policy.sync_settings_from
+    lacking = {node.pod for node in group if key not in node.config.identity}
+    if key == UUID and preferred_source in lacking:
+        preferred_source = None
     source = _agreed_source(voters, key, preferred_source)
     if key == UUID and _needs_kept_uuid(observation):
         source = _keeper(observation)

@@ -314,3 +314,11 @@ def test_a_named_source_that_changes_the_uuid(make_sandbox: Make) -> None:
     ask(sandbox, "couchdb-1", "/")
     assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-1"), f"former value: {former}")
     assert not warns(succeed(sandbox), former)
+
+
+def test_a_named_source_without_a_uuid_gets_it(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before = uuids(sandbox)
+    sandbox.restart("couchdb-1")
+    succeed(sandbox, "--sync-settings-from", "couchdb-1")
+    assert uuids(sandbox) == before
