@@ -380,10 +380,10 @@ def _copy_settings(observation: Observation, repair: Repair) -> SyncSettings:
     """Returns the step for a repair. If a former member has another UUID or secret, either CouchDB
     has generated it after a restart, or the user has changed it."""
     node, replaced = observation.node(repair.pod), list[str]()
-    if node is not None and node.kept_uuid and observation.policy.sync_settings_from is None:
-        replaced = [
-            key for key in (SECRET, UUID) if key in repair.keys and key in node.config.identity
-        ]
+    if node is not None and observation.policy.sync_settings_from is None:
+        keys = [SECRET] if node.name in observation.prior else []
+        keys = [SECRET, UUID] if node.kept_uuid else keys  # else this run may have generated it
+        replaced = [key for key in keys if key in repair.keys and key in node.config.identity]
     return SyncSettings(repair.pod, repair.source, repair.keys, repair.agreed, tuple(replaced))
 
 

@@ -322,3 +322,9 @@ def test_a_named_source_without_a_uuid_gets_it(make_sandbox: Make) -> None:
     sandbox.restart("couchdb-1")
     succeed(sandbox, "--sync-settings-from", "couchdb-1")
     assert uuids(sandbox) == before
+
+
+def test_replacing_settings_is_a_warning_without_markers(make_sandbox: Make) -> None:
+    sandbox = forget_markers(form_cluster(make_sandbox(3, secret=False)))
+    put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
+    assert warns(succeed(sandbox), "couchdb-1 had other values")
