@@ -367,11 +367,15 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
         ]
     )
     repairs_all = observation.own_pod is None or observation.memory.has_finished_cluster
+    # A pod whose peers refused its login has started without a secret.
+    secretless = {node.pod for node in observation.nodes if SECRET not in node.config.identity}
     yield Stage(
         [
             _copy_settings(observation, repair)
             for repair in differences.repairs
-            if repairs_all or repair.pod == observation.own_pod
+            if repairs_all
+            or repair.pod == observation.own_pod
+            or (repair.pod in secretless and repair.keys == (SECRET,))
         ]
     )
 

@@ -328,3 +328,14 @@ def test_replacing_settings_is_a_warning_without_markers(make_sandbox: Make) -> 
     sandbox = forget_markers(form_cluster(make_sandbox(3, secret=False)))
     put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
     assert warns(succeed(sandbox), "couchdb-1 had other values")
+
+
+def test_a_new_password_without_a_configured_secret(make_sandbox: Make) -> None:
+    """The first pod starts without a secret, because all other nodes refuse its login."""
+    sandbox = form_cluster(make_sandbox(3, secret=False))
+    sandbox.rotate(password=NEW)
+    for pod in reversed(sandbox.pods):
+        pretend_uptime(sandbox, sandbox.pods, 10)
+        sandbox.restart(pod)
+        succeed(sandbox, pod=pod)
+    succeed(sandbox, "check")
