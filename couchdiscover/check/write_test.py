@@ -10,7 +10,7 @@ import secrets
 import time
 
 from couchdiscover.cluster.asking import Readers
-from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.loop import RETRY_SECONDS, TRIES
@@ -69,9 +69,20 @@ def _round_trip(
             for node in (writer, other):  # the write could have succeeded without an answer
                 with contextlib.suppress(CouchFailure):
                     node.delete_local_document(f"{database}/{name}")
-            raise _failed(action, str(failure)) from None
+            raise _failed(action, _cause_of(failure, writer)) from None
     if flaw:
         raise _failed(action, flaw)
+
+
+def _cause_of(failure: CouchFailure, writer: NodeWriter) -> str:
+    """Returns why a write has failed. With a full volume, CouchDB 3.5.2 never answers the write of
+    a document, but names the cause if a setting is written (measured)."""
+    if isinstance(failure, NoAnswer):
+        try:
+            writer.touch(None)
+        except CouchFailure as cause:
+            return str(cause if isinstance(cause, ErrorAnswer) else failure)
+    return str(failure)
 
 
 def _try_once(writer: NodeWriter, other: NodeReader, database: str, name: str, clock: Clock) -> str:

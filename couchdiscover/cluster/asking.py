@@ -99,8 +99,12 @@ class Readers(Struct, frozen=True):
 
         def note(name: str, failure: CouchFailure) -> None:
             self.pool.failures.note(self.observation.pods.get(name, name), failure)
+            if _is_refusal(failure):
+                self.pool.refusals[name] = str(failure)
 
         def work(name: str) -> Answers[Item, Answer]:
+            if refusal := self.pool.refusals.get(name):
+                return Answers({}, dict.fromkeys(queues[name], refusal))
             reader = self.of_node(name)
             return _ask_in_turn(reader, queues[name], question, given_up, partial(note, name))
 
@@ -121,6 +125,12 @@ class Readers(Struct, frozen=True):
         return answers
 
 
+def _is_refusal(failure: CouchFailure) -> bool:
+    """Whether a node has refused the login. It gets no more questions until the next observation:
+    five refused logins would lock the account."""
+    return isinstance(failure, ErrorAnswer) and failure.status in (401, 403)
+
+
 def _ask_in_turn(
     reader: NodeReader,
     items: Sequence[Item],
@@ -128,8 +138,7 @@ def _ask_in_turn(
     given_up: threading.Event,
     note: Callable[[CouchFailure], None],
 ) -> Answers[Item, Answer]:
-    """Asks one node. It stops after a question without any answer, and after a refused login: five
-    of those would lock the account."""
+    """Asks one node. It stops after a question without any answer, and after a refused login."""
     answers: Answers[Item, Answer] = Answers({}, {})
     for index, item in enumerate(items):
         if given_up.is_set():
@@ -138,7 +147,7 @@ def _ask_in_turn(
             answers.values[item] = question(reader, item)
         except CouchFailure as failure:
             note(failure)
-            if not isinstance(failure, ErrorAnswer) or failure.status in (401, 403):
+            if not isinstance(failure, ErrorAnswer) or _is_refusal(failure):
                 answers.failures.update(dict.fromkeys(items[index:], str(failure)))
                 break
             answers.failures[item] = str(failure)

@@ -65,6 +65,7 @@ class Observer(Struct):
         Raises CouchFailure if the shard splits cannot be read.
         """
         previous = previous or blank
+        self.pool.refusals.clear()  # `Logins` decides whether a node gets another login now
         observation = self._ask_all(blank, previous, depth)
         observation = self._add_maps(observation, previous)
         observation = self._connector.connect_members(Readers(observation, self.pool))

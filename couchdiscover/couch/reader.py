@@ -468,6 +468,8 @@ class ReaderPool(Struct):
     runtime: Runtime
     failures: FailureLog
     before_request: Callable[[], None] | None = None
+    refusals: dict[str, str] = field(default_factory=dict)
+    """Why nodes have refused the login since the last observation began, by node name."""
     _readers: dict[Server, NodeReader] = field(default_factory=dict)
 
     @property

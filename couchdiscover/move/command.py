@@ -1,6 +1,6 @@
 """Ties ``rebalance`` and ``drain`` to the loop."""
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from functools import partial
 
 from couchdiscover.cluster.asking import Readers
@@ -51,7 +51,7 @@ from couchdiscover.move.plan import (
     wait_until_ready,
 )
 from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
-from couchdiscover.output.listing import join_names
+from couchdiscover.output.listing import counted, join_names
 
 
 def rebalance(session: Session) -> str:
@@ -73,6 +73,11 @@ def _move(session: Session, goal: Goal) -> str:
         return inspect(session, planner)
     with holding_lease(session, goal) as lease:
         return converge(session, planner, partial(apply_moves, session, journal, lease))
+
+
+def _verified_files(old_copies: Sized) -> list[str]:
+    """Returns, for the last line, that other nodes have everything that is in these files."""
+    return [counted(len(old_copies), "old shard file")] if len(old_copies) else []
 
 
 class Mover(Planner[MoveStep]):
@@ -193,5 +198,5 @@ class Mover(Planner[MoveStep]):
         return (
             next_stage([save_late_writes(observation, journal, unsaved)], problems)
             or refuse_unknown_file(observation, find_unknown_file(readers, journal, emptied))
-            or Done(describe_drain(observation, emptied))
+            or Done(describe_drain(observation, emptied), verified=_verified_files(copies))
         )

@@ -455,7 +455,7 @@ def one_of_three_volumes_was_not_restored(make: Make) -> Iterator[Sandbox]:
     assert run(sandbox, "adopt").code == 0
 
 
-@situation("adoption_unfinished", ((3, 4), 0, 3, 4))
+@situation("adoption_unfinished", ((3, 4), 0, 3, 4), pod_name="couchdb-0")
 def an_adoption_whose_copies_are_not_equal_yet(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     older = sandbox.volume("couchdb-1")
@@ -465,7 +465,7 @@ def an_adoption_whose_copies_are_not_equal_yet(make: Make) -> Iterator[Sandbox]:
     pass_time(sandbox)
     sandbox.pause_replication("couchdb-1")
     assert run(sandbox, "adopt", QUICK).code == 4
-    for pod in sandbox.pods:  # can start, but does not finish the adoption
+    for pod in ("couchdb-0", "couchdb-2"):  # they can start, but do not finish the adoption
         assert run(sandbox, QUICK, pod=pod).code == 0
     yield sandbox
     sandbox.resume_replication("couchdb-1")

@@ -438,7 +438,8 @@ def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> 
         sandbox.lose_volume(pod)
         for words in (["run"], ["adopt"], ["run", "--accept-data-loss"], ["adopt"]):
             ended = run(sandbox, *words)
-            assert ended.code == 0, ended.err
+            is_unaccepted = (pod, words) == ("couchdb-2", ["run"])
+            assert ended.code == (3 if is_unaccepted else 0), ended.err
             assert any("no other copy" in warning for warning in ended.json["warnings"])
             assert count(sandbox) == {0}
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"

@@ -47,9 +47,10 @@ def test_a_full_volume(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     full = Response(500, {"error": "badmatch", "reason": "{error,enospc}"})
 
-    def refuse(pod: str, request: Request) -> Response | None:
-        is_own_write = pod == "couchdb-1" and request.is_write and request.path.startswith(VOLUME)
-        return full if is_own_write else None
+    def refuse(pod: str, request: Request) -> Response | Wire | None:
+        if pod == "couchdb-1" and request.is_write and request.path.startswith(VOLUME):
+            return Wire((60.0,)) if "/_local/couchdiscover" in request.path else full
+        return None
 
     intercept(sandbox, refuse)
     assert run(sandbox, "check").code == 0

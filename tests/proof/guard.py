@@ -225,7 +225,7 @@ def run_and_kill(sandbox: Sandbox, at: int, *words: str, pod: str | None = None)
         nonlocal writes
         if writes == at:
             return Wire(reset=True)
-        writes += request.is_write
+        writes += request.is_write and "/_config/couchdiscover/" not in request.path  # the lease
         answer = proceed()
         return answer if writes < at else Wire(reset=True)
 
