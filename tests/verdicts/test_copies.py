@@ -1,13 +1,11 @@
 """Exit code 0 says that shard copies are complete, or that they were not checked."""
 
-from collections.abc import Iterable
-from urllib.parse import quote
-
 import pytest
 
 from couchdiscover.cluster import search, suspects
 from couchdiscover.cluster.file_settings import ADMINS_ONLY
 from couchdiscover.sandbox.http import Request, Response
+from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
 from tests.support.nodes import (
     Make,
     ask,
@@ -25,29 +23,6 @@ from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.proof
-
-ANN_ONLY = {"admins": {"roles": ["_admin"]}, "members": {"names": ["ann"]}}
-
-
-def write(sandbox: Sandbox, database: str, numbers: Iterable[int]) -> None:
-    for number in numbers:
-        sandbox.ask("couchdb-0", "PUT", f"/{database}/d{number}", {})
-
-
-def paths_by_pod(sandbox: Sandbox, database: str) -> list[tuple[str, str]]:
-    """Returns the pod and the path of each copy that the shard map names."""
-    shard_map = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{database}")
-    suffix = "".join(map(chr, shard_map["shard_suffix"]))
-    pods = {node.name: pod for pod, node in sandbox.nodes.items()}
-    return [
-        (pods[name], "/_node/_local/" + quote(f"shards/{range_}/{database}{suffix}", safe=""))
-        for range_, names in shard_map["by_range"].items()
-        for name in names
-    ]
-
-
-def of_copies(sandbox: Sandbox, database: str, part: str) -> list[object]:
-    return [ask(sandbox, pod, f"{path}/{part}") for pod, path in paths_by_pod(sandbox, database)]
 
 
 def behind(make: Make) -> Sandbox:

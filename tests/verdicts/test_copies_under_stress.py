@@ -5,6 +5,7 @@ import pytest
 from couchdiscover.cluster import suspects
 from couchdiscover.sandbox.http import Request, Response
 from couchdiscover.sandbox.testbed import API
+from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
 from tests.support.nodes import (
     Make,
     ask,
@@ -16,7 +17,6 @@ from tests.support.nodes import (
 )
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.verdicts.test_copies import ANN_ONLY, of_copies, paths_by_pod, write
 
 pytestmark = pytest.mark.proof
 
