@@ -55,10 +55,12 @@ class Comparison(Struct):
         return transfer in self._reached and transfer not in self._verified
 
     def begin_again(self, node: str) -> None:
-        """Lets the targets on a node need what their sources have from now on: it was away."""
-        for transfer in [known for known in self._update_goals if known.target.node == node]:
-            self._verified.discard(transfer)
-            del self._update_goals[transfer]
+        """Sets new goals for the transfers of a node that was away. It could have missed writes,
+        or have taken some alone."""
+        for transfer in [*self._update_goals]:
+            if node in (transfer.source.node, transfer.target.node):
+                self._verified.discard(transfer)
+                del self._update_goals[transfer]
 
     def forget(self, node: str) -> None:
         """Forgets all transfers from and to a node, because it has another volume."""
