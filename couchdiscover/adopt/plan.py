@@ -71,11 +71,13 @@ def plan_adoption(
     closing = list[AdoptStep]()
     if notes.begun:
         closing += [*mark_checksums(observation), *mark_volumes(observation, observation.nodes)]
-    verified = verified_copies(observation)
+    verified, warnings = verified_copies(observation), warnings_of(problems)
+    if observation.nodes and not any(node.databases for node in observation.nodes):
+        warnings += ("The volumes have no data. If you restored some, check the claims' names.",)
     return (
         next_stage(remaining_adoption(observation, notes), problems)
         or final_check(observation, problems)
-        or Done(_describe_result(notes, seconds), warnings_of(problems), closing, verified)
+        or Done(_describe_result(notes, seconds), warnings, closing, verified)
     )
 
 

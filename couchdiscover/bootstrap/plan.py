@@ -408,7 +408,8 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Set
         for node in observation.target_nodes
         if (files := copies.files_on(node.name, CopyState.INCOMPLETE))
     }
-    if incomplete and memory.synced_after_stalls != copies.stalls:
+    needs_no_help = copies.is_recent and policy.wait_for_copies
+    if incomplete and memory.synced_after_stalls != copies.stalls and not needs_no_help:
         databases = sorted({file.database for files in incomplete.values() for file in files})
         yield Stage([RefillCopies(coordinator.pod, tuple(databases), copies.stalls)])
     if policy.wait_for_copies or not memory.has_copied_settings:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from couchdiscover.bootstrap.plan import remaining_stages, success
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copies import CopyState
+from couchdiscover.cluster.coverage import verified_copies
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import (
     RELEASE_ROLLED_BACK,
@@ -92,7 +93,7 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
         earlier_cluster
         or left
         or final_check(seen, problems, _silent_peers(seen))
-        or success(seen, _describe_own_node(seen), problems)
+        or _start(seen, problems)
     )
 
 
@@ -102,6 +103,15 @@ def forbids_writes(observation: Observation) -> bool:
         return any(problem.effect.stops for problem in find_problems(observation, Role.RUN))
     problems = find_problems(observation, Role.POD)
     return any(_for_this_pod(observation, problem).effect.stops for problem in problems)
+
+
+def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[BootstrapStep]:
+    """Lets the pod start. Its node is called verified only if nothing is wrong with it."""
+    done = success(observation, _describe_own_node(observation), problems)
+    has_problem = any(observation.own_pod in problem.subjects for problem in problems)
+    if has_problem or not observation.is_in_main_cluster:
+        return replace(done, verified=verified_copies(observation))
+    return done
 
 
 def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:

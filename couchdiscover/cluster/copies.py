@@ -65,6 +65,8 @@ class Copies(Struct, frozen=True, dict=True):
     """Databases whose copies have different security objects."""
     tally: Tally | None = Tally()
     """None if the copies cannot be read at all, as through the API server's proxy."""
+    is_recent: bool = False
+    """Whether the incomplete copies were found so recently that writes could be on their way."""
     progress: int = 0
     """A number that grows whenever a copy in doubt gets nearer to being verified."""
     stalls: int = 0

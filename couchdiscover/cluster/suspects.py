@@ -31,6 +31,9 @@ thousands."""
 SHORTEST_SEARCH = 1.0
 """Seconds that a search may take even if the deadline is near."""
 
+WRITE_SECONDS = 1.5
+"""Seconds in which a write reaches all copies. CouchDB confirms it when most have it."""
+
 STALL_SECONDS = 15.0
 """Seconds without progress after which a push counts as lost. CouchDB does not repeat it: a
 restarted node once got nothing for 170 s (src/mem3/src/mem3_sync_event.erl, ``wait_for_rexi``)."""
@@ -82,6 +85,7 @@ class CopyWatch(Struct):
     _unequal_security: set[str] = field(default_factory=set)
     _unnamed: UnnamedFiles = UnnamedFiles()
     _stalls: _Stalls = field(default_factory=_Stalls)
+    _behind_since: float = math.inf
     _reachable: NodeNames = frozenset()
     """The nodes whose files can be read now, also through another node."""
 
@@ -180,7 +184,9 @@ class CopyWatch(Struct):
         )
         left = [copy for copy in suspects if self._judge(observation, copy) is CopyState.INCOMPLETE]
         progress = comparison.progress + len(self._settled)
-        is_stall = self._stalls.note(progress - len(left), readers.pool.runtime.clock.now())
+        now = readers.pool.runtime.clock.now()
+        is_stall = self._stalls.note(progress - len(left), now)
+        self._behind_since = min(self._behind_since, now) if left else math.inf
         # A file that cannot be read could be the cause of a stall.
         self._outages.read_files(readers, chain(*transfers) if is_stall else ())
         states = {copy: self._judge(observation, copy) for copy in sorted(suspects)}
@@ -193,6 +199,7 @@ class CopyWatch(Struct):
             lack_settings=lack_settings,
             unequal_security=frozenset(self._unequal_security),
             tally=self._count(observation, states),
+            is_recent=now - self._behind_since < WRITE_SECONDS and self._refilled.isdisjoint(left),
             progress=progress,
             stalls=self._stalls.count,
         )

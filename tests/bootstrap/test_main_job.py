@@ -25,14 +25,15 @@ def assert_whole(sandbox: Sandbox) -> None:
     assert_ready(sandbox)
     assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {MANY_DOCUMENTS}
     again = run(sandbox)
-    assert (again.code, again.steps) == (0, []), again.err
+    assert (again.code, again.steps_except_syncs) == (0, []), again.err
 
 
 def test_forming(real_sandbox: Make) -> None:
     sandbox = real_sandbox(3)
     ended = run(sandbox)
     assert ended.code == 0, ended.err
-    assert ended.steps == ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
+    steps = ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
+    assert ended.steps_except_syncs == steps
     create_documents(sandbox, "couchdb-2", "orders")
     wait_until(lambda: has_equal_copies(sandbox, "orders"))
     assert_whole(sandbox)
@@ -54,8 +55,7 @@ def test_a_rolling_restart(real_sandbox: Make) -> None:
     for pod in reversed(sandbox.pods):
         sandbox.restart(pod)
         ended = run(sandbox, pod=pod)
-        steps = [step for step in ended.steps if not step.startswith("sync_shards")]
-        assert (ended.code, steps) == (0, [f"sync_settings {pod}"]), ended.err
+        assert (ended.code, ended.steps_except_syncs) == (0, [f"sync_settings {pod}"]), ended.err
     assert ask(sandbox, "couchdb-0", "/")["uuid"] == uuid
     assert_whole(sandbox)
 

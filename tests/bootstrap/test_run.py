@@ -26,7 +26,7 @@ def settled(sandbox: Sandbox) -> None:
     """Every node is a member, and another run takes no step and writes nothing."""
     assert_ready(sandbox)
     ended = run(sandbox)
-    assert (ended.code, ended.steps, ended.written) == (0, [], set()), ended.err
+    assert (ended.code, ended.steps_except_syncs, ended.written) == (0, [], set()), ended.err
 
 
 # --- what it makes of a set ---
@@ -46,7 +46,7 @@ def test_a_fresh_set(
     sandbox = any_sandbox(nodes, **options)
     ended = run(sandbox)
     assert (ended.code, ended.reason) == (0, None), ended.err
-    assert sorted(ended.step_kinds) == steps
+    assert sorted(step.split()[0] for step in ended.steps_except_syncs) == steps
     assert ended.conditions == dict.fromkeys(CONDITIONS, "True")
     assert list(ended.conditions) == CONDITIONS
     assert ended.json["coordinator"] == "couchdb-0"

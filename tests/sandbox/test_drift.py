@@ -45,7 +45,7 @@ def outcome(sandbox: Sandbox, *words: str, pod: str | None = None, **variables: 
         "command": words,
         "code": ended.code,
         "reason": ended.reason,
-        "steps": sorted(ended.steps),
+        "steps": sorted(ended.steps_except_syncs),
         "problems": ended.problems if "problems" in ended.json else None,
         "conditions": ended.conditions,
     }

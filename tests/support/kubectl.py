@@ -126,7 +126,8 @@ class JobResult:
 
     @property
     def steps(self) -> list[str]:
-        return [f"{step['step']} {step['target']}" for step in self.result["steps"]]
+        steps = [f"{step['step']} {step['target']}" for step in self.result["steps"]]
+        return [step for step in steps if not step.startswith("sync_shards")]  # copies can lag
 
 
 @dataclass

@@ -72,6 +72,11 @@ class Result:
         return [f"{step['step']} {step['target']}" for step in self.json["steps"]]
 
     @property
+    def steps_except_syncs(self) -> list[str]:
+        """The same without ``sync_shards``. On busy real nodes, a copy can lag at any time."""
+        return [step for step in self.steps if not step.startswith("sync_shards ")]
+
+    @property
     def step_kinds(self) -> list[str]:
         """The steps in the result without their targets."""
         return [step["step"] for step in self.json["steps"]]

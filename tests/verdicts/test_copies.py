@@ -96,7 +96,7 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool)
         sandbox.stop("couchdb-0")
         sandbox.stop("couchdb-1")
     ended = run(sandbox, pod="couchdb-2")
-    assert (ended.code, ended.json["verified"]) == (0, ["1 node"])
+    assert (ended.code, ended.json["verified"]) == (0, ["1 node"] if refuses else [])
     assert "Not checked: couchdb-0, couchdb-1 (unavailable); 6 shard copies" in ended.last_line
     assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
@@ -105,7 +105,7 @@ def test_a_hook_starts_with_a_warning(make_sandbox: Make) -> None:
     ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2")
     assert (ended.code, "sync_shards" in ended.step_kinds) == (0, True)
     assert "not verified as complete: couchdb-2 (2 shard copies)" in ended.json["warnings"][0]
-    assert ended.last_line.endswith("Verified: 1 node and 4 shard copies. 1 warning.")
+    assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
 
 
 def test_a_refill_that_advances_does_not_time_out(make_sandbox: Make) -> None:

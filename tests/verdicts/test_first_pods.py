@@ -65,6 +65,11 @@ def test_empty_pods_start_if_all_of_them_answer(make_sandbox: Make, size: int) -
     assert run(sandbox, "check").code == 0
 
 
+def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
+    ended = run(make_sandbox(2), "adopt")
+    assert (ended.code, "volumes have no data" in str(ended.json["warnings"])) == (0, True)
+
+
 def test_the_last_line_names_the_pod_that_is_missing(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     sandbox.delete("couchdb-2")  # it cannot be scheduled
@@ -73,3 +78,4 @@ def test_the_last_line_names_the_pod_that_is_missing(make_sandbox: Make) -> None
         ended = run(sandbox, pod=pod)
         assert ended.code == 0
         assert "is not finished. These pods have not joined yet: couchdb-2." in ended.last_line
+        assert ended.json["verified"] == []

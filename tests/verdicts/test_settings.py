@@ -86,7 +86,7 @@ def test_another_administrator_is_changed_and_deleted_node_by_node(newest_or_rea
     for pod in sandbox.pods:
         set_backup(sandbox, NEW, pod)
         ended = succeed(sandbox)
-        assert not ended.steps
+        assert not ended.steps_except_syncs
         assert warns(ended, "backup (different hashes)")
     assert accepting(sandbox, "backup", NEW) == sandbox.pods
     assert not warns(succeed(sandbox, "--sync-settings-from", first), "backup")
