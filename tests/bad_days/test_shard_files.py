@@ -405,7 +405,7 @@ def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: st
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     sandbox.stop("couchdb-2")
     call_after_requests(sandbox, "_membership", lambda: sandbox.start("couchdb-2"), times=8)
-    ended = run(sandbox, *command.split())
+    ended = run(sandbox, *command.split(), "--timeout=20s")
     if command == "adopt":
         assert (ended.code, count(sandbox, name)) == (0, {DOCUMENTS}), ended.err
     else:

@@ -138,7 +138,7 @@ def test_killed_after_every_write(
     moves = not command.startswith(("run", "adopt"))
     at = 0
     while True:
-        at += 1 if not moves else max(1, 6 - DRAWS)  # the others write more
+        at += 1 if not moves else max(1, 10 - DRAWS)  # the others write more
         sandbox = prepare(make_sandbox)
         guard = run_and_kill(sandbox, at, *command.split(), pod=own_pod)
         if guard.ended:

@@ -14,7 +14,7 @@ from tests.support.sandbox import Sandbox
 
 TIMED_OUT = 4
 
-MOST_CASES = 14 * DRAWS**2
+MOST_CASES = 10 * DRAWS**2
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
 
 
