@@ -108,7 +108,7 @@ def apply_steps(
 
 
 def mark_unobserved_node(reader: NodeReader) -> list[str]:
-    """Does what ``MarkChecksums`` does, for a node of which there is no observation because the
+    """Does what ``MarkChecksums`` does, for a node that was not observed because the
     Kubernetes API has never answered. Returns a warning if that fails."""
     try:
         is_needed = writes_xxhash(reader.version, config_of(reader.config()).xxhash)

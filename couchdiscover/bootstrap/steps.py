@@ -327,7 +327,7 @@ class MarkVolume(SetupStep, frozen=True, eq=False):
 
 
 class MarkChecksums(SetupStep, frozen=True):
-    """Creates the checksum marker, by which a later run recognizes a rollback. It is a
+    """Creates the checksum marker, which lets a later run recognize a rollback. It is a
     precaution."""
 
     key = "mark_checksums"

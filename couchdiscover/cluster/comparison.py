@@ -149,7 +149,7 @@ class Comparison(Struct):
         return behind
 
     def _compared_seq(self, transfer: Transfer, readings: Readings) -> int:
-        """Returns up to which sequence the revisions of these very files were found equal."""
+        """Returns how far the revisions of these two files were compared and found equal."""
         known = self._compared.get(transfer)
         return known.seq if known and known.uuids == _uuids(transfer, readings) else 0
 

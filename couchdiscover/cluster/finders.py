@@ -232,7 +232,7 @@ def members_scaled_away_with_data(observation: Observation) -> Subjects:
 
 
 def _count_unreadable(observation: Observation) -> int:
-    """Counts the databases of which some range has copies only on nodes that have no pod."""
+    """Counts the databases with a range whose copies are all on nodes without a pod."""
     names = observation.names_in_use
     return sum(not shard_map.count_copies(names) for shard_map in observation.maps.values())
 
@@ -512,7 +512,7 @@ def copies_unavailable(observation: Observation) -> Subjects:
 
 
 def copies_single(observation: Observation) -> Subjects:
-    """Databases with a range of which only one member has a copy."""
+    """Databases with a range that only one member has."""
     if observation.policy.allow_one_copy:
         return {}
     return without_details(

@@ -26,7 +26,7 @@ SECRET = "chttpd_auth/secret"  # noqa: S105 - the name of a setting
 """The key of the session secret in ``Config.identity``."""
 
 UUID = "couchdb/uuid"
-"""The key of the UUID, by which replications find their checkpoints."""
+"""The key of the UUID. Replications use the UUID to find their checkpoints."""
 
 UNSAVED = ("couchdiscover", "unsaved")
 """Section and key of a note in a node's memory: why CouchDB could not write its ini file."""
