@@ -15,12 +15,13 @@ from pathlib import Path
 from couchdiscover.move.placement import plan_moves
 from couchdiscover.sandbox import Proceed
 from couchdiscover.sandbox.http import Request, Response, Wire
-from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row, watch
+from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row
 from tests.benchmarks.startup import BY_HAND
 from tests.support.nodes import ask, has_equal_copies, send_request, without_shard_requests
 from tests.support.observations import many
 from tests.support.processes import MAX_SECONDS
 from tests.support.sandbox import Sandbox
+from tests.support.usage import watch
 from tests.support.waiting import wait_until
 
 SETTLED = 1.0

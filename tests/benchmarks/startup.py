@@ -9,8 +9,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.benchmarks.measure import COUCHDISCOVER, Cost, Row, cost, in_turns, row
+from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row
 from tests.support.sandbox import Sandbox
+from tests.support.usage import Cost
 
 IMPORTS = "import requests, pykube, typer"
 BY_HAND = (sys.executable, str(Path(__file__).with_name("by_hand.py")))

@@ -12,9 +12,10 @@ from functools import partial
 from pathlib import Path
 
 from tests.benchmarks.clusters import large
-from tests.benchmarks.measure import Row, Usage, in_turns, row, watch
+from tests.benchmarks.measure import Row, in_turns, row
 from tests.support.nodes import ask
 from tests.support.sandbox import Sandbox
+from tests.support.usage import Usage, watch
 from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parents[2]

@@ -32,6 +32,10 @@ class Sandbox(sandbox.Sandbox):
         """Whether clients in this process need sockets: for real nodes, and for https."""
         return self.is_real or self._tls is not None
 
+    def forget_requests(self) -> None:
+        """Empties the list of requests, which would otherwise fill the memory in a long run."""
+        self._requests.clear()
+
     def rotate(
         self,
         *,

@@ -1,7 +1,10 @@
 """Answers that are the same for a database and for one of a node's files."""
 
 import json
+from bisect import bisect_left, bisect_right
+from collections import ChainMap
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 from couchdiscover.sandbox.couchdb.answers import OK, bad_request, missing, not_allowed
@@ -31,11 +34,11 @@ def body_object(request: Request) -> Json:
 def all_docs(request: Request, files: Sequence[File]) -> Json:
     """Answers ``_all_docs`` for several files together."""
     query = request.query
-    documents = {doc_id: file.docs[doc_id] for file in files for doc_id in file.docs}
-    last = json.loads(query.get("endkey", '"\uffff"'))
-    live = sorted(doc_id for file in files for doc_id in file.live if doc_id <= last)
+    documents = ChainMap(*(file.docs for file in reversed(files)))
+    live = sorted(chain.from_iterable(file.sorted_ids() for file in files))
+    del live[bisect_right(live, json.loads(query.get("endkey", '"\uffff"'))) :]
     start = json.loads(query.get("startkey", '""'))
-    first = sum(doc_id < start for doc_id in live) + int(query.get("skip", 0))
+    first = bisect_left(live, start) + int(query.get("skip", 0))
     keys = live[first : first + int(query.get("limit", len(live)))]
     if request.method == "POST":  # only this lists deleted documents
         keys = body_object(request)["keys"]

@@ -94,9 +94,9 @@ class Replication:
             names = sorted(linked & node.members)
             if names and node.dbs.update_seq:
                 target = self._network.nodes[names[bisect(names, node.name) % len(names)]]
-                new = [n for n, doc in node.dbs.docs.items() if target.dbs.docs.get(n) != doc]
+                before = target.dbs.update_seq
                 self._replicate(node, node.dbs, target, target.dbs, len(node.dbs.docs))
-                target.create_files(new)
+                target.create_files([document.id for _, document in target.dbs.changes(before)])
 
     # -- copies of shards
 

@@ -92,6 +92,7 @@ class File:
         self.settings: Json = {}
         """Changed values of ``_security`` and the limits."""
         self._seqs: dict[str, int] = {}
+        self._sorted_ids: tuple[str, ...] = ()
 
     def copy(self) -> "File":
         """Returns a copy with the same content and UUID."""
@@ -121,6 +122,12 @@ class File:
     def get(self, doc_id: str) -> Document | None:
         """Returns a document, also a deleted one, or None."""
         return self.docs.get(doc_id)
+
+    def sorted_ids(self) -> tuple[str, ...]:
+        """Returns ``live`` in order. With many documents, sorting for each page would be slow."""
+        if len(self._sorted_ids) != len(self.live) or not self.live.issuperset(self._sorted_ids):
+            self._sorted_ids = tuple(sorted(self.live))
+        return self._sorted_ids
 
     def changes(self, since: int = 0) -> Iterator[tuple[int, Document]]:
         """Yields sequence and document for all changes after ``since``, in their order."""

@@ -1,0 +1,41 @@
+"""Runs the command, and skips its waits: ``python hurried.py FILE WORD...``.
+
+FILE holds the sum of the skipped seconds as a double, so that simulated nodes can skip them, too.
+The script works with any version of couchdiscover, and imports little, since it measures memory.
+"""
+
+import mmap
+import sys
+import threading
+import time
+
+PAUSES = 0.01
+"""The part of each wait that really passes."""
+
+
+def hurry(skipped: "memoryview[float]") -> None:
+    """Shortens the waits of the main thread, and advances this process's clocks by the rest."""
+    sleep, monotonic, wall = time.sleep, time.monotonic, time.time
+
+    def pause(seconds: float) -> None:
+        if threading.current_thread() is threading.main_thread():
+            skipped[0] += seconds * (1 - PAUSES)
+            seconds *= PAUSES
+        sleep(seconds)
+
+    time.sleep = pause  # type: ignore[assignment]
+    time.monotonic = lambda: monotonic() + skipped[0]
+    time.time = lambda: wall() + skipped[0]
+
+
+def main() -> None:
+    """Runs the command, and ends the process."""
+    with open(sys.argv.pop(1), "r+b") as file:  # noqa: PTH123 - it would import pathlib
+        hurry(memoryview(mmap.mmap(file.fileno(), 0)).cast("d"))
+    from couchdiscover.__main__ import main as command
+
+    command()
+
+
+if __name__ == "__main__":
+    main()
