@@ -72,7 +72,7 @@ def plan_adoption(
     if notes.begun:
         closing += [*mark_checksums(observation), *mark_volumes(observation, observation.nodes)]
     verified, warnings = verified_copies(observation), warnings_of(problems)
-    if observation.nodes and not any(node.databases for node in observation.nodes):
+    if observation.nodes and not any(node.has_databases for node in observation.nodes):
         warnings += ("The volumes have no data. If you restored some, check the claims' names.",)
     return (
         next_stage(remaining_adoption(observation, notes), problems)

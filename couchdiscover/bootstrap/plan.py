@@ -317,7 +317,9 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
     steps: list[BootstrapStep] = [
         CreateDatabase(coordinator.pod, name)
         for name in missing
-        if all_connected and name not in {*observation.maps, *unmapped_databases(observation)}
+        if all_connected
+        and name not in observation.maps
+        and name not in unmapped_databases(observation)
     ]
     nodes = observation.joined_nodes
     members = sorted(node.name for node in nodes)
@@ -437,7 +439,8 @@ def mark_checksums(observation: Observation) -> list[MarkChecksums]:
     return [
         MarkChecksums(node.pod, node.uuid)
         for node in observation.target_nodes
-        if needs_checksum_marker(node) and (observation.own_pod or node.finished or node.databases)
+        if needs_checksum_marker(node)
+        and (observation.own_pod or node.finished or node.has_databases)
     ]
 
 

@@ -122,7 +122,7 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
     """
     policy, topology = observation.policy, observation.topology
     node = observation.node(observation.own_pod)
-    is_empty = not any(other.finished or other.databases for other in observation.nodes)
+    is_empty = not any(other.finished or other.has_databases for other in observation.nodes)
     if policy.start_alone or node is None or not is_empty:
         return None
     option = "If there is no cluster, use --start-alone." if node.pod == topology.first else ""
@@ -160,7 +160,12 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
     if concerns_others and (joins_nothing or is_only_a_login):
         return replace(problem, effect=Effect.WARNING)
     # The data of a single node would be unavailable if it did not start.
-    if node is not None and node.is_standalone and node.databases and problem.key in HARMLESS_ALONE:
+    if (
+        node is not None
+        and node.is_standalone
+        and node.has_databases
+        and problem.key in HARMLESS_ALONE
+    ):
         return replace(problem, effect=Effect.START_UNCHANGED)
     return problem
 

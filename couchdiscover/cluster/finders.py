@@ -28,7 +28,8 @@ from couchdiscover.cluster.volumes import (
     retired_names,
     unmapped_databases,
 )
-from couchdiscover.couch.shards import ShardFile, is_replicator
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shards import is_replicator
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.settings import ClusterState
 
@@ -234,7 +235,7 @@ def members_scaled_away_with_data(observation: Observation) -> Subjects:
 def _count_unreadable(observation: Observation) -> int:
     """Counts the databases with a range whose copies are all on nodes without a pod."""
     names = observation.names_in_use
-    return sum(not shard_map.count_copies(names) for shard_map in observation.maps.values())
+    return len(observation.maps.where(lambda layout: not layout.count_copies(names)))
 
 
 def way_back_to_data(observation: Observation) -> str:
@@ -304,7 +305,7 @@ def members_external(observation: Observation) -> Subjects:
 def volumes_empty(observation: Observation) -> Subjects:
     """All pods, if ``--cluster-state existing`` is set, all nodes answer and no cluster exists."""
     exists = any(
-        node.finished or (node.is_standalone and node.databases) for node in observation.nodes
+        node.finished or (node.is_standalone and node.has_databases) for node in observation.nodes
     )
     if observation.policy.cluster_state is ClusterState.AUTO or exists or observation.unavailable:
         return {}
@@ -319,19 +320,17 @@ def shards_underreplicated(observation: Observation) -> Subjects:
     known = observation.listed | pods_by_old_name(observation).keys()
     members = observation.listed & observation.names_in_use
     return {
-        database: f"{shard_map.count_copies(members)} left"
-        for database, shard_map in observation.maps.items()
-        if shard_map.names - known and database not in incomplete_databases(observation)
+        database: f"{observation.maps[database].count_copies(members)} left"
+        for database in observation.maps.where(lambda layout: layout.names - known)
+        if database not in incomplete_databases(observation)
     }
 
 
 def files_unmapped(observation: Observation) -> Subjects:
     """Databases with a range that only exists in files that no shard map names."""
-    return without_details(
-        database
-        for database, shard_map in unmapped_databases(observation).items()
-        if not shard_map.names & pods_by_old_name(observation).keys()
-    )
+    old_names = pods_by_old_name(observation).keys()
+    unmapped = unmapped_databases(observation)
+    return without_details(unmapped.where(lambda layout: not layout.names & old_names))
 
 
 def files_obsolete(observation: Observation) -> Subjects:
@@ -339,30 +338,32 @@ def files_obsolete(observation: Observation) -> Subjects:
 
     The databases were deleted, or replaced by new ones with the same name, or lack a range.
     """
-    maps = {**observation.maps, **unmapped_databases(observation)}
-    return _databases_with(
-        observation,
-        lambda file: file.database not in maps or maps[file.database].suffix != file.suffix,
-    )
+    maps = observation.maps.with_maps(unmapped_databases(observation).values())
+    return _databases_with(observation, maps.other_files)
 
 
 def files_unsaved(observation: Observation) -> Subjects:
     """Databases with files that no shard map names, with documents that no other copy is known to
     have."""
     unmapped = unmapped_databases(observation)
-    return _databases_with(
-        observation,
-        lambda file: file in observation.copies.unshared and file.database not in unmapped,
-    )
+    unsaved = FileSet(file for file in observation.copies.unshared if file.database not in unmapped)
+    return _databases_with(observation, lambda files: files & unsaved)
 
 
-def _databases_with(observation: Observation, is_wanted: Callable[[ShardFile], bool]) -> Subjects:
-    """Returns the databases of such files that no shard map names, each with its files."""
-    files: dict[str, set[str]] = {}
-    for node in observation.nodes:
-        for file in filter(is_wanted, observation.unnamed[node.pod]):
-            files.setdefault(file.database, set()).add(f"{file.path} on {node.pod}")
-    return {database: join_names(names, shown=1) for database, names in sorted(files.items())}
+def _databases_with(observation: Observation, select: Callable[[FileSet], FileSet]) -> Subjects:
+    """Selects from the files that no shard map names. Returns their databases, each with its
+    files."""
+    by_pod = {pod: select(files) for pod, files in observation.unnamed.items()}
+
+    def describe_files(database: str) -> str:
+        paths = [
+            f"{file.path} on {pod}"
+            for pod, files in by_pod.items()
+            for file in files.of_database(database)
+        ]
+        return join_names(paths, shown=1)
+
+    return {name: describe_files(name) for name in FileSet().union(*by_pod.values()).databases}
 
 
 def _old_node_names(observation: Observation) -> Subjects:
@@ -437,7 +438,7 @@ def volume_in_several_pods(observation: Observation) -> Subjects:
 def replications_held(observation: Observation) -> Subjects:
     """Replicator databases that ``adopt --replications hold`` has left under old node names."""
     old_names = pods_by_old_name(observation).keys()
-    databases = [name for name, copies in observation.maps.items() if copies.names & old_names]
+    databases = observation.maps.where(lambda layout: layout.names & old_names)
     adopted = any(node.marker is not None and node.marker.was for node in observation.nodes)
     return without_details(databases) if adopted and all(map(is_replicator, databases)) else {}
 
@@ -503,11 +504,11 @@ def copies_unavailable(observation: Observation) -> Subjects:
     members without a pod do not answer."""
     if not (stale := members_stale(observation).keys()):
         return {}
+    listed = observation.listed
     return without_details(
-        database
-        for database, shard_map in observation.maps.items()
-        if shard_map.count_copies(observation.listed - stale)
-        < min(2, shard_map.count_copies(observation.listed))
+        observation.maps.where(
+            lambda layout: layout.count_copies(listed - stale) < min(2, layout.count_copies(listed))
+        )
     )
 
 
@@ -516,9 +517,7 @@ def copies_single(observation: Observation) -> Subjects:
     if observation.policy.allow_one_copy:
         return {}
     return without_details(
-        database
-        for database, shard_map in observation.maps.items()
-        if shard_map.count_copies(observation.listed) == 1
+        observation.maps.where(lambda layout: layout.count_copies(observation.listed) == 1)
     )
 
 
@@ -537,11 +536,9 @@ def copies_too_few(observation: Observation) -> Subjects:
         return {}
     wanted = min(len(observation.nodes), observation.nodes[0].config.copies)
     staying = {node.name for node in _members(observation)} - observation.leaving
-    return {
-        database: f"{len(shard_map.names)} of {wanted}"
-        for database, shard_map in observation.maps.items()
-        if len(shard_map.names) < wanted and staying - shard_map.names
-    }
+    maps = observation.maps
+    too_few = maps.where(lambda layout: len(layout.names) < wanted and staying - layout.names)
+    return {database: f"{len(maps[database].names)} of {wanted}" for database in too_few}
 
 
 def _members(observation: Observation) -> list[Node]:

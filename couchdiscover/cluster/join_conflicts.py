@@ -15,7 +15,7 @@ from couchdiscover.cluster.observation import Observation, Unaware
 from couchdiscover.couch.answers import CouchFailure, Revisions
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile, ShardMap
-from couchdiscover.net.workers import batches
+from couchdiscover.net.workers import batches, batches_of
 from couchdiscover.output.listing import join_names
 
 MAPS_AT_ONCE = 5000
@@ -83,18 +83,26 @@ def _compare(readers: Readers, node: Node, member: Node, new_databases: set[str]
     database of the cluster. ``new_databases`` has the empty system databases of other nodes that
     join at the same time, and gets those of this node. Raises CouchFailure.
     """
-    unknown = unknown_revisions(readers.of_pod(member.pod), node.maps.values()).keys()
+    unknown = _select(readers.of_pod(member.pod), node.maps.values(), known=False)
     if own := unknown - node.blank:
         return _Difference(f"has its own databases: {join_names(own)}")
-    duplicates = frozenset(unknown & {*member.maps, *new_databases})
+    duplicates = frozenset(name for name in unknown if name in member.maps or name in new_databases)
     new_databases.update(unknown)
     if not node.edits:
         return _Difference(duplicates=duplicates)  # a new volume has not deleted anything
-    missing = [shard_map for name, shard_map in member.maps.items() if name not in node.maps]
-    never_there = unknown_revisions(readers.of_pod(node.pod), missing).keys()
-    if deleted := {shard_map.database for shard_map in missing} - never_there:
+    missing = (member.maps[name] for name in member.maps if name not in node.maps)
+    if deleted := _select(readers.of_pod(node.pod), missing, known=True):
         return _Difference(f"deleted databases of the cluster: {join_names(deleted)}")
     return _Difference(duplicates=duplicates)
+
+
+def _select(reader: NodeReader, maps: Iterable[ShardMap], *, known: bool) -> set[str]:
+    """Returns the databases of those maps whose revisions a node knows, or does not know."""
+    databases = set[str]()
+    for batch in batches_of(maps, MAPS_AT_ONCE):
+        unknown = unknown_revisions(reader, batch).keys()
+        databases |= {shard_map.database for shard_map in batch} - unknown if known else unknown
+    return databases
 
 
 def unknown_revisions(reader: NodeReader, maps: Iterable[ShardMap]) -> Revisions:

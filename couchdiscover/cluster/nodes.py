@@ -9,7 +9,9 @@ from itertools import pairwise
 from msgspec import Struct
 
 from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.shards import NodeNames, ShardFile, ShardMap, Trace, VolumeMarker
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import NodeNames, Trace, VolumeMarker
 from couchdiscover.net.address import Address
 from couchdiscover.settings import DEFAULT_DATABASES
 
@@ -94,8 +96,8 @@ class Node(Struct, frozen=True, eq=False):
     """In seconds."""
     up: str
     """The status from ``GET /_up``."""
-    files: frozenset[ShardFile]
-    maps: Mapping[str, ShardMap]
+    files: FileSet
+    maps: ShardMaps
     """The shard maps on its volume, by database."""
     uuid: str
     """The UUID of its ``_dbs``, which identifies the volume."""
@@ -142,9 +144,9 @@ class Node(Struct, frozen=True, eq=False):
         return self.state.finished or self.maps.keys() >= set(DEFAULT_DATABASES)
 
     @property
-    def databases(self) -> frozenset[str]:
-        """The databases on its volume, without blank system databases."""
-        return frozenset(file.database for file in self.files if file.range) - self.blank
+    def has_databases(self) -> bool:
+        """Whether its volume has any database except blank system databases."""
+        return any(file.database not in self.blank for file in self.files.sharded)
 
     @property
     def adopting(self) -> bool:

@@ -8,7 +8,9 @@ from msgspec import Struct
 
 from couchdiscover.cluster.copies import Copies
 from couchdiscover.cluster.nodes import LOOPBACK, Node, UnavailableNode, host_of, is_address
-from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, latest, overlap
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, overlap
 from couchdiscover.kube.topology import Topology
 from couchdiscover.settings import Policy
 
@@ -31,7 +33,7 @@ class Cluster(Struct, frozen=True):
     @property
     def exists(self) -> bool:
         """Whether this is more than a new node without data."""
-        return len(self.names) > 1 or bool(self.nodes[0].databases)
+        return len(self.names) > 1 or self.nodes[0].has_databases
 
     @property
     def finished(self) -> bool:
@@ -291,34 +293,35 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     # --- databases ---
 
     @cached_property
-    def maps(self) -> Mapping[str, ShardMap]:
+    def maps(self) -> ShardMaps:
         """The shard maps by database. If nodes have different ones, the one that CouchDB
         prefers."""
-        return latest(shard_map for node in self.nodes for shard_map in node.maps.values())
+        return ShardMaps.latest([node.maps for node in self.nodes])
+
+    @property
+    def named(self) -> Mapping[str, FileSet]:
+        """The shard files that the shard maps name, by node name."""
+        return self.maps.files_by_node
+
+    def named_on(self, name: str) -> FileSet:
+        """Returns the shard files that the shard maps expect on the node with this name."""
+        return self.named.get(name, FileSet())
 
     @cached_property
-    def named(self) -> Mapping[str, set[ShardFile]]:
-        """The shard files that the shard maps name, by node name."""
-        found: dict[str, set[ShardFile]] = {}
-        for shard_map in self.maps.values():
-            for range_, holders in shard_map.by_range.items():
-                file = shard_map.file(range_)
-                for name in holders:
-                    found.setdefault(name, set()).add(file)
-        return found
+    def files(self) -> FileSet:
+        """The shard files that any node has."""
+        return FileSet().union(*(node.files for node in self.nodes)).sharded
 
     @cached_property
     def deleted(self) -> frozenset[str]:
         """Deleted databases that still have files."""
-        return frozenset().union(*(node.deleted for node in self.nodes)) - self.maps.keys()
+        deleted = (name for node in self.nodes for name in node.deleted)
+        return frozenset(name for name in deleted if name not in self.maps)
 
     @cached_property
-    def unnamed(self) -> Mapping[str, set[ShardFile]]:
+    def unnamed(self) -> Mapping[str, FileSet]:
         """The shard files that no shard map expects on their node, by pod."""
-        return {
-            node.pod: {file for file in node.files if file.range} - self.named.get(node.name, set())
-            for node in self.nodes
-        }
+        return {node.pod: node.files.sharded - self.named_on(node.name) for node in self.nodes}
 
     def copies_near(self, file: ShardFile) -> list[Copy]:
         """Returns the copies in the shard map that share hashes with a file, and can fill it
@@ -342,7 +345,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     def volumes_may_be_lost(self) -> bool:
         """Whether all volumes are empty although the StatefulSet is old enough to have had data."""
         is_old = (self.topology.age or 0.0) > OLD_STATEFULSET_SECONDS
-        return is_old and not any(node.finished or node.databases for node in self.nodes)
+        return is_old and not any(node.finished or node.has_databases for node in self.nodes)
 
 
 def describe_cluster(observation: Observation) -> str:

@@ -31,7 +31,8 @@ from couchdiscover.cluster.observation import Observation, Unaware
 from couchdiscover.cluster.suspects import CopyWatch, Depth
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
-from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames, ShardMap
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames
 from couchdiscover.couch.wire import Server
 from couchdiscover.kube.topology import POD_HOST, Pod, Topology
 from couchdiscover.net.address import Address
@@ -190,7 +191,7 @@ class Observer(Struct):
             uptime=max(0.0, reader.server_time - int(info.instance_start_time) / 1e6),
             up=reader.up(),
             files=files - {CHECKSUM_MARKER},
-            maps={},
+            maps=ShardMaps(),
             uuid=info.uuid,
             edits=info.update_seq,
             marker=history.marker if is_own_marker else None,
@@ -225,21 +226,23 @@ class Observer(Struct):
                 known |= {_DbsVersion.of(node): maps for node in changed}
 
         # A new node lacks all databases of the others.
-        databases = {
-            file.database for node in observation.nodes for file in node.files if file.range
-        }
-        databases.difference_update(
-            *(known.get(_DbsVersion.of(node), ()) for node in observation.nodes)
-        )
+        files = observation.files
+        versions = {_DbsVersion.of(node) for node in observation.nodes}
+        known_maps = [maps for version, maps in known.items() if version in versions]
+
+        def find_deleted(reader: NodeReader, maps: ShardMaps) -> frozenset[str]:
+            unmapped = maps.unmapped(files)
+            return reader.deleted_databases(
+                [name for name in unmapped if not any(name in other for other in known_maps)]
+            )
 
         def add(_: NodeReader, node: Node) -> Node:
             reader = readers.of_pod(node.pod)  # another node can have the same name
             maps = known.get(_DbsVersion.of(node))
             if maps is None:
-                maps = reader.shard_maps() if node.edits else {}
+                maps = reader.shard_maps() if node.edits else ShardMaps()
             blank = frozenset() if self.pool.access.proxied else _read_blank(reader, node, maps)
-            unmapped = databases - maps.keys() if node.edits else ()
-            deleted = reader.deleted_databases(unmapped) if unmapped else frozenset()
+            deleted = find_deleted(reader, maps) if node.edits else frozenset()
             return replace(node, maps=maps, blank=blank, deleted=deleted)
 
         answers = readers.ask(observation.nodes, lambda node: node.name, add, MAPS_SECONDS)
@@ -341,16 +344,16 @@ def _read_member_settings(reader: NodeReader) -> MemberSettings:
     )
 
 
-def _read_blank(reader: NodeReader, node: Node, maps: Mapping[str, ShardMap]) -> frozenset[str]:
+def _read_blank(reader: NodeReader, node: Node, maps: ShardMaps) -> frozenset[str]:
     """Returns ``Node.blank``."""
     return frozenset(
         database
-        for database in SYSTEM_DATABASES & maps.keys()
+        for database in maps.keys() & SYSTEM_DATABASES
         if maps[database].names <= {node.name}
         and not any(
             reader.holds_documents(database, file)
-            for file in node.files
-            if file.database == database and file.range
+            for file in node.files.of_database(database)
+            if file.range
         )
     )
 

@@ -337,7 +337,7 @@ PROBLEMS = (
     Problem(
         "shard_maps_conflicting",
         lambda observation: without_details(
-            name for name, shard_map in observation.maps.items() if shard_map.conflicting
+            observation.maps.where(lambda layout: layout.conflicting)
         ),
         "Shard maps have conflicts: {}. CouchDB ignores copies that only a losing revision names. "
         "Compare the revisions in /_node/_local/_dbs, then delete the losing ones.",
@@ -714,7 +714,7 @@ PROBLEMS = (
     Problem(
         "moves_unfinished",
         lambda observation: without_details(
-            name for name, shard_map in observation.maps.items() if shard_map.moving is not None
+            observation.maps.where(lambda layout: layout.moving is not None)
         ),
         "Shard copies are being moved: {}. If no `rebalance` or `drain` is running, repeat the "
         "interrupted command to finish.",

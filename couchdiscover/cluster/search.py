@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain, islice
 from zlib import crc32
 
 from msgspec import Struct, field
@@ -10,8 +11,9 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.comparison import Comparison, read_copy
 from couchdiscover.cluster.copies import Reading, Readings, knows_later_state
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
-from couchdiscover.net.workers import batches
+from couchdiscover.net.workers import batches_of
 
 SAMPLE = 100
 """The number of shard ranges in a sample. A longer search reads so many at a time."""
@@ -48,31 +50,36 @@ class Search(Struct):
     names: NodeNames = frozenset()
     available: NodeNames = frozenset()
     limit: Limit = Limit()
-    _read: set[ShardFile] = field(default_factory=set)
+    _read: FileSet = field(default_factory=FileSet)
     _seconds: float = 0.0
 
+    @property
+    def files_read(self) -> FileSet:
+        """The ranges whose copies the search has compared, on all available nodes."""
+        return self._read
+
     def has_read(self, copy: Copy) -> bool:
-        """Whether the search has compared this copy with those on the available nodes."""
         return copy.node in self.names and copy.file in self._read
 
-    def files_left(self, observation: Observation) -> list[ShardFile]:
-        """Returns the ranges that the search will still read.
+    def files_left(self, observation: Observation) -> Iterator[ShardFile]:
+        """Yields the ranges that the search will still read.
 
         Their order mixes the names, so that the first ones are a fair sample. It is the same in
         each run, so that ``run`` finds what ``check`` has found.
         """
         room = self.limit.ranges - len(self._read)
         if room <= 0 or self._seconds >= self.limit.seconds:
-            return []
-        files = set[ShardFile]().union(*(observation.named.get(name, ()) for name in self.names))
-        left = sorted(files - self._read, key=lambda file: (crc32(file.database.encode()), file))
-        return left[: int(min(room, len(left)))]
+            return
+        left = FileSet().union(*map(observation.named_on, self.names)) - self._read
+        databases = sorted(left.databases, key=lambda name: crc32(name.encode()))
+        files = chain.from_iterable(map(left.of_database, databases))
+        yield from islice(files, int(min(room, len(left))))
 
     def advance(self, readers: Readers, seconds: float) -> Iterator[Findings]:
         """Reads more ranges, until ``seconds`` have passed or the limit is reached."""
         clock = readers.pool.runtime.clock
         end = min(self.limit.seconds, self._seconds + seconds)
-        for files in batches(self.files_left(readers.observation), SAMPLE):
+        for files in batches_of(self.files_left(readers.observation), SAMPLE):
             started = clock.now()
             yield _read_ranges(readers, self.names, files)
             self._read.update(files)

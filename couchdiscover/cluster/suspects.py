@@ -144,7 +144,7 @@ class CopyWatch(Struct):
         """Suspects the copies on lost volumes, and those without a file. CouchDB refills them."""
         members = _finished_members(observation)
         for node in (node for node in observation.nodes if node.name in members):
-            named = observation.named.get(node.name, set())
+            named = observation.named_on(node.name)
             files = named if node.name in lost_volumes(observation) else named - node.files
             copies = [Copy(node.name, file) for file in sorted(files)]
             self._refilled.update(copies)

@@ -9,14 +9,17 @@ volume has them. Ordinals are not evidence.
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Node, host_of, is_address
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Trace
 
 
@@ -43,12 +46,12 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
     Names whose volume is not here are left out: it was lost, or belongs to another cluster. So are
     names that only occur in shard maps with a missing range, which stay unchanged.
     """
-    names_in_maps = [
-        shard_map.names
-        for database, shard_map in observation.maps.items()
-        if database not in incomplete_databases(observation)
-    ]
-    old_names = frozenset().union(*names_in_maps) - observation.names_in_use
+    incomplete = incomplete_databases(observation)
+    old_names = {
+        name
+        for name in observation.named.keys() - observation.names_in_use
+        if any(file.database not in incomplete for file in observation.named[name])
+    }
     pods_by_name: dict[str, tuple[str, ...]] = {
         name: (pod,)
         for name, pod in observation.policy.pods_by_former_name.items()
@@ -77,18 +80,19 @@ def incomplete_databases(observation: Observation) -> frozenset[str]:
     if observation.unavailable:
         return frozenset()
     elsewhere = observation.names_in_use - observation.names
-    ranges = _ranges_of(file for node in observation.nodes for file in node.files)
-    return frozenset(
-        database
-        for database, shard_map in observation.maps.items()
-        if not shard_map.count_copies(
-            elsewhere, ranges.get(_Database(database, shard_map.suffix), ())
-        )
-    )
+    maps, files = observation.maps, observation.files
+
+    def is_incomplete(shard_map: ShardMap) -> bool:
+        ranges = _ranges_by_suffix(files.of_database(shard_map.database))
+        return not shard_map.count_copies(elsewhere, ranges.get(shard_map.suffix, ()))
+
+    with_gaps = maps.where(lambda layout: not layout.count_copies((), layout.by_range))
+    doubtful = chain(with_gaps, (maps.files - files).databases)
+    return frozenset(database for database in doubtful if is_incomplete(maps[database]))
 
 
 @lru_cache(2)
-def unmapped_databases(observation: Observation) -> Mapping[str, ShardMap]:
+def unmapped_databases(observation: Observation) -> ShardMaps:
     """Returns databases of which only files that no shard map names have some range. Each has its
     shard map, or one without nodes, to which the ranges of these files are added.
 
@@ -96,52 +100,50 @@ def unmapped_databases(observation: Observation) -> Mapping[str, ShardMap]:
     have newer documents, so it counts as running.
     """
     if observation.unavailable:
-        return {}
-    running = observation.names_in_use | observation.listed
+        return ShardMaps()
     deleted = observation.deleted.difference(observation.policy.undelete)
-    ranges = _ranges_of(
-        file
-        for node in observation.nodes
-        for file in observation.unnamed[node.pod]
-        if file.database not in deleted
-    )
-    empty = {
+    unnamed = FileSet().union(*observation.unnamed.values())
+    empty = FileSet(
         file
         for old, has_others in observation.copies.unshared.items()
         for _, file in observation.copies_near(old)
         if not has_others
+    )
+    maps = (
+        _map_with_files(observation, unnamed.of_database(database), empty)
+        for database in unnamed.databases
+        if database not in deleted
+    )
+    return ShardMaps(filter(None, maps))
+
+
+def _map_with_files(
+    observation: Observation, unnamed: Sequence[ShardFile], empty: FileSet
+) -> ShardMap | None:
+    """Returns the shard map of one database with the ranges of its ``unnamed`` files, None if these
+    files are not needed or not enough. The ``empty`` files do not count as copies."""
+    database, ranges_by_suffix = unnamed[0].database, _ranges_by_suffix(unnamed)
+    newest = ShardMap(database, {}, suffix=max(ranges_by_suffix))
+    shard_map = observation.maps.get(database, newest)
+    ranges = ranges_by_suffix.get(shard_map.suffix, set())
+    served = {
+        range_: names
+        for range_, names in shard_map.by_range.items()
+        if shard_map.file(range_) not in empty
     }
-    found = dict[str, ShardMap]()
-    for (database, suffix), files in sorted(ranges.items()):
-        shard_map = observation.maps.get(database, ShardMap(database, {}, suffix=suffix))
-        if shard_map.suffix != suffix:
-            continue
-        found.pop(database, None)  # these files are newer
-        served = {
-            range_: names
-            for range_, names in shard_map.by_range.items()
-            if shard_map.file(range_) not in empty
-        }
-        named = replace(shard_map, by_range=served)
-        if not named.count_copies(running) and named.count_copies(running, files):
-            all_ranges = {**dict.fromkeys(sorted(files), ()), **shard_map.by_range}
-            found[database] = replace(shard_map, by_range=all_ranges)
-    return found
+    named = replace(shard_map, by_range=served)
+    running = observation.names_in_use | observation.listed
+    if named.count_copies(running) or not named.count_copies(running, ranges):
+        return None
+    return replace(shard_map, by_range={**dict.fromkeys(sorted(ranges), ()), **shard_map.by_range})
 
 
-class _Database(NamedTuple):
-    """A database. Another one with the same name has another suffix."""
-
-    name: str
-    suffix: str
-
-
-def _ranges_of(files: Iterable[ShardFile]) -> Mapping[_Database, set[str]]:
-    """Returns the ranges of shard files by database and suffix."""
-    ranges: dict[_Database, set[str]] = {}
+def _ranges_by_suffix(files: Iterable[ShardFile]) -> Mapping[str, set[str]]:
+    """Returns the ranges of one database's files. A former database with the same name has another
+    suffix."""
+    ranges = dict[str, set[str]]()
     for file in files:
-        if file.range:
-            ranges.setdefault(_Database(file.database, file.suffix), set()).add(file.range)
+        ranges.setdefault(file.suffix, set()).add(file.range)
     return ranges
 
 

@@ -1,21 +1,20 @@
 """Validates and converts CouchDB's answers. Every failure is a ``CouchFailure``."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
-from functools import cache, lru_cache
-from sys import intern
+from functools import lru_cache
 from typing import Any
 
-from msgspec import Struct, ValidationError, convert, field, to_builtins
+import ijson
+from msgspec import Raw, Struct, ValidationError, convert, field, json, to_builtins
 
 from couchdiscover.couch.shards import (
     GHOST,
     Checkpoint,
     NewCopies,
     NewCopy,
-    ShardFile,
     ShardMap,
     Trace,
     VolumeMarker,
@@ -275,7 +274,7 @@ class MissingRevisions(Struct):
 def valid_names(values: Iterable[str], path: str) -> frozenset[str]:
     """Returns names. Raises NoAnswer if one has a control character: a line break could forge a
     line of the log."""
-    result = frozenset(map(intern, values))
+    result = frozenset(values)
     if not "".join(result).isprintable():
         raise NoAnswer(f"GET {path} returned invalid names")
     return result
@@ -351,30 +350,83 @@ def local_revision(document: Document) -> int:
     return int(number) if number.isascii() and number.isdigit() else 0
 
 
-@cache
-def shard_file_of(path: str) -> ShardFile:
-    """Parses a file name. ``intern`` saves memory, because many names have the same parts. The
-    cache saves time, because several nodes have the same files."""
-    file = ShardFile.of(path)
-    return ShardFile(*map(intern, (file.database, file.range, file.suffix)))
+def names_in(chunks: Iterable[bytes]) -> Iterator[str]:
+    """Yields the names in a JSON list while its bytes arrive. Raises ValueError if the JSON is
+    anything else or breaks off, or if a name has a control character."""
+    events = _events_in(chunks)
+    if next(events, None) != ("start_array", None):
+        raise ValueError("expected a list")
+    for kind, value in events:
+        if isinstance(value, str) and value.isprintable():
+            yield value
+        elif kind != "end_array":
+            raise ValueError("invalid names")
+
+
+def _events_in(chunks: Iterable[bytes]) -> Iterator[tuple[str, object]]:
+    """Yields ijson's events: the kind and the value of each token. Raises ValueError."""
+    events = ijson.sendable_list()
+    parser = ijson.basic_parse_coro(events)
+    try:
+        for chunk in filter(None, chunks):  # for ijson, an empty chunk is the end
+            parser.send(chunk)
+            yield from events
+            events.clear()
+        parser.close()
+    except (ijson.JSONError, UnicodeError):
+        raise ValueError("invalid or incomplete JSON") from None  # the error quotes the answer
+    finally:
+        with suppress(ijson.JSONError):  # or the garbage collector would report it
+            parser.close()
+    yield from events
+
+
+_NULL = Raw(b"null")
+
+
+class _MapDocument(Struct):
+    """The parts of a document of ``_dbs`` that a ``ShardMap`` needs. ``by_range`` stays JSON: it
+    is the same in many documents, and is parsed only once."""
+
+    id: object = field(name="_id")
+    revision: object = field(name="_rev", default="")
+    conflicts: object = field(name="_conflicts", default=None)
+    moving: object = field(name=MOVING, default=None)
+    shard_suffix: object = None
+    by_range: Raw = _NULL
+
+    def shard_map(self) -> ShardMap:
+        return ShardMap(
+            plain(self.id, 256),
+            _by_range(bytes(self.by_range)),
+            conflicting=bool(self.conflicts),
+            suffix=_suffix(self.shard_suffix),
+            revision=plain(self.revision, 128),
+            moving=_notes(self.moving),
+        )
+
+
+class _MapRow(Struct):
+    id: str = field(name="key")
+    doc: _MapDocument | None = None
+
+
+class MapRows(Struct):
+    """``_all_docs`` of ``_dbs`` with the documents."""
+
+    rows: list[_MapRow]
+
+    @property
+    def shard_maps(self) -> list[ShardMap]:
+        """The shard maps in the rows."""
+        rows = (row for row in self.rows if not row.id.startswith("_design/"))
+        return [row.doc.shard_map() for row in rows if row.doc]
 
 
 def shard_map_of(document: Document) -> ShardMap:
-    """Parses a document of ``_dbs``. All other keys may be missing, because people edit them."""
-    ranges = document.get("by_range")
-    copies = tuple(
-        (str(name), tuple(map(str, holders)))
-        for name, holders in (ranges.items() if isinstance(ranges, dict) else ())
-        if isinstance(holders, list)
-    )
-    return ShardMap(
-        intern(plain(document["_id"], 256)),
-        _by_range(copies),
-        conflicting=bool(document.get("_conflicts")),
-        suffix=_suffix(document.get("shard_suffix")),
-        revision=plain(document.get("_rev", ""), 128),
-        moving=_notes(document.get(MOVING)),
-    )
+    """Parses a document of ``_dbs``. All keys except ``_id`` may be missing, because people edit
+    them."""
+    return json.decode(json.encode(document), type=_MapDocument).shard_map()
 
 
 class _StoredMoves(Struct):
@@ -416,12 +468,13 @@ def update_document(
 
 
 @lru_cache(1024)
-def _by_range(copies: tuple[tuple[str, tuple[str, ...]], ...]) -> Mapping[str, tuple[str, ...]]:
-    """Returns the node names by range. Equal maps share the result, to save memory: there may be a
-    hundred thousand databases."""
+def _by_range(text: bytes) -> Mapping[str, tuple[str, ...]]:
+    """Parses the JSON of ``by_range``, and returns the node names by range."""
+    ranges = json.decode(text)
     return {
-        name: tuple(plain(holder, 256) for holder in holders if not holder.endswith(GHOST))
-        for name, holders in copies
+        range_: tuple(plain(name, 256) for name in names if not str(name).endswith(GHOST))
+        for range_, names in (ranges.items() if isinstance(ranges, dict) else ())
+        if isinstance(names, list)
     }
 
 

@@ -2,10 +2,10 @@
 
 import json as jsonlib
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from urllib.parse import quote, urlencode
 
-from msgspec import Struct, field
+from msgspec import Struct, field, json
 
 from couchdiscover.couch.answers import (
     OWN_LOCAL_DOCUMENTS,
@@ -14,6 +14,7 @@ from couchdiscover.couch.answers import (
     Document,
     DocumentWithHistory,
     ErrorAnswer,
+    MapRows,
     Membership,
     MissingRevisions,
     MoveNote,
@@ -33,13 +34,14 @@ from couchdiscover.couch.answers import (
     Welcome,
     checkpoint_of,
     marker_of,
+    names_in,
     plain,
-    shard_file_of,
-    shard_map_of,
     traces_of,
     valid_names,
 )
 from couchdiscover.couch.failures import FailureLog
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import (
     Checkpoint,
     FileInfo,
@@ -52,6 +54,7 @@ from couchdiscover.couch.wire import SESSION, Connection, CouchAccess, Kind, Req
 from couchdiscover.net.address import Address
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
+from couchdiscover.net.workers import batches
 from couchdiscover.settings import DEFAULT_DATABASES
 
 PAGE = 500
@@ -215,10 +218,19 @@ class NodeReader:
         rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": databases}).rows
         return {row.id: row.value.get("rev", "") for row in rows}
 
-    def shard_maps(self) -> dict[str, ShardMap]:
+    def shard_maps(self) -> ShardMaps:
         """Returns this node's shard maps by database."""
-        documents = self.rows_of("/_node/_local/_dbs")
-        return {row.id: shard_map_of(row.doc) for row in documents if row.doc}
+        return ShardMaps(self._each_shard_map())
+
+    def _each_shard_map(self) -> Iterator[ShardMap]:
+        query = {"include_docs": "true", "conflicts": "true", "limit": str(PAGE)}
+        while True:
+            request = Request("GET", f"/_node/_local/_dbs/_all_docs?{urlencode(query)}")
+            page = self._connection.stream(request, _parse_maps)
+            yield from page.maps
+            if page.next_key is None:
+                return
+            query["startkey"] = jsonlib.dumps(page.next_key)  # without "skip", as in `_pages`
 
     def rows_of(self, database: str) -> Iterator[Row]:
         """Yields the documents at a database's path with their conflicts, except design documents.
@@ -247,13 +259,16 @@ class NodeReader:
 
     # --- the volume ---
 
-    def files(self) -> frozenset[ShardFile]:
-        """Returns all shard files on the node's volume, also those that are in no shard map."""
-        path = "/_node/_local/_all_dbs"
-        paths = valid_names(self._read(path, list[str], patient=True), path)
-        if not paths:  # every node has _dbs
-            raise NoAnswer(f"GET {path} returned no file")
-        return frozenset(map(shard_file_of, paths - LOCAL_FILES))
+    def files(self) -> FileSet:
+        """Returns all shard files on the node's volume, also those that are in no shard map.
+
+        CouchDB ignores ``limit`` and ``startkey`` here, so the list is parsed while it arrives.
+        """
+        request = Request("GET", "/_node/_local/_all_dbs", patient=True)
+        files = self._connection.stream(request, _parse_files)
+        if not files:  # every node has _dbs
+            raise NoAnswer(f"{request.what} returned no file")
+        return files - map(ShardFile.of, LOCAL_FILES)
 
     def dbs_info(self, name: str = "_local") -> FileInfo:
         """Returns UUID and counts of the ``_dbs`` of this node, or of the connected node
@@ -279,8 +294,11 @@ class NodeReader:
 
     def deleted_databases(self, databases: Collection[str]) -> frozenset[str]:
         """Returns those of these databases whose shard maps were deleted. CouchDB remembers it."""
-        rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": sorted(databases)}).rows
-        return frozenset(row.id for row in rows if row.id and row.value.get("deleted"))
+        deleted = set[str]()
+        for names in batches(sorted(databases), PAGE):
+            rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": names}).rows
+            deleted.update(row.id for row in rows if row.id and row.value.get("deleted"))
+        return frozenset(deleted)
 
     def node_documents(self) -> dict[str, Document]:
         """Returns the documents in this node's ``_nodes`` by node name."""
@@ -441,7 +459,7 @@ class NodeReader:
         """Returns the databases for which CouchDB has not finished splitting shards, each with the
         state and the id of a job."""
         return {
-            shard_file_of(job.source).database: f"{job.job_state}, job {job.id}"
+            ShardFile.of(job.source).database: f"{job.job_state}, job {job.id}"
             for job in self._read("/_reshard/jobs", SplitJobs).jobs
             if job.job_state != "completed"
         }
@@ -453,6 +471,22 @@ class NodeReader:
     def uptime(self) -> float:
         """Returns the seconds since the node started."""
         return self._read("/_node/_local/_system", System).uptime
+
+
+class _MapPage(Struct, frozen=True):
+    """Some shard maps. The next page begins at ``next_key``, which is None on the last page."""
+
+    maps: Sequence[ShardMap]
+    next_key: str | None
+
+
+def _parse_maps(chunks: Iterable[bytes]) -> _MapPage:
+    page = json.decode(b"".join(chunks), type=MapRows)
+    return _MapPage(page.shard_maps, page.rows[-1].id if len(page.rows) >= PAGE else None)
+
+
+def _parse_files(chunks: Iterable[bytes]) -> FileSet:
+    return FileSet(map(ShardFile.of, names_in(chunks)))
 
 
 def path_of(file: ShardFile) -> str:

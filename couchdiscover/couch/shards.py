@@ -2,7 +2,7 @@
 node names."""
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from functools import cached_property, lru_cache
 from itertools import pairwise
@@ -13,6 +13,8 @@ from msgspec import Meta, Struct
 
 NodeNames = frozenset[str]
 """CouchDB's names of nodes, such as couchdb@couchdb-0.couchdb.default.svc.cluster.local."""
+
+_SHARD_PATH = re.compile(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/([^.]+)((?:\.[0-9]+)?)")
 
 
 class ShardFile(Struct, frozen=True, order=True, cache_hash=True):
@@ -48,7 +50,7 @@ class ShardFile(Struct, frozen=True, order=True, cache_hash=True):
     @classmethod
     def of(cls, path: str) -> "ShardFile":
         """Parses a name from ``_all_dbs``. Database names may contain slashes, but no dots."""
-        match = re.fullmatch(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/([^.]+)((?:\.[0-9]+)?)", path)
+        match = _SHARD_PATH.fullmatch(path)
         if match is None:
             return cls(path, "", "")
         return cls(match[2], match[1], match[3])
@@ -282,16 +284,6 @@ class Trace(Struct, frozen=True):
     at: str = ""
     target: str = ""
     seq: int = 0
-
-
-def latest(maps: Iterable[ShardMap]) -> dict[str, ShardMap]:
-    """Returns, for each database, the shard map that CouchDB would choose."""
-    chosen: dict[str, ShardMap] = {}
-    for shard_map in maps:
-        known = chosen.get(shard_map.database)
-        if known is None or (known is not shard_map and shard_map.wins_over(known)):
-            chosen[shard_map.database] = shard_map
-    return chosen
 
 
 def is_replicator(database: str) -> bool:

@@ -5,11 +5,11 @@ Only this module sends requests to CouchDB. It raises every failure as ``CouchFa
 
 import re
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing, suppress
 from email.utils import parsedate_to_datetime
 from functools import partial
-from typing import TypeVar
+from typing import TypeVar, cast
 from urllib.parse import quote
 
 import msgspec
@@ -27,7 +27,9 @@ from couchdiscover.net.http import (
     BoundedAdapter,
     OpenProxy,
     Transport,
+    chunks_of,
     explain,
+    is_success,
     new_session,
     tls_context,
 )
@@ -46,6 +48,9 @@ versions of the document, and replicate them to each other (observed with 3.3.3 
 SESSION, OWN_NODE = "/_session", "/_node/_local/"
 
 Kind = TypeVar("Kind")
+
+Parser = Callable[[Iterable[bytes]], Kind]
+"""Reads all bytes of a successful answer while they arrive. Raises ValueError if it is invalid."""
 
 
 class CouchAccess(Struct, frozen=True):
@@ -191,11 +196,14 @@ class Connection:
         try:
             return msgspec.convert(self.send(request).content, kind)
         except msgspec.ValidationError as error:
-            raise NoAnswer(
-                f"{request.what} returned an invalid answer: {plain(error, 200)}"
-            ) from None
+            raise self._invalid(request, error) from None
 
-    def send(self, request: Request) -> Reply:
+    def stream(self, request: Request, parse: Parser[Kind]) -> Kind:
+        """Sends a request, and returns what ``parse`` makes of the answer. Raises NoAnswer if the
+        answer is invalid or breaks off."""
+        return cast("Kind", self.send(request, parse).content)
+
+    def send(self, request: Request, parse: Parser[object] | None = None) -> Reply:
         """Sends a request. Sends it again after a conflict, or if the session has expired."""
         if self._before_request is not None:
             self._before_request()
@@ -205,7 +213,7 @@ class Connection:
             if self._access.proxied and request.path != SESSION:
                 self.open_session()
             try:
-                return self._send_once(request)
+                return self._send_once(request, parse)
             except ErrorAnswer as failure:
                 LOGGER.debug(f"{self.address} {failure}")
                 if failure.status >= 500:  # callers expect many of the other errors
@@ -219,7 +227,7 @@ class Connection:
                 else:
                     raise
 
-    def _send_once(self, request: Request) -> Reply:
+    def _send_once(self, request: Request, parse: Parser[object] | None) -> Reply:
         # If a member is not connected, finish_cluster needs 5.0 s to answer.
         seconds = max(self._access.request_timeout, 10.0 if request.patient else 0.0)
         headers = {**self._headers, **request.headers}
@@ -239,7 +247,7 @@ class Connection:
             ).prepare()
             timeout = self._deadline.cap(seconds)
             response = self._session.send(
-                prepared, timeout=timeout, allow_redirects=False, proxies={}
+                prepared, timeout=timeout, allow_redirects=False, proxies={}, stream=bool(parse)
             )
         except (requests.RequestException, OSError, ValueError) as error:
             reason = explain(error)
@@ -257,7 +265,24 @@ class Connection:
             match = re.search(r"AuthSession=([^;]+)", response.headers.get("Set-Cookie", ""))
             self._cookie = match[1] if match else ""
             self._redactor.hide(self._cookie)
+        if parse and is_success(response):
+            return Reply(response.status_code, self._parsed(request, response, parse))
         return Reply(response.status_code, self._checked(request, response))
+
+    def _parsed(
+        self, request: Request, response: requests.Response, parse: Parser[object]
+    ) -> object:
+        """Returns what ``parse`` makes of an answer. Raises NoAnswer."""
+        try:
+            with closing(chunks_of(response)) as chunks:
+                return parse(chunks)
+        except (requests.RequestException, OSError) as error:
+            raise NoAnswer(explain(error)) from error
+        except (ValueError, RecursionError) as error:
+            raise self._invalid(request, error) from None
+
+    def _invalid(self, request: Request, error: Exception) -> NoAnswer:
+        return NoAnswer(f"{request.what} returned an invalid answer: {self._clean(error, 200)}")
 
     def _checked(self, request: Request, response: requests.Response) -> object:
         """Returns the JSON of an answer. Raises CouchFailure or Denied if it is an error."""
@@ -275,7 +300,7 @@ class Connection:
                 raise NoAnswer("the pod does not exist")
             message = self._clean(content.get("message", ""), 200)
             raise NoAnswer(f"the API server returned {status}: {message}")
-        succeeded = 200 <= status < 300
+        succeeded = is_success(response)
         if content and not succeeded:
             error = self._clean(content.get("error", ""), 80)
             reason = content.get("reason") or content.get("status", "")  # /_up has a status

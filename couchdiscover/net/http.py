@@ -10,7 +10,7 @@ import re
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -234,21 +234,43 @@ class BoundedAdapter(requests.adapters.HTTPAdapter):
     def send(  # type: ignore[override]
         self, request: requests.PreparedRequest, timeout: float = 10.0, **options: object
     ) -> requests.Response:
-        """Sends a request and reads the complete answer. Raises the exceptions of requests."""
+        """Sends a request and reads the complete answer. With ``stream``, the caller must read a
+        successful answer with ``chunks_of``. Raises the exceptions of requests."""
         if self._transport is not None:
             return self._transport(request, timeout)
         self._until = time.monotonic() + timeout
+        is_streamed = options.get("stream")
         options |= {"stream": True, "timeout": (min(timeout, CONNECT_SECONDS), timeout)}
         options["proxies"] = self._proxies
-        body = bytearray()
         response = super().send(request, **options)  # type: ignore[arg-type]
+        if not (is_streamed and is_success(response)):
+            response._content = b"".join(self.chunks(response))
+        return response
+
+    def chunks(self, response: requests.Response) -> Iterator[bytes]:
+        """Yields the body of the last answer. The time in which the caller works on a chunk does
+        not count: the limit is for the server."""
+        size = 0
         with response:  # closed unless it is read to its end
             for chunk in response.iter_content(CHUNK):
-                body += chunk
-                if len(body) > MAX_ANSWER:
+                size += len(chunk)
+                if size > MAX_ANSWER:
                     raise AnswerTooLarge
-            response._content = bytes(body)
-        return response
+                paused = time.monotonic()
+                yield chunk
+                self._until += time.monotonic() - paused
+
+
+def chunks_of(response: requests.Response) -> Generator[bytes, None, None]:
+    """Yields the body of a streamed answer, within the limits of its ``BoundedAdapter``. Raises the
+    exceptions of requests."""
+    adapter = getattr(response, "connection", None)  # the answer of a `Transport` has none
+    yield from adapter.chunks(response) if adapter else [response.content]
+
+
+def is_success(response: requests.Response) -> bool:
+    """Whether an answer has a status from 200 to 299."""
+    return 200 <= response.status_code < 300
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

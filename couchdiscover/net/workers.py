@@ -2,8 +2,9 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, wait
+from itertools import islice
 from typing import Protocol, TypeVar
 
 Item = TypeVar("Item")
@@ -57,3 +58,10 @@ def for_each(
 def batches(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
     """Yields the items in parts of this size."""
     return (items[at : at + size] for at in range(0, len(items), size))
+
+
+def batches_of(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
+    """Does the same with items that are not all in memory at once."""
+    rest = iter(items)
+    while batch := list(islice(rest, size)):
+        yield batch

@@ -25,7 +25,9 @@ from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import Role, find_problems
 from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.shards import Copy, ShardFile, Trace, VolumeMarker, latest
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import Copy, ShardFile, Trace, VolumeMarker
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply
 from couchdiscover.output.listing import LONGEST
@@ -115,8 +117,8 @@ class World:
                 self.added[own].add(step.pod)
                 found = replace(found, members=found.members | {self.nodes[step.coordinator].name})
             case FinishCluster():
-                system = {title: database(title, *found.members) for title in SYSTEM}
-                found = replace(found, state=SetupState.FINISHED, maps={**found.maps, **system})
+                system = [database(title, *found.members) for title in SYSTEM]
+                found = replace(found, state=SetupState.FINISHED, maps=found.maps.with_maps(system))
         config = Config({**found.config.identity, **identity})
         self.nodes[step.pod] = replace(found, config=config)
 
@@ -130,7 +132,7 @@ class World:
             told = {
                 "members": members,
                 "connected": members & {each.name for each in self.up},
-                "maps": latest(each for one in group.nodes for each in one.maps.values()),
+                "maps": ShardMaps.latest([each.maps for each in group.nodes]),
             }
             told |= {"state": SetupState.FINISHED} if group.finished else {}
             self.nodes |= {each.pod: replace(each, **told) for each in group.nodes}
@@ -222,8 +224,8 @@ NODE = facts(
     ],
     uptime=[1.0],
     up=["seeding"],
-    files=[frozenset({ORDERS.file(RANGE), ShardFile.of("old")})],
-    maps=[{each.database: each} for each in MAPS],
+    files=[FileSet({ORDERS.file(RANGE), ShardFile.of("old")})],
+    maps=[ShardMaps([each]) for each in MAPS],
     uuid=["0", "z"],
     marker=MARKS,
     traces=[(Trace(DEAD, "0", "2026"), Trace(name(0), "1"))],

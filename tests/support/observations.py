@@ -8,6 +8,8 @@ from couchdiscover.cluster.copies import Copies, CopyState
 from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node, UnavailableNode
 from couchdiscover.cluster.observation import Memory, Observation
 from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap
 from couchdiscover.kube.topology import Pod, Topology, Volume
 from couchdiscover.net.address import Address
@@ -66,7 +68,9 @@ def node(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **chan
     }
     if "zones" in changes:
         changes["member_settings"] = MemberSettings(changes.pop("zones"))
-    return Node(**(known | changes))
+    known |= changes
+    known |= {"files": FileSet(known["files"]), "maps": ShardMaps(known["maps"].values())}
+    return Node(**known)
 
 
 def member(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **changes: Any) -> Node:

@@ -1,0 +1,201 @@
+"""Sets of shard files and of shard copies that stay small with a hundred thousand databases.
+
+They hold the numbers of databases (``catalog.py``) in compressed bitmaps. ``&``, ``|`` and ``-`` of
+two such sets take microseconds. Iterating creates an object for each item, so combine sets first.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, MutableSet
+
+from pyroaring import BitMap
+
+from couchdiscover.couch.catalog import CATALOG
+from couchdiscover.couch.shards import Copy, ShardFile
+
+
+def names_of(numbers: Iterable[int]) -> list[str]:
+    """Returns the sorted names of the databases with these numbers, each once."""
+    names = sorted(map(CATALOG.name, numbers))
+    return [name for index, name in enumerate(names) if not index or name != names[index - 1]]
+
+
+class FileSet(MutableSet[ShardFile]):
+    """A set of shard files. Do not change a set that belongs to an observation."""
+
+    def __init__(self, files: Iterable[ShardFile] = ()) -> None:
+        self._by_range = dict[str, BitMap]()
+        self.update(files)
+
+    @classmethod
+    def of_numbers(cls, by_range: Mapping[str, BitMap]) -> "FileSet":
+        """Returns the files of the databases with these numbers in each range."""
+        files = cls()
+        files._by_range = {range_: BitMap(some) for range_, some in by_range.items() if some}
+        return files
+
+    def numbers(self, range_: str) -> BitMap:
+        """Returns the numbers of the databases with a file of this range. Do not change them."""
+        return self._by_range.get(range_, _NONE)
+
+    def without_numbers(self, numbers: BitMap) -> "FileSet":
+        """Returns the files of all databases except those with these numbers."""
+        return FileSet.of_numbers({range_: own - numbers for range_, own in self._by_range.items()})
+
+    @property
+    def databases(self) -> list[str]:
+        """The sorted names of the databases with any file."""
+        return names_of(BitMap.union(_NONE, *self._by_range.values()))
+
+    @property
+    def sharded(self) -> "FileSet":
+        """The files that have a range."""
+        return FileSet.of_numbers({**self._by_range, "": _NONE})
+
+    def of_database(self, name: str) -> list[ShardFile]:
+        """Returns the sorted files of the databases with this name, whatever their suffix."""
+        return sorted(
+            ShardFile(name, range_, CATALOG.suffix(number))
+            for number in CATALOG.numbers(name)
+            for range_, numbers in self._by_range.items()
+            if number in numbers
+        )
+
+    def in_order(self) -> Iterator[ShardFile]:
+        """Yields the files in sorted order, without holding all of them."""
+        for name in self.databases:
+            yield from self.of_database(name)
+
+    def __contains__(self, file: object) -> bool:
+        if not isinstance(file, ShardFile):
+            return False
+        number = CATALOG.find(file.database, file.suffix)
+        return number is not None and number in self.numbers(file.range)
+
+    def __iter__(self) -> Iterator[ShardFile]:
+        for range_, numbers in self._by_range.items():
+            for number in numbers:
+                yield ShardFile(CATALOG.name(number), range_, CATALOG.suffix(number))
+
+    def __len__(self) -> int:
+        return sum(map(len, self._by_range.values()))
+
+    def __repr__(self) -> str:
+        return f"FileSet({sorted(self)})"
+
+    def add(self, value: ShardFile) -> None:
+        """Adds a file."""
+        self._own(value.range).add(CATALOG.register(value.database, value.suffix))
+
+    def discard(self, value: ShardFile) -> None:
+        """Removes a file if the set has it."""
+        if value in self:
+            self._own(value.range).discard(CATALOG.register(value.database, value.suffix))
+
+    def update(self, files: Iterable[ShardFile]) -> None:
+        """Adds files."""
+        if isinstance(files, FileSet):
+            for range_, numbers in files._by_range.items():
+                self._own(range_).update(numbers)
+        else:
+            for file in files:
+                self.add(file)
+
+    def _own(self, range_: str) -> BitMap:
+        if range_ not in self._by_range:
+            self._by_range[range_] = BitMap()
+        return self._by_range[range_]
+
+    def union(self, *others: Iterable[ShardFile]) -> "FileSet":
+        """Returns the files that this set or any other has."""
+        files = FileSet(self)
+        for other in others:
+            files.update(other)
+        return files
+
+    def difference(self, *others: Iterable[ShardFile]) -> "FileSet":
+        """Returns the files that no other set has."""
+        unwanted = FileSet().union(*others)
+        return FileSet.of_numbers(
+            {range_: own - unwanted.numbers(range_) for range_, own in self._by_range.items()}
+        )
+
+    def __and__(self, other: Iterable[ShardFile]) -> "FileSet":
+        wanted = FileSet(other)
+        return FileSet.of_numbers(
+            {range_: own & wanted.numbers(range_) for range_, own in self._by_range.items()}
+        )
+
+    def __or__(self, other: Iterable[ShardFile]) -> "FileSet":  # type: ignore[override]
+        return self.union(other)
+
+    def __sub__(self, other: Iterable[ShardFile]) -> "FileSet":
+        return self.difference(other)
+
+
+_NONE = BitMap()
+
+
+class CopySet(MutableSet[Copy]):
+    """A set of shard copies."""
+
+    def __init__(self, copies: Iterable[Copy] = ()) -> None:
+        self._by_node = dict[str, FileSet]()
+        self.update(copies)
+
+    def on(self, node: str) -> FileSet:
+        """Returns the files of the copies on a node. Do not change them."""
+        return self._by_node[node] if node in self._by_node else FileSet()
+
+    @property
+    def files(self) -> FileSet:
+        """The files of the copies on all nodes."""
+        return FileSet().union(*self._by_node.values())
+
+    def __contains__(self, copy: object) -> bool:
+        return isinstance(copy, Copy) and copy.file in self._by_node.get(copy.node, ())
+
+    def __iter__(self) -> Iterator[Copy]:
+        return (Copy(node, file) for node, files in self._by_node.items() for file in files)
+
+    def __len__(self) -> int:
+        return sum(map(len, self._by_node.values()))
+
+    def __repr__(self) -> str:
+        return f"CopySet({sorted(self)})"
+
+    def add(self, value: Copy) -> None:
+        """Adds a copy."""
+        self.add_files(value.node, [value.file])
+
+    def add_files(self, node: str, files: Iterable[ShardFile]) -> None:
+        """Adds the copies of these files on a node."""
+        if node not in self._by_node:
+            self._by_node[node] = FileSet()
+        self._by_node[node].update(files)
+
+    def discard(self, value: Copy) -> None:
+        """Removes a copy if the set has it."""
+        self.on(value.node).discard(value.file)
+
+    def discard_node(self, node: str) -> None:
+        """Removes all copies on a node."""
+        self._by_node.pop(node, None)
+
+    def update(self, copies: Iterable[Copy]) -> None:
+        """Adds copies."""
+        if isinstance(copies, CopySet):
+            for node, files in copies._by_node.items():
+                self.add_files(node, files)
+        else:
+            for copy in copies:
+                self.add(copy)
+
+    def __or__(self, other: Iterable[Copy]) -> "CopySet":  # type: ignore[override]
+        copies = CopySet(self)
+        copies.update(other)
+        return copies
+
+    def __sub__(self, other: Iterable[Copy]) -> "CopySet":
+        unwanted, copies = CopySet(other), CopySet()
+        for node, files in self._by_node.items():
+            copies.add_files(node, files - unwanted.on(node))
+        return copies

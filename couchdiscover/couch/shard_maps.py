@@ -1,0 +1,163 @@
+"""The shard maps of many databases in little memory.
+
+Most maps differ only in name, suffix and revision. The rest is their *layout*, which they share: a
+``ShardMap`` without these three. Ask ``where`` or ``groups`` to judge each layout only once.
+"""
+
+from array import array
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from itertools import repeat
+
+from msgspec import Struct
+from pyroaring import BitMap
+
+from couchdiscover.couch.catalog import CATALOG
+from couchdiscover.couch.file_sets import FileSet, names_of
+from couchdiscover.couch.shards import ShardMap
+
+
+class MapGroup(Struct, frozen=True):
+    """The ``numbers`` of the databases whose shard maps have this ``layout``."""
+
+    layout: ShardMap
+    numbers: BitMap
+
+
+class ShardMaps(Mapping[str, ShardMap]):
+    """Shard maps by database, in the order of the names. Each access creates a ``ShardMap``."""
+
+    def __init__(self, maps: Iterable[ShardMap] = ()) -> None:
+        """Of several maps with the same name, the last one counts."""
+        self._numbers = BitMap()
+        self._groups = list[MapGroup]()
+        self._group_indexes = dict[Hashable, int]()
+        # The index in these two arrays is the number of a database.
+        self._group_of = array("I")
+        self._revision_of = array("I")
+        for shard_map in maps:
+            self._put(shard_map)
+
+    @classmethod
+    def latest(cls, versions: Sequence["ShardMaps"]) -> "ShardMaps":
+        """Returns, for each database, the shard map that CouchDB would choose."""
+        chosen = versions[0] if versions else cls()
+        for other in versions[1:]:
+            if other is not chosen:
+                chosen = chosen.with_maps(other._winners_over(chosen))
+        return chosen
+
+    def with_maps(self, maps: Iterable[ShardMap]) -> "ShardMaps":
+        """Returns these shard maps together with ``maps``, which replace those of their names."""
+        result = ShardMaps()
+        result._numbers = BitMap(self._numbers)
+        result._groups = [MapGroup(group.layout, BitMap(group.numbers)) for group in self._groups]
+        result._group_indexes = {**self._group_indexes}
+        result._group_of, result._revision_of = self._group_of[:], self._revision_of[:]
+        for shard_map in maps:
+            result._put(shard_map)
+        return result
+
+    def _winners_over(self, other: "ShardMaps") -> Iterator[ShardMap]:
+        for number in self._numbers:
+            if number in other._numbers and self._revision_of[number] == other._revision_of[number]:
+                continue
+            own = self._map(number)
+            if own.database not in other or own.wins_over(other[own.database]):
+                yield own
+
+    def _put(self, shard_map: ShardMap) -> None:
+        if (former := self._number(shard_map.database)) is not None:
+            self._numbers.remove(former)
+            self._groups[self._group_of[former]].numbers.remove(former)
+        number = CATALOG.register(shard_map.database, shard_map.suffix)
+        if (missing := number + 1 - len(self._group_of)) > 0:
+            self._group_of.extend(repeat(0, missing))
+            self._revision_of.extend(repeat(0, missing))
+        self._group_of[number] = index = self._group_index(shard_map)
+        self._revision_of[number] = CATALOG.register_revision(number, shard_map.revision)
+        self._groups[index].numbers.add(number)
+        self._numbers.add(number)
+
+    def _group_index(self, shard_map: ShardMap) -> int:
+        """Returns the index of the group with the layout of this map. It adds a missing group."""
+        by_range, conflicting, moving = shard_map.by_range, shard_map.conflicting, shard_map.moving
+        key = (*by_range.items(), conflicting, None if moving is None else tuple(moving.items()))
+        index = self._group_indexes.setdefault(key, len(self._groups))
+        if index == len(self._groups):
+            layout = ShardMap("", by_range, conflicting, moving=moving)
+            self._groups.append(MapGroup(layout, BitMap()))
+        return index
+
+    def _number(self, database: str) -> int | None:
+        for number in CATALOG.numbers(database):
+            if number in self._numbers:
+                return number
+        return None
+
+    def _map(self, number: int) -> ShardMap:
+        layout = self._groups[self._group_of[number]].layout
+        return ShardMap(
+            CATALOG.name(number),
+            layout.by_range,
+            layout.conflicting,
+            CATALOG.suffix(number),
+            CATALOG.revision(self._revision_of[number]),
+            layout.moving,
+        )
+
+    def __getitem__(self, database: str) -> ShardMap:
+        number = self._number(database)
+        if number is None:
+            raise KeyError(database)
+        return self._map(number)
+
+    def __contains__(self, database: object) -> bool:
+        return isinstance(database, str) and self._number(database) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(names_of(self._numbers))
+
+    def __len__(self) -> int:
+        return len(self._numbers)
+
+    def __repr__(self) -> str:
+        return f"ShardMaps({[*self.values()]})"
+
+    @property
+    def groups(self) -> list[MapGroup]:
+        """The databases, grouped by layout. Do not change the groups."""
+        return [group for group in self._groups if group.numbers]
+
+    def where(self, is_wanted: Callable[[ShardMap], object]) -> list[str]:
+        """Returns the sorted databases with a wanted layout. A layout has no name, suffix or
+        revision."""
+        wanted = (group.numbers for group in self.groups if is_wanted(group.layout))
+        return names_of(BitMap.union(BitMap(), *wanted))
+
+    def unmapped(self, files: FileSet) -> list[str]:
+        """Returns the sorted names of the databases of these files that have no shard map here."""
+        return [name for name in self.other_files(files).databases if name not in self]
+
+    def other_files(self, files: FileSet) -> FileSet:
+        """Returns those files whose database has no shard map here, or one with another suffix."""
+        return files.without_numbers(self._numbers)
+
+    @cached_property
+    def files(self) -> FileSet:
+        """The files of all ranges, also of ranges without a node."""
+        files = FileSet()
+        for group in self.groups:
+            files.update(FileSet.of_numbers(dict.fromkeys(group.layout.by_range, group.numbers)))
+        return files
+
+    @cached_property
+    def files_by_node(self) -> Mapping[str, FileSet]:
+        """The files that each node should have, by node name."""
+        found = dict[str, FileSet]()
+        for group in self.groups:
+            for range_, names in group.layout.by_range.items():
+                files = FileSet.of_numbers({range_: group.numbers})
+                for name in names:
+                    found.setdefault(name, FileSet()).update(files)
+        return found
