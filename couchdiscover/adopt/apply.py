@@ -106,7 +106,7 @@ class _Adopter(Struct, frozen=True):
             problems += failed.values()
             left -= len(databases) - len(failed)
             self.waiter.note(Remaining(left, Unit.SHARD_MAPS))
-            self.session.progress.show(Progress("Updating", total - left, total, "shard maps"))
+            self.session.progress.show(Progress("Updating", total - left, total, "databases"))
         if problems:
             raise CouchFailure(min(problems))
 
@@ -115,8 +115,9 @@ class _Adopter(Struct, frozen=True):
         observation = self.readers.observation
         unmapped = unmapped_databases(observation)
         documents = writer.map_documents(databases)
-        for name in unmapped.keys() & {*databases} - documents.keys() - observation.maps.keys():
-            documents[name] = {"_id": name, "shard_suffix": [*unmapped[name].suffix.encode()]}
+        for name in databases:
+            if name in unmapped and name not in documents and name not in observation.maps:
+                documents[name] = {"_id": name, "shard_suffix": [*unmapped[name].suffix.encode()]}
         maps = [
             replace(old, by_range={**unmapped.get(old.database, old).by_range, **old.by_range})
             for old in map(shard_map_of, documents.values())
@@ -157,7 +158,8 @@ class _Adopter(Struct, frozen=True):
         unread = [
             name for name in step.databases if name in maps and name not in self.notes.documents
         ]
-        for databases in batches(unread, MAPS):
+        for number, databases in enumerate(batches(unread, MAPS)):
+            self._show("Reading", number * MAPS, len(unread))
             copies = self._read_copies([maps[name] for name in databases])
             if copies.unread:
                 raise CouchFailure(min(copies.unread.values()))
@@ -168,6 +170,12 @@ class _Adopter(Struct, frozen=True):
             writer.sync_shards(name)
             self.notes.synced.add(name)
             self.waiter.note(Remaining(len(step.databases) - done, Unit.DATABASES))
+            self._show("Synchronizing", done, len(step.databases))
+
+    def _show(self, title: str, done: int, total: int) -> None:
+        """Shows the progress of work on many databases. A few need no line in the log."""
+        if total > MAPS:
+            self.session.progress.show(Progress(title, done, total, "databases"))
 
     def _read_copies(self, maps: Iterable[ShardMap]) -> _ReadCopies:
         """Reads all copies of databases on the available nodes, without older files that no shard
@@ -218,10 +226,10 @@ class _Adopter(Struct, frozen=True):
 
     def _expect_equal(self, shard_map: ShardMap, readings: Readings) -> int:
         """Has the copies in a shard map verified as equal. Returns their number of documents."""
+        self.session.observer.copies.expect_equal(self.readers.observation, shard_map, readings)
         documents = 0
         for range_, names in shard_map.by_range.items():
             copies = [Copy(name, shard_map.file(range_)) for name in names]
-            self.session.observer.copies.expect_equal(copies, readings)
             counts = (readings[copy].counts.documents for copy in copies if copy in readings)
             documents += max(counts, default=0)
         return documents

@@ -15,8 +15,11 @@ from couchdiscover.adopt.plan import (
     replicators_to_open,
 )
 from couchdiscover.adopt.steps import AdoptStep
+from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.copies import Copies
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import Role, find_problems
+from couchdiscover.cluster.search import SAMPLE
 from couchdiscover.cluster.volumes import new_names
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
@@ -24,6 +27,7 @@ from couchdiscover.engine.session import Session
 from couchdiscover.engine.verdicts import Refuse, Verdict, Wait, refusal
 from couchdiscover.errors import InvalidConfig, Unsafe
 from couchdiscover.output.listing import counted, join_names
+from couchdiscover.output.progress import Progress
 from couchdiscover.settings import ReplicationChoice
 
 
@@ -89,11 +93,19 @@ class Adoption(Planner[AdoptStep]):
         readers = self.session.readers(observation)
         has_other_work = self.notes.begun or new_names(observation) or observation.unavailable
         if not has_other_work and not self._has_read_all_copies:
-            observation = replace(
-                observation, copies=self.session.observer.copies.read_all(readers)
-            )
+            observation = replace(observation, copies=self._read_all_copies(readers))
             self._has_read_all_copies = True
         return replace(observation, join_conflicts=find_conflicts(readers))
+
+    def _read_all_copies(self, readers: Readers) -> Copies:
+        databases, total = set[str](), len(readers.observation.maps)
+
+        def report(database: str) -> None:
+            databases.add(database)
+            if total > SAMPLE:
+                self.session.progress.show(Progress("Reading", len(databases), total, "databases"))
+
+        return self.session.observer.copies.read_all(readers, report)
 
     def _hold_replications(self, observation: Observation) -> Refuse | None:
         """Keeps replicator databases closed whose replications would start, unless the user wants

@@ -22,7 +22,7 @@ def find_conflicts(readers: Readers) -> dict[str, str]:
     owners: dict[str, Node] = {}  # of the latest revision, by database
     older_maps: dict[Node, list[ShardMap]] = {}
     for node in observation.nodes:
-        for database, shard_map in sorted(node.maps.items()):
+        for database, shard_map in node.maps.items():
             if shard_map.revision == observation.maps[database].revision:
                 owners[database] = node
             else:
@@ -61,7 +61,6 @@ def count_replications(readers: Readers, database: str) -> int:
     copies = [
         Copy(node.name, file)
         for node in readers.observation.nodes
-        for file in node.files
-        if file.database == database
+        for file in node.files.of_database(database)
     ]
     return len(set[str]().union(*readers.ask_copies(copies, starting).complete().values()))

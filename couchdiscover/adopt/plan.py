@@ -38,8 +38,11 @@ from couchdiscover.couch.shards import NodeNames, is_replicator
 from couchdiscover.engine.verdicts import (
     Done,
     Refuse,
+    Remaining,
     Stage,
+    Unit,
     Verdict,
+    Wait,
     final_check,
     next_stage,
     waiting_for,
@@ -166,6 +169,9 @@ def remaining_adoption(
         yield from sync_settings(observation, coordinator)
     yield sync
     yield from complete_copies(observation, coordinator)
+    if (work := observation.copies.equalizing) and work.postponed:
+        reason = f"Not all shard copies are compared yet ({work.postponed:,} left)."
+        yield Stage(wait=Wait(reason=reason, remaining=Remaining(work.postponed, Unit.COPIES)))
 
 
 def _revisions(node: Node) -> dict[str, str]:
@@ -187,16 +193,11 @@ def _update_shard_maps(
     names = new_names(observation).keys() | retired_names(observation) | interrupted
     finished = notes.documents.keys() | notes.held | incomplete_databases(observation)
     unmapped = unmapped_databases(observation)
-    databases = sorted(
-        (
-            database
-            for database, shard_map in {**observation.maps, **unmapped}.items()
-            if (shard_map.names & names or database in unmapped)
-            and database not in finished
-            and not shard_map.conflicting
-        ),
-        key=adoption_order,
-    )
+    outdated = {
+        *observation.maps.where(lambda layout: layout.names & names and not layout.conflicting),
+        *unmapped.where(lambda layout: not layout.conflicting),
+    }
+    databases = sorted(outdated - finished, key=adoption_order)
     return Stage([UpdateShardMaps(writer.pod, tuple(databases))] if databases else [])
 
 

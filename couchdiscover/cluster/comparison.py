@@ -43,12 +43,13 @@ class Comparison(Struct):
     _reached: Seqs = field(default_factory=dict)
     """How far the checkpoints have come."""
     _compared: dict[Transfer, "_Compared"] = field(default_factory=dict)
+    _dropped_progress: int = 0
 
     @property
     def progress(self) -> int:
         """A number that grows whenever a target is known to have more of its source's changes."""
         compared = sum(position.seq for position in self._compared.values())
-        return sum(self._reached.values()) + compared
+        return sum(self._reached.values()) + compared + self._dropped_progress
 
     def was_behind(self, transfer: Transfer) -> bool:
         """Whether a reading has shown that the target could lack changes, and still could."""
@@ -72,6 +73,18 @@ class Comparison(Struct):
         for known in (self._update_goals, self._purge_goals, self._reached, self._compared):
             for transfer in [*filter(concerns, known)]:
                 del known[transfer]
+
+    def drop(self, transfers: Iterable[Transfer]) -> None:
+        """Frees the memory of transfers, which are not verified any more then. It keeps only which
+        purges they must wait for."""
+        for transfer in transfers:
+            self._verified.discard(transfer)
+            self._update_goals.pop(transfer, None)
+            if not self._purge_goals.get(transfer):
+                self._purge_goals.pop(transfer, None)
+            self._dropped_progress += self._reached.pop(transfer, 0)
+            if compared := self._compared.pop(transfer, None):
+                self._dropped_progress += compared.seq
 
     def is_verified(self, transfer: Transfer) -> bool:
         """Whether a comparison has shown that the target has everything."""

@@ -45,6 +45,15 @@ class Tally(Struct, frozen=True):
     """No other copy of their ranges could be read."""
 
 
+class Equalizing(Struct, frozen=True):
+    """How many ``databases`` must get equal copies in an adoption, and how many are ``left``."""
+
+    databases: int
+    left: int
+    postponed: int
+    """Unverified copies that have no state yet, because too many other ones are incomplete."""
+
+
 class Copies(Struct, frozen=True, dict=True):
     """What is known about shard copies."""
 
@@ -71,6 +80,7 @@ class Copies(Struct, frozen=True, dict=True):
     """A number that grows whenever a copy in doubt gets nearer to being verified."""
     stalls: int = 0
     """How often it has not grown for a while."""
+    equalizing: Equalizing | None = None
 
     def files_on(self, node: str, *states: CopyState) -> list[ShardFile]:
         """Returns the files of a node that are in one of these states."""

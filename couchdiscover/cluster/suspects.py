@@ -2,23 +2,24 @@
 
 import math
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
-from itertools import chain, permutations, starmap
+from itertools import chain
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from couchdiscover.cluster.asking import Readers
+from couchdiscover.cluster.backlog import Backlog
 from couchdiscover.cluster.comparison import Comparison
-from couchdiscover.cluster.copies import Copies, CopyState, Readings, Tally
+from couchdiscover.cluster.copies import Copies, CopyState, Equalizing, Readings, Tally
 from couchdiscover.cluster.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.outages import Outages
 from couchdiscover.cluster.search import SAMPLE, SEARCH_SECONDS, Findings, Limit, Search
 from couchdiscover.cluster.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.cluster.volumes import lost_volumes
-from couchdiscover.couch.shards import Copy, NodeNames, Transfer, count_copies
+from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, count_copies, overlap
 from couchdiscover.net.workers import batches
 
 WATCHED = 250
@@ -77,6 +78,7 @@ class CopyWatch(Struct):
     _comparison: Comparison = field(default_factory=Comparison)
     _suspects: dict[Copy, None] = field(default_factory=dict)
     """In the order in which they are compared next."""
+    _backlog: Backlog = field(default_factory=Backlog)
     _refilled: set[Copy] = field(default_factory=set)
     _settled: set[Copy] = field(default_factory=set)
     """The refilled copies whose settings are verified."""
@@ -108,18 +110,38 @@ class CopyWatch(Struct):
                 self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
         return self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
 
-    def read_all(self, readers: Readers) -> Copies:
-        """Like ``read``, but searches all copies of all nodes, and all unnamed files."""
+    def read_all(self, readers: Readers, report: Callable[[str], None]) -> Copies:
+        """Like ``read``, but searches all copies of all nodes, and all unnamed files. It calls
+        ``report`` with the database of each range that it has read."""
         names = self._reachable = readers.names
         self._search = Search(names, names)
         for findings in self._search.advance(readers, math.inf):
             self._suspect(readers, findings)
+            for file in findings.files:
+                report(file.database)
         return self._verify(readers, None)
 
-    def expect_equal(self, copies: Collection[Copy], readings: Readings) -> None:
-        """Watches copies of one range until each has what the others have in these readings."""
-        self._suspects |= dict.fromkeys(copies)
-        self._comparison.judge(starmap(Transfer, permutations(copies, 2)), readings)
+    def expect_equal(
+        self, observation: Observation, shard_map: ShardMap, readings: Readings
+    ) -> None:
+        """Watches the copies in a shard map until each has what the others have in these readings.
+        If too many copies are watched, they must have what later readings show."""
+        has_room, lost = self._backlog.has_room(len(self._suspects)), lost_volumes(observation)
+        for range_, names in shard_map.by_range.items():
+            for copy in (Copy(name, shard_map.file(range_)) for name in names):
+                transfers = _transfers_to(copy, shard_map)
+                self._backlog.expect(copy)
+                self._comparison.judge(transfers, readings)
+                if copy in self._suspects:
+                    continue
+                if copy.node not in lost and all(map(self._comparison.is_verified, transfers)):
+                    self._backlog.verified.add(copy)
+                    self._comparison.drop(transfers)
+                elif has_room:
+                    self._suspects[copy] = None
+                else:
+                    self._backlog.postponed.add(copy)
+                    self._comparison.drop(transfers)
 
     def expect_purges(self, transfer: Transfer, seq: int) -> None:
         """Verifies a target only after the source has replicated its purges up to ``seq``."""
@@ -134,9 +156,11 @@ class CopyWatch(Struct):
         returns = self._outages.note_nodes(observation, readers.pool.runtime.clock.now())
         for name in returns.restarted - observation.leaving:
             self._comparison.begin_again(name)
+            self._backlog.begin_again()
             self._search = Search()
         for name in returns.new_volume:
             self._comparison.forget(name)
+            self._backlog.begin_again()
             self._settled = {copy for copy in self._settled if copy.node != name}
             self._search = Search()
 
@@ -169,12 +193,7 @@ class CopyWatch(Struct):
         """Reads the unnamed files, and compares the suspects with their sources."""
         observation, comparison = readers.observation, self._comparison
         self._unnamed = read_unnamed_files(readers, comparison, self._unnamed, unnamed_sample)
-        suspects = [
-            copy
-            for copy in self._suspects
-            if copy.node in observation.names and copy.file in observation.named.get(copy.node, ())
-        ]
-        watched = self._take_turn(observation, suspects)
+        watched = self._take_turn(observation, self._named_suspects(observation))
         transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]
         comparison.compare(readers, transfers)
         without_vote = frozenset(self._refilled | self._outages.unreadable)
@@ -182,8 +201,10 @@ class CopyWatch(Struct):
         self._unequal_security = find_unequal_security(
             readers, self._unequal_security, self._refilled - self._settled
         )
+        self._advance_backlog(observation)
+        suspects = self._named_suspects(observation)
         left = [copy for copy in suspects if self._judge(observation, copy) is CopyState.INCOMPLETE]
-        progress = comparison.progress + len(self._settled)
+        progress = comparison.progress + len(self._settled) + len(self._backlog.verified)
         now = readers.pool.runtime.clock.now()
         is_stall = self._stalls.note(progress - len(left), now)
         self._behind_since = min(self._behind_since, now) if left else math.inf
@@ -202,7 +223,40 @@ class CopyWatch(Struct):
             is_recent=now - self._behind_since < WRITE_SECONDS and self._refilled.isdisjoint(left),
             progress=progress,
             stalls=self._stalls.count,
+            equalizing=self._count_backlog(left),
         )
+
+    def _named_suspects(self, observation: Observation) -> list[Copy]:
+        """Returns the suspects that a shard map names on an available node."""
+        return [
+            copy
+            for copy in self._suspects
+            if copy.node in observation.names and copy.file in observation.named.get(copy.node, ())
+        ]
+
+    def _advance_backlog(self, observation: Observation) -> None:
+        """Replaces the suspects of ``expect_equal`` that are verified by postponed ones."""
+        backlog, unverified = self._backlog, 0
+        for copy in self._named_suspects(observation) if backlog.expected else ():
+            state = self._judge(observation, copy)
+            transfers = _transfers_to(copy, observation.maps[copy.file.database])
+            is_verified = all(map(self._comparison.is_verified, transfers))
+            can_forget = copy in backlog.expected and copy not in self._refilled
+            if state is CopyState.COMPLETE and is_verified and can_forget:
+                del self._suspects[copy]
+                backlog.verified.add(copy)
+                self._comparison.drop(transfers)
+            unverified += state is CopyState.INCOMPLETE
+        self._suspects |= dict.fromkeys(backlog.resume(unverified))
+
+    def _count_backlog(self, incomplete: Iterable[Copy]) -> Equalizing | None:
+        backlog = self._backlog
+        if not backlog.expected:
+            return None
+        expected = (copy.file for copy in incomplete if copy in backlog.expected)
+        left = backlog.postponed.files.union(expected)
+        databases = len(backlog.expected.files.databases)
+        return Equalizing(databases, len(left.databases), len(backlog.postponed))
 
     def _take_turn(self, observation: Observation, suspects: Iterable[Copy]) -> list[Copy]:
         """Returns the copies to compare now, and puts them last: CouchDB fills copies in an order
@@ -281,10 +335,21 @@ class CopyWatch(Struct):
         for name in search.names & observation.names:
             for file in observation.named.get(name, ()):
                 state = states.get(copy := Copy(name, file))
-                if state is None and search.has_read(copy):
+                if state is None and (search.has_read(copy) or copy in self._backlog.verified):
                     state = self._judge_rest(observation, copy)
                 counts[state] += 1
         return Tally(counts[CopyState.COMPLETE], counts[None], counts[CopyState.NOT_CHECKED])
+
+
+def _transfers_to(copy: Copy, shard_map: ShardMap) -> list[Transfer]:
+    """Returns the transfers to a copy from the other nodes in a shard map."""
+    return [
+        Transfer(Copy(name, shard_map.file(range_)), copy)
+        for range_, names in shard_map.by_range.items()
+        if overlap(range_, copy.file.range)
+        for name in names
+        if name != copy.node
+    ]
 
 
 def _finished_members(observation: Observation) -> NodeNames:

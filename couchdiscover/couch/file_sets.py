@@ -146,6 +146,11 @@ class CopySet(MutableSet[Copy]):
         return self._by_node[node] if node in self._by_node else FileSet()
 
     @property
+    def nodes(self) -> list[str]:
+        """The sorted names of the nodes with any copy."""
+        return sorted(node for node, files in self._by_node.items() if files)
+
+    @property
     def files(self) -> FileSet:
         """The files of the copies on all nodes."""
         return FileSet().union(*self._by_node.values())

@@ -321,6 +321,9 @@ class _Patience:
             self._refill_progress = copies.progress
             self.note(Remaining(left, Unit.COPIES))
             progress = Progress("Refilling", total - left, total, "shard copies")
+            if (work := copies.equalizing) and work.left:
+                done = work.databases - work.left
+                progress = Progress("Verifying", done, work.databases, "databases")
             self._session.progress.show(progress)
 
     # waiting between two observations

@@ -5,12 +5,21 @@ from typing import Any
 
 import pytest
 
+from couchdiscover.cluster import backlog
 from couchdiscover.cluster.search import SAMPLE
 from couchdiscover.sandbox.couchdb.documents import Document
 from couchdiscover.sandbox.couchdb.volume import File
 from couchdiscover.sandbox.http import Request, Response, Wire
 from couchdiscover.sandbox.testbed import Proceed
-from tests.support.nodes import QUICK, Make, ask, create_database_on, put, send_request
+from tests.support.nodes import (
+    QUICK,
+    Make,
+    ask,
+    create_database_on,
+    has_equal_copies,
+    put,
+    send_request,
+)
 from tests.support.runs import call_after_requests, form_cluster, run, start
 from tests.support.sandbox import Sandbox
 
@@ -373,3 +382,60 @@ def test_one_older_volume_with_many_databases(make_sandbox: Make) -> None:
     sandbox.network.skip(60)
     for name in names:
         assert ask(sandbox, "couchdb-0", f"/{name}")["doc_count"] == 1
+
+
+BEHIND = [f"db{number}" for number in range(8)]
+
+
+def start_with_an_older_volume(make: Make) -> Sandbox:
+    """Restores volumes of which the first lacks a document in each of ``BEHIND``."""
+    sandbox = form_cluster(make(3, namespace="prod"))
+    for name in BEHIND:
+        put(sandbox, "couchdb-0", f"/{name}?q=1")
+        put(sandbox, "couchdb-0", f"/{name}/old", {})
+    sandbox.network.skip(60)
+    older = sandbox.volume("couchdb-0")
+    for name in BEHIND:
+        put(sandbox, "couchdb-0", f"/{name}/new", {})
+    sandbox.network.skip(60)
+    volumes = [older, *(sandbox.volume(pod) for pod in sandbox.pods[1:])]
+    return start_on_volumes(make, volumes, [0, 1, 2])
+
+
+def test_more_unequal_copies_than_fit_in_memory(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All databases are readable at once. Their copies are verified in batches."""
+    monkeypatch.setattr(backlog, "OPEN", 2)
+    sandbox = start_with_an_older_volume(make_sandbox)
+    sandbox.pause_replication("couchdb-0")
+    stuck = run(sandbox, "adopt", *QUICK)
+    assert stuck.code != 0
+    assert "Verifying: 2 of 10 databases done, 8 left" in stuck.err
+    assert all(send_request(sandbox, "couchdb-1", f"/{name}/new").ok for name in BEHIND)
+
+    sandbox = start_with_an_older_volume(make_sandbox)
+    ended = run(sandbox, "adopt")
+    assert ended.code == 0, ended.err
+    assert "Verified: 36 shard copies" in ended.last_line
+    assert all(has_equal_copies(sandbox, name) for name in BEHIND)
+
+
+def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> None:
+    """The node could have missed a write, although the details of its copies are forgotten."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    sandbox = start_on_volumes(make_sandbox, [*map(sandbox.volume, sandbox.pods)], [0, 1, 2])
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        if request.path.endswith("/_dbs/_bulk_docs"):
+            sandbox.intercept = None
+            sandbox.pause_replication("couchdb-2")
+            sandbox.node("couchdb-2").stop()
+            sandbox.ask("couchdb-0", "PUT", "/three/missed", {})
+            sandbox.node("couchdb-2").start()
+        return answer
+
+    sandbox.intercept = intercept
+    ended = run(sandbox, "adopt", *QUICK)
+    assert "couchdb-2 to have complete shard copies" in ended.last_line
