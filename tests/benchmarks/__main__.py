@@ -11,9 +11,10 @@ from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover.sandbox.release import chosen_homes
-from tests.benchmarks import clusters, startup, versions
+from tests.benchmarks import clusters, databases, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
+from tests.support.many import Work
 
 HERE = Path(__file__).parent
 SIZES = (1, 3, 10, 100, 1000)
@@ -26,7 +27,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--nodes", type=int, default=1000, help="nodes for the part scale [1000]")
     parser.add_argument("--databases", type=int, default=300, help="databases for adopt [300]")
     parser.add_argument("--documents", type=int, default=50_000, help="documents to move [50000]")
-    against_help = "checkout of another version, for the part versions"
+    parser.add_argument("--size", type=int, help="databases in the long parts [as in the README]")
+    against_help = "checkout of another version, for the part versions and the long parts"
     parser.add_argument("--against", type=Path, metavar="FOLDER", help=against_help)
     parser.add_argument(
         "--only", action="append", metavar="PART", help="run only this part; repeatable"
@@ -47,9 +49,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return [r for h in homes for n in (3, 5) for r in clusters.time_to_finish(runs, n, h)]
 
     def adopt() -> list[Row]:
-        databases = options.databases
-        real = [r for home in chosen_homes() for r in clusters.time_to_adopt(runs, databases, home)]
-        return clusters.adoption(databases) + real
+        count = options.databases
+        real = [r for home in chosen_homes() for r in clusters.time_to_adopt(runs, count, home)]
+        return clusters.adoption(count) + real
 
     def moving() -> list[Row]:
         real = [
@@ -60,10 +62,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     def against() -> list[Row]:
         if options.against is None:
             return []
-        home, databases = homes[-1], options.databases
-        moved = (databases // 5, databases * 2 // 3) if home else ()
+        home, count = homes[-1], options.databases
+        moved = (count // 5, count * 2 // 3) if home else ()
         other = options.against.resolve()
-        return versions.compare(other, home, runs, moved, databases * 100 // 3)
+        return versions.compare(other, home, runs, moved, count * 100 // 3)
 
     def size() -> list[Row]:
         with tempfile.TemporaryDirectory() as folder:
@@ -83,10 +85,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "versions": against,
         "size": size,
     }
+    usual = [*parts]
+    turns = databases.Turns(runs, options.against and options.against.resolve())
+    parts |= long_parts(turns, options.size)
     if unknown := set(options.only or ()) - parts.keys():
         parser.error(f"unknown part {', '.join(sorted(unknown))}. Use one of {', '.join(parts)}.")
     rows: list[Row] = []
-    for name in options.only or parts:
+    for name in options.only or usual:
         sys.stderr.write(f"{name} ...\n")
         new_rows = parts[name]()
         rows += new_rows
@@ -102,6 +107,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if path is not None:  # a single part does not replace the results of all parts
         path.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n")
     return 0
+
+
+def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[], list[Row]]]:
+    """Returns the parts with very many databases. They run only if ``--only`` names them."""
+
+    def home() -> Path:
+        homes = chosen_homes()
+        if not homes:
+            sys.exit("This part needs real nodes. Set COUCHDB_HOME.")
+        return homes[-1]
+
+    def change(work: Work) -> list[Row]:
+        return databases.change_simulated(turns, size or 20_000, work)
+
+    return {
+        "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
+        "many-real": lambda: databases.read_real(turns, size or 5000, home()),
+        "many-adopt": lambda: change(Work.ADOPT),
+        "many-drain": lambda: change(Work.DRAIN),
+        "many-rebalance": lambda: change(Work.REBALANCE),
+        "drain-indexes": lambda: databases.drain_real(turns, size or 600, home(), has_index=True),
+        "drain-small": lambda: databases.drain_real(turns, size or 60, home(), has_index=False),
+    }
 
 
 def table(rows: Sequence[Row]) -> str:

@@ -1,11 +1,18 @@
-"""Runs the command, and skips its waits: ``python hurried.py FILE WORD...``.
+"""Runs the command for a measurement: ``python hurried.py WORD...``.
 
-FILE holds the sum of the skipped seconds as a double, so that simulated nodes can skip them, too.
-The script works with any version of couchdiscover, and imports little, since it measures memory.
+It works with any version of couchdiscover, and imports little, since it measures memory. Two
+variables leave something out:
+
+* ``HURRIED_WAITS`` names a file, and skips the waits. The file holds the sum of the skipped seconds
+  as a double, so that simulated nodes can skip them, too.
+* ``HURRIED_SEARCH`` skips the search with a time limit for copies that are behind. Only this
+  version has it.
 """
 
+import gc
+import math
 import mmap
-import sys
+import os
 import threading
 import time
 
@@ -28,10 +35,23 @@ def hurry(skipped: "memoryview[float]") -> None:
     time.time = lambda: wall() + skipped[0]
 
 
+def skip_search() -> None:
+    """Makes a search with a time limit read nothing. A search of a sample stays."""
+    from couchdiscover.cluster.search import Search
+
+    advance = Search.advance
+    Search.advance = lambda self, readers, seconds: (  # type: ignore[method-assign]
+        advance(self, readers, seconds) if self.limit.seconds == math.inf else iter(())
+    )
+
+
 def main() -> None:
     """Runs the command, and ends the process."""
-    with open(sys.argv.pop(1), "r+b") as file:  # noqa: PTH123 - it would import pathlib
-        hurry(memoryview(mmap.mmap(file.fileno(), 0)).cast("d"))
+    gc.disable()  # as the command does before its imports
+    if path := os.environ.get("HURRIED_WAITS"):
+        hurry(memoryview(mmap.mmap(os.open(path, os.O_RDWR), 0)).cast("d"))
+    if os.environ.get("HURRIED_SEARCH"):
+        skip_search()
     from couchdiscover.__main__ import main as command
 
     command()

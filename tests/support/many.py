@@ -139,17 +139,24 @@ def measure(
     pod: str | None = None,
     folder: Path = HERE,
     log: IO[str] | None = None,
+    search: bool = True,
 ) -> Usage:
-    """Runs the version in ``folder`` on simulated nodes, and skips its waits. Its stderr goes to
-    ``log``. Raises RuntimeError if it fails."""
-    with tempfile.NamedTemporaryFile(buffering=0) as file:
+    """Runs the version in ``folder``, and skips its waits if the nodes are simulated. Its stderr
+    goes to ``log``. Raises RuntimeError if it fails.
+
+    Without ``search``, it skips the search with a time limit for copies that are behind.
+    """
+    script = Path(__file__).with_name("hurried.py")
+    command = [sys.executable, "-P", str(script), *words, "--timeout=60m"]
+    variables = sandbox.environment(pod) | {"PYTHONPATH": str(folder)}
+    if not search:
+        variables["HURRIED_SEARCH"] = "yes"
+    if sandbox.is_real:
+        return watch(command, variables, log=log)
+    command.append("--request-timeout=5m")  # the simulator answers one request at a time
+    with tempfile.NamedTemporaryFile(buffering=0) as file, _skipping(sandbox, Path(file.name)):
         file.write(DOUBLE.pack(0))
-        script = Path(__file__).with_name("hurried.py")
-        # The simulator answers one request at a time.
-        limits = ["--timeout=60m", "--request-timeout=5m"]
-        command = [sys.executable, "-P", str(script), file.name, *words, *limits]
-        with _skipping(sandbox, Path(file.name)):
-            return watch(command, sandbox.environment(pod) | {"PYTHONPATH": str(folder)}, log=log)
+        return watch(command, variables | {"HURRIED_WAITS": file.name}, log=log)
 
 
 @contextmanager
@@ -182,11 +189,19 @@ def main() -> None:
     parser.add_argument("--documents", type=int, default=0, help="in each database [0]")
     parser.add_argument("--folder", type=Path, default=HERE, help="checkout of another version")
     parser.add_argument("--log", action="store_true", help="show the command's log")
+    parser.add_argument("--no-search", action="store_true", help="skip the search of run")
     options = parser.parse_args()
     work, log = options.work, sys.stderr if options.log else None
     for databases in options.databases:
         with cluster_for(work, databases, options.documents) as sandbox:
-            usage = measure(sandbox, work.words, pod=work.pod, folder=options.folder, log=log)
+            usage = measure(
+                sandbox,
+                work.words,
+                pod=work.pod,
+                folder=options.folder,
+                log=log,
+                search=not options.no_search,
+            )
         sys.stdout.write(
             f"{work}, {databases} databases: {usage.memory:.1f} MiB, "
             f"{usage.cost.cpu:.1f} s of processor time, {usage.cost.seconds:.1f} s\n"

@@ -1,0 +1,322 @@
+"""Measures clusters with very many databases, in turns with another version of couchdiscover.
+
+Times of moves are by the wall clock, with all waits. No turn is left uncounted: they take minutes.
+"""
+
+import random
+import re
+import statistics
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from typing import IO, Generic, TypeVar
+
+import requests
+
+from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover.sandbox.testbed import Proceed
+from tests.benchmarks.measure import Row, row
+from tests.benchmarks.versions import create_empty
+from tests.support.many import HERE, Work, cluster_for, measure
+from tests.support.nodes import ask
+from tests.support.processes import MAX_SECONDS
+from tests.support.sandbox import Sandbox
+from tests.support.usage import Usage
+from tests.support.waiting import wait_until
+
+Result = TypeVar("Result")
+
+CALM_SECONDS = 15.0
+"""How long new databases settle, and then how long a client reads before the move."""
+
+TITLES = {Work.POD: "`run` in a pod", Work.JOB: "`run` in a Job", Work.CHECK: "`check --wait`"}
+
+INDEX = {
+    "_id": "_design/app",
+    "language": "query",
+    "views": {
+        "n": {
+            "map": {"fields": {"n": "asc"}},
+            "reduce": "_count",
+            "options": {"def": {"fields": ["n"]}},
+        }
+    },
+}
+
+LOGGED_AT = re.compile(r"^\d{4}-\d\d-\d\dT\S+", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Results(Generic[Result]):
+    """The results of all turns. ``other`` is empty without another version."""
+
+    this: Sequence[Result]
+    other: Sequence[Result]
+
+    def rows(
+        self,
+        group: str,
+        what: str,
+        value: Callable[[Result], float],
+        unit: str,
+        *,
+        ratio: float | None = None,
+        limit: float | None = None,
+    ) -> list[Row]:
+        """Returns a row for each version. The goal is a ``ratio`` to the other one, or a ``limit``
+        in ``unit``."""
+        own, others = [*map(value, self.this)], [*map(value, self.other)]
+        if limit is not None or not others:
+            first = row(group, what, own, unit, at_most=limit)
+        else:
+            against = "the other version"
+            first = row(group, what, own, unit, others=others, against=against, at_most=ratio)
+        return [first, row(group, f"{what}: other version", others, unit)] if others else [first]
+
+
+@dataclass(frozen=True)
+class Turns:
+    """How often this version and the one in the folder ``other`` are measured."""
+
+    runs: int
+    other: Path | None
+
+    def take(self, work: Callable[[Path], Result]) -> Results[Result]:
+        """Calls ``work`` with the folder of each version in turn."""
+        this, other = list[Result](), list[Result]()
+        for _ in range(self.runs):
+            this.append(work(HERE))
+            if self.other is not None:
+                other.append(work(self.other))
+        return Results(this, other)
+
+
+# --- run and check ----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The usage of a command that changes nothing, with and without its bounded search."""
+
+    whole: Usage
+    without_search: Usage
+
+
+def _read(sandbox: Sandbox, work: Work, folder: Path) -> Reading:
+    run = partial(measure, sandbox, work.words, pod=work.pod, folder=folder)
+    whole = run()
+    # Only `run` of this version has a search with a time limit.
+    has_search = folder == HERE and work is not Work.CHECK
+    return Reading(whole, run(search=False) if has_search else whole)
+
+
+def read_simulated(turns: Turns, databases: int) -> list[Row]:
+    """Measures the memory and the processor time of ``run`` and ``check`` on three nodes."""
+    rows = []
+    with cluster_for(Work.JOB, databases) as sandbox:
+        for work, title in TITLES.items():
+            results = turns.take(partial(_read, sandbox, work))
+            compare = partial(results.rows, f"{title}, {databases:,} simulated databases")
+            rows += compare("peak memory", lambda r: r.whole.memory, "MiB", ratio=0.2)
+            what = "processor time without the search"
+            rows += compare(what, lambda r: r.without_search.cost.cpu, "s", ratio=0.33)
+            rows += compare("processor time", lambda r: r.whole.cost.cpu, "s")
+    return rows
+
+
+def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
+    """Measures how long ``run`` and ``check`` take on three real nodes."""
+    rows = []
+    with _real_cluster(3, home) as sandbox:
+        create_empty(sandbox, databases)
+        time.sleep(CALM_SECONDS)
+        for work, title in TITLES.items():
+            results = turns.take(partial(_read, sandbox, work))
+            compare = partial(results.rows, f"{title}, {databases:,} real databases")
+            what = "time without the search"
+            rows += compare(what, lambda r: r.without_search.cost.seconds, "s", ratio=1.0)
+            rows += compare("time", lambda r: r.whole.cost.seconds, "s")
+            rows += compare("peak memory", lambda r: r.whole.memory, "MiB")
+    return rows
+
+
+@contextmanager
+def _real_cluster(nodes: int, home: Path) -> Iterator[Sandbox]:
+    # With the default, hashing the password would dominate the time of each request.
+    ini = {"chttpd_auth": {"iterations": "10"}}
+    with Sandbox(nodes, real=home, password="benchmark", ini=ini) as sandbox:
+        measure(sandbox, ["run"])
+        yield sandbox
+
+
+# --- the memory of commands that change all databases -----------------------------------------
+
+
+@dataclass(frozen=True)
+class Change:
+    """A command on simulated nodes. It has skipped ``waits`` seconds, and restarted nodes so
+    often."""
+
+    usage: Usage
+    waits: float
+    restarts: int
+    silence: float
+
+
+def change_simulated(turns: Turns, databases: int, work: Work) -> list[Row]:
+    """Measures the memory of ``adopt``, ``drain`` or ``rebalance``, and the sum of its waits."""
+    results = turns.take(partial(_change, databases, work))
+    compare = partial(results.rows, f"`{work}`, {databases:,} simulated databases")
+    return [
+        *compare("peak memory", lambda r: r.usage.memory, "MiB", limit=128),
+        *compare("processor time", lambda r: r.usage.cost.cpu, "s"),
+        *compare("sum of all waits", lambda r: r.waits, "s"),
+        *compare("restarts of nodes", lambda r: r.restarts, "", limit=1),
+        *compare("longest silence in the log", lambda r: r.silence, "s", limit=30),
+    ]
+
+
+def _change(databases: int, work: Work, folder: Path) -> Change:
+    restarts = []
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if request.path.endswith("/_restart"):
+            restarts.append(pod)
+        return proceed()
+
+    with cluster_for(work, databases) as sandbox, _log_file() as log:
+        sandbox.intercept = intercept
+        started = sandbox.network.now()
+        usage = measure(sandbox, work.words, folder=folder, log=log)
+        waits = max(0.0, sandbox.network.now() - started - usage.cost.seconds)
+        return Change(usage, waits, len(restarts), _longest_silence(log))
+
+
+@contextmanager
+def _log_file() -> Iterator[IO[str]]:
+    """Yields a file for the log of a command. It says its name, and keeps it after a failure."""
+    with tempfile.NamedTemporaryFile("w+", prefix="couchdiscover-", delete=False) as log:
+        sys.stderr.write(f"log: {log.name}\n")
+        yield log
+    Path(log.name).unlink()
+
+
+def _longest_silence(log: IO[str]) -> float:
+    """Returns the longest time between two lines of a log, in whole seconds."""
+    log.seek(0)
+    times = map(datetime.fromisoformat, LOGGED_AT.findall(log.read()))
+    return max((later - earlier).total_seconds() for earlier, later in pairwise(times))
+
+
+# --- drain on real nodes ----------------------------------------------------------------------
+
+
+@dataclass
+class Reads:
+    """How long the reads of a client took, in milliseconds, and how many have ``failed``."""
+
+    times: list[float] = field(default_factory=list)
+    failed: int = 0
+
+    @property
+    def median(self) -> float:
+        """The usual time."""
+        return statistics.median(self.times)
+
+    @property
+    def slow(self) -> float:
+        """The time that 95 % of the reads did not exceed."""
+        return statistics.quantiles(self.times, n=20)[-1]
+
+
+@dataclass(frozen=True)
+class Drain:
+    """A drain with the reads ``before`` and ``during`` it, and the longest ``silence`` in its log
+    in seconds."""
+
+    usage: Usage
+    before: Reads
+    during: Reads
+    silence: float
+
+
+def drain_real(turns: Turns, databases: int, home: Path, *, has_index: bool) -> list[Row]:
+    """Measures ``drain`` of one of four real nodes. Each database has five documents."""
+    results = turns.take(partial(_drain, databases, home, has_index))
+    kind = "with an index each" if has_index else "without an index"
+    compare = partial(results.rows, f"`drain`, {databases:,} real databases {kind}")
+    return [
+        *compare("time", lambda r: r.usage.cost.seconds, "s", ratio=0.5 if has_index else 1.0),
+        *compare("peak memory", lambda r: r.usage.memory, "MiB"),
+        *compare("longest silence in the log", lambda r: r.silence, "s", limit=30),
+        *compare("median read before", lambda r: r.before.median, "ms"),
+        *compare("median read, during by before", _median_slowdown, "times", limit=2),
+        *compare("95th percentile, during by before", _slow_slowdown, "times"),
+        *compare("failed reads", lambda r: r.during.failed, "", limit=0),
+    ]
+
+
+def _median_slowdown(drain: Drain) -> float:
+    return drain.during.median / drain.before.median
+
+
+def _slow_slowdown(drain: Drain) -> float:
+    return drain.during.slow / drain.before.slow
+
+
+def _drain(databases: int, home: Path, has_index: bool, folder: Path) -> Drain:
+    with _real_cluster(4, home) as sandbox, _log_file() as log:
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(partial(_create, sandbox, has_index), range(databases)))
+        wait_until(lambda: not ask(sandbox, sandbox.pods[0], "/_active_tasks"))
+        time.sleep(CALM_SECONDS)
+        with _reading(sandbox, databases) as before:
+            time.sleep(CALM_SECONDS)
+        with _reading(sandbox, databases) as during:
+            usage = measure(sandbox, Work.DRAIN.words, folder=folder, log=log)
+        return Drain(usage, before, during, _longest_silence(log))
+
+
+def _create(sandbox: Sandbox, has_index: bool, number: int) -> None:
+    pod = sandbox.pods[number % len(sandbox.pods)]
+    documents = [{"_id": f"d{count}", "n": count} for count in range(5)]
+    ask(sandbox, pod, f"/db{number}?q=2", "PUT")
+    body = {"docs": [*documents, INDEX] if has_index else documents}
+    ask(sandbox, pod, f"/db{number}/_bulk_docs", "POST", body)
+
+
+@contextmanager
+def _reading(sandbox: Sandbox, databases: int) -> Iterator[Reads]:
+    """Reads documents of random databases through the nodes that stay, about ten in a second."""
+    reads, over, chance = Reads(), threading.Event(), random.Random(0)
+    servers = ["http://{}:{}".format(*sandbox.address(pod)) for pod in sandbox.pods[:-1]]
+
+    def work(session: requests.Session) -> None:
+        while not over.wait(0.1):
+            url = f"{chance.choice(servers)}/db{chance.randrange(databases)}/d{chance.randrange(5)}"
+            started = time.monotonic()
+            try:
+                reads.failed += not session.get(url, timeout=MAX_SECONDS).ok
+            except requests.RequestException:
+                reads.failed += 1
+            reads.times.append(1000 * (time.monotonic() - started))
+
+    with requests.Session() as session:
+        session.trust_env = False
+        session.auth = (sandbox.deployment.user, sandbox.deployment.password)
+        thread = threading.Thread(target=work, args=[session])
+        thread.start()
+        try:
+            yield reads
+        finally:
+            over.set()
+            thread.join()
