@@ -5,10 +5,12 @@ from itertools import count
 from typing import NamedTuple
 
 from msgspec import Struct, field
+from pyroaring import BitMap
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.copies import Reading, Readings, Seqs, purge_checkpoints, replicated_seq
 from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.couch.file_sets import TransferSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer, count_copies, has_hash
 
@@ -17,6 +19,11 @@ REVISIONS = 1000
 
 PAGES = 100
 """The highest number of such requests for one copy in one observation."""
+
+FEW_GOALS, MANY_GOALS = 1000, 10_000
+"""Each goal needs almost a kilobyte. Beyond the first number, a verified transfer loses its goal.
+Beyond the second, a transfer that has not begun gets a new goal at each reading. Both are safe: a
+later goal includes the earlier one."""
 
 
 def read_copy(reader: NodeReader, file: ShardFile) -> Reading:
@@ -39,11 +46,13 @@ class Comparison(Struct):
     purges: bool = False
     _update_goals: Seqs = field(default_factory=dict)
     _purge_goals: Seqs = field(default_factory=dict)
-    _verified: set[Transfer] = field(default_factory=set)
+    _verified: TransferSet = field(default_factory=TransferSet)
+    _seen_behind: TransferSet = field(default_factory=TransferSet)
     _reached: Seqs = field(default_factory=dict)
     """How far the checkpoints have come."""
     _compared: dict[Transfer, "_Compared"] = field(default_factory=dict)
     _dropped_progress: int = 0
+    """The part of ``progress`` from transfers that have lost their goals."""
 
     @property
     def progress(self) -> int:
@@ -53,14 +62,19 @@ class Comparison(Struct):
 
     def was_behind(self, transfer: Transfer) -> bool:
         """Whether a reading has shown that the target could lack changes, and still could."""
-        return transfer in self._reached and transfer not in self._verified
+        return transfer in self._seen_behind and transfer not in self._verified
+
+    def facts_like(self, transfer: Transfer) -> list[BitMap]:
+        """Returns the sets of databases on which ``is_verified`` and ``was_behind`` depend, for
+        transfers between the same nodes and ranges."""
+        return [self._verified.numbers_like(transfer), self._seen_behind.numbers_like(transfer)]
 
     def begin_again(self, node: str) -> None:
         """Sets new goals for the transfers of a node that was away. It could have missed writes,
         or have taken some alone."""
+        self._verified.discard_node(node)
         for transfer in [*self._update_goals]:
             if node in (transfer.source.node, transfer.target.node):
-                self._verified.discard(transfer)
                 del self._update_goals[transfer]
 
     def forget(self, node: str) -> None:
@@ -69,7 +83,8 @@ class Comparison(Struct):
         def concerns(transfer: Transfer) -> bool:
             return node in (transfer.source.node, transfer.target.node)
 
-        self._verified.difference_update([*filter(concerns, self._verified)])
+        self._verified.discard_node(node)
+        self._seen_behind.discard_node(node)
         for known in (self._update_goals, self._purge_goals, self._reached, self._compared):
             for transfer in [*filter(concerns, known)]:
                 del known[transfer]
@@ -79,12 +94,16 @@ class Comparison(Struct):
         purges they must wait for."""
         for transfer in transfers:
             self._verified.discard(transfer)
-            self._update_goals.pop(transfer, None)
+            self._seen_behind.discard(transfer)
+            self._drop_goal(transfer)
             if not self._purge_goals.get(transfer):
                 self._purge_goals.pop(transfer, None)
-            self._dropped_progress += self._reached.pop(transfer, 0)
-            if compared := self._compared.pop(transfer, None):
-                self._dropped_progress += compared.seq
+
+    def _drop_goal(self, transfer: Transfer) -> None:
+        self._update_goals.pop(transfer, None)
+        self._dropped_progress += self._reached.pop(transfer, 0)
+        if compared := self._compared.pop(transfer, None):
+            self._dropped_progress += compared.seq
 
     def is_verified(self, transfer: Transfer) -> bool:
         """Whether a comparison has shown that the target has everything."""
@@ -144,9 +163,11 @@ class Comparison(Struct):
             source, target = readings.get(transfer.source), readings.get(transfer.target)
             if source is None or target is None or source.info is None or target.info is None:
                 continue
-            purge_goal = self._purge_goals.setdefault(
-                transfer, source.info.purge_seq if self.purges else 0
-            )
+            if transfer not in self._update_goals and transfer in self._verified:
+                continue
+            if self.purges:
+                self._purge_goals.setdefault(transfer, source.info.purge_seq)
+            purge_goal = self._purge_goals.get(transfer, 0)
             checkpoints = purge_checkpoints(source, target.info).values()
             if max((checkpoint.seq for checkpoint in checkpoints), default=0) < purge_goal:
                 continue
@@ -155,11 +176,24 @@ class Comparison(Struct):
             )
             seq = replicated_seq(source, target)
             if seq >= goal:
-                self._verified.add(transfer)
+                self._note_verified(transfer)
             else:
                 behind[transfer] = seq
-                self._reached[transfer] = max(seq, self._reached.get(transfer, 0))
+                self._note_behind(transfer, seq)
         return behind
+
+    def _note_verified(self, transfer: Transfer) -> None:
+        self._verified.add(transfer)
+        if len(self._update_goals) > FEW_GOALS:
+            self._drop_goal(transfer)
+            self._purge_goals.pop(transfer, None)
+
+    def _note_behind(self, transfer: Transfer, seq: int) -> None:
+        self._seen_behind.add(transfer)
+        if seq or transfer in self._reached or len(self._update_goals) <= MANY_GOALS:
+            self._reached[transfer] = max(seq, self._reached.get(transfer, 0))
+        else:
+            del self._update_goals[transfer]
 
     def _compared_seq(self, transfer: Transfer, readings: Readings) -> int:
         """Returns how far the revisions of these two files were compared and found equal."""
@@ -191,7 +225,7 @@ class Comparison(Struct):
         for transfer, has_page in answers.items():
             page = pages[starts[transfer]]
             if has_page and len(page.revisions) < REVISIONS:
-                self._verified.add(transfer)
+                self._note_verified(transfer)
             elif has_page:
                 left[transfer] = page.last_seq
                 self._compared[transfer] = _Compared(_uuids(transfer, readings), page.last_seq)

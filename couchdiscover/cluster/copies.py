@@ -6,14 +6,17 @@ source says up to which update sequence it was pushed to the target (src/mem3/sr
 
 import base64
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 from functools import cached_property
+from itertools import chain, islice
 from typing import NamedTuple, TypeVar
 
 from msgspec import Struct
 
 from couchdiscover.couch.answers import CHANGES_CHECKPOINT, PURGES_CHECKPOINT
+from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Checkpoint, Copy, FileInfo, ShardFile, Transfer
 
 Item = TypeVar("Item")
@@ -33,6 +36,25 @@ class CopyState(Enum):
     """Its node keeps answering with an error."""
     LOST = auto()
     """Its volume was lost, and no complete copy is left."""
+
+
+class CopyStates(Mapping[Copy, CopyState]):
+    """The states of copies, as one set for each state: a lost volume can have 200,000 copies."""
+
+    def __init__(self) -> None:
+        self.copies = {state: CopySet() for state in CopyState}
+
+    def __getitem__(self, copy: Copy) -> CopyState:
+        for state, copies in self.copies.items():
+            if copy in copies:
+                return state
+        raise KeyError(copy)
+
+    def __iter__(self) -> Iterator[Copy]:
+        return chain(*self.copies.values())
+
+    def __len__(self) -> int:
+        return sum(map(len, self.copies.values()))
 
 
 class Tally(Struct, frozen=True):
@@ -64,9 +86,9 @@ class Copies(Struct, frozen=True, dict=True):
     unshared: Mapping[ShardFile, bool] = {}
     """Files that no shard map names, with documents that no other copy is known to have. The value
     says whether the copies that the shard map names had other documents."""
-    doubtful: frozenset[Copy] = frozenset()
+    doubtful: AbstractSet[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
-    without_vote: frozenset[Copy] = frozenset()
+    without_vote: AbstractSet[Copy] = frozenset()
     """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()
     """Refilled copies that this observation has found to lack settings."""
@@ -82,25 +104,24 @@ class Copies(Struct, frozen=True, dict=True):
     """How often it has not grown for a while."""
     equalizing: Equalizing | None = None
 
-    def files_on(self, node: str, *states: CopyState) -> list[ShardFile]:
+    def _in_state(self, state: CopyState) -> CopySet:
+        if isinstance(self.states, CopyStates):
+            return self.states.copies[state]
+        return CopySet(copy for copy, own in self.states.items() if own is state)
+
+    def files_on(self, node: str, *states: CopyState) -> FileSet:
         """Returns the files of a node that are in one of these states."""
-        return [
-            copy.file
-            for copy, state in self.states.items()
-            if copy.node == node and state in states
-        ]
+        return FileSet().union(*(self._in_state(state).on(node) for state in states))
 
     @cached_property
-    def incomplete(self) -> list[Copy]:
+    def incomplete(self) -> CopySet:
         """The copies that CouchDB has to refill."""
-        return [copy for copy, state in self.states.items() if state is CopyState.INCOMPLETE]
+        return self._in_state(CopyState.INCOMPLETE)
 
     @cached_property
     def lost(self) -> frozenset[str]:
         """The databases that have lost the last complete copy of a range."""
-        return frozenset(
-            copy.file.database for copy, state in self.states.items() if state is CopyState.LOST
-        )
+        return frozenset(self._in_state(CopyState.LOST).files.databases)
 
 
 class Counts(NamedTuple):
@@ -188,14 +209,14 @@ def knows_later_state(peer: Reading, info: FileInfo) -> bool:
     return has_fewer_purges or (known is not None and known.reached > info.update_seq)
 
 
-def spread_sample(items: Sequence[Item], size: int | None) -> Sequence[Item]:
-    """Returns at most ``size`` items, spread evenly over the sorted ones. None means all."""
+def spread_sample(items: Iterable[Item], total: int, size: int | None) -> Iterable[Item]:
+    """Returns at most ``size`` of the ``total`` items, spread evenly. None means all."""
     if size is None:
         return items
-    step = 1 + len(items) // size
+    step = 1 + total // size
     if step % 2 == 0:
         step += 1  # most databases have an even number of ranges, and each range should be read
-    return items[::step]
+    return islice(items, 0, None, step)
 
 
 def _checkpoint_prefix(source: FileInfo) -> str:

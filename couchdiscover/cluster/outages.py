@@ -9,6 +9,7 @@ from couchdiscover.cluster.comparison import read_copy
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 
@@ -83,8 +84,13 @@ class Outages(Struct):
         return self._now - self._failing_since.get(copy, self._now) >= GRACE_SECONDS
 
     @property
+    def failing(self) -> CopySet:
+        """The files whose last read has failed."""
+        return CopySet(self._failing_since)
+
+    @property
     def unreadable(self) -> set[Copy]:
-        """All such files."""
+        """The files for which ``is_unreadable`` is true."""
         return {*filter(self.is_unreadable, self._failing_since)}
 
 

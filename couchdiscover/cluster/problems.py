@@ -3,7 +3,6 @@
 CONTRIBUTING.md says how to add a problem.
 """
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 
@@ -22,7 +21,7 @@ from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.volumes import duplicated_volumes, incomplete_databases
 from couchdiscover.errors import CouchdiscoverError, Denied, Incomplete, InvalidConfig, Unsafe
-from couchdiscover.output.listing import join_names, shorten
+from couchdiscover.output.listing import SHOWN, first_names, first_of, shorten
 
 
 class Role(Enum):
@@ -156,17 +155,17 @@ def find_problems(observation: Observation, role: Role) -> list[FoundProblem]:
 
     If several rows have the same key, a subject is reported for the first of them only.
     """
-    problems = []
-    reported = defaultdict[str, set[str]](set)
+    problems = list[FoundProblem]()
     for row in PROBLEMS:
         effect = row.effects.in_role(role)
         if effect is Effect.NOTHING:
             continue
-        found = row.find(observation)
-        subjects = {name: found[name] for name in found if name not in reported[row.key]}
+        subjects = row.find(observation)
+        if subjects and (earlier := [problem for problem in problems if problem.key == row.key]):
+            reported = {name for problem in earlier for name in problem.subjects}
+            subjects = {name: subjects[name] for name in subjects if name not in reported}
         if not subjects:
             continue
-        reported[row.key].update(subjects)
         if role is Role.RUN and row.key in FIXED_BY_SYNC and not observation.policy.sync_settings:
             effect = Effect.WARNING
         text = row.text if row.fix is None else row.text.replace("{fix}", row.fix(observation))
@@ -181,11 +180,15 @@ def warnings_of(problems: Iterable[FoundProblem]) -> tuple[str, ...]:
 
 def sentence(text: str, subjects: Subjects) -> str:
     """Returns the message on these subjects. It names fewer of them if it would be too long."""
-    examples = []
-    for subject, detail in subjects.items():
+
+    def describe(subject: str) -> str:
         name = repr(subject) if " " in subject else subject  # quotes make a space visible
-        examples.append(f"{name} ({detail})" if detail else name)
-    return shorten(lambda shown: text.replace("{}", join_names(examples, shown=shown)))
+        return f"{name} ({subjects[subject]})" if subjects[subject] else name
+
+    examples, total = first_names(map(describe, subjects), SHOWN), len(subjects)
+    return shorten(
+        lambda shown: text.replace("{}", first_of(examples, ", ", shown=shown, total=total))
+    )
 
 
 RELEASE_ROLLED_BACK = Problem(

@@ -58,9 +58,6 @@ class Search(Struct):
         """The ranges whose copies the search has compared, on all available nodes."""
         return self._read
 
-    def has_read(self, copy: Copy) -> bool:
-        return copy.node in self.names and copy.file in self._read
-
     def files_left(self, observation: Observation) -> Iterator[ShardFile]:
         """Yields the ranges that the search will still read.
 

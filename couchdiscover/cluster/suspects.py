@@ -1,24 +1,25 @@
 """Watches shard copies that could be incomplete, until they are verified."""
 
 import math
-from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import Enum, auto
-from itertools import chain
+from itertools import chain, islice
 
 from msgspec import Struct, field
 from msgspec.structs import replace
+from pyroaring import BitMap
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.backlog import Backlog
 from couchdiscover.cluster.comparison import Comparison
-from couchdiscover.cluster.copies import Copies, CopyState, Equalizing, Readings, Tally
+from couchdiscover.cluster.copies import Copies, CopyState, CopyStates, Equalizing, Readings, Tally
 from couchdiscover.cluster.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.outages import Outages
 from couchdiscover.cluster.search import SAMPLE, SEARCH_SECONDS, Findings, Limit, Search
 from couchdiscover.cluster.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.cluster.volumes import lost_volumes
+from couchdiscover.couch.file_sets import CopySet, FileSet, file_of, partition
 from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, count_copies, overlap
 from couchdiscover.net.workers import batches
 
@@ -76,11 +77,12 @@ class CopyWatch(Struct):
 
     _search: Search = field(default_factory=Search)
     _comparison: Comparison = field(default_factory=Comparison)
-    _suspects: dict[Copy, None] = field(default_factory=dict)
-    """In the order in which they are compared next."""
+    _suspects: CopySet = field(default_factory=CopySet)
+    _had_turn: CopySet = field(default_factory=CopySet)
+    """The suspects that were compared in this round."""
     _backlog: Backlog = field(default_factory=Backlog)
-    _refilled: set[Copy] = field(default_factory=set)
-    _settled: set[Copy] = field(default_factory=set)
+    _refilled: CopySet = field(default_factory=CopySet)
+    _settled: CopySet = field(default_factory=CopySet)
     """The refilled copies whose settings are verified."""
     _outages: Outages = field(default_factory=Outages)
     _older: set[str] = field(default_factory=set)
@@ -138,7 +140,7 @@ class CopyWatch(Struct):
                     self._backlog.verified.add(copy)
                     self._comparison.drop(transfers)
                 elif has_room:
-                    self._suspects[copy] = None
+                    self._suspects.add(copy)
                 else:
                     self._backlog.postponed.add(copy)
                     self._comparison.drop(transfers)
@@ -161,7 +163,7 @@ class CopyWatch(Struct):
         for name in returns.new_volume:
             self._comparison.forget(name)
             self._backlog.begin_again()
-            self._settled = {copy for copy in self._settled if copy.node != name}
+            self._settled.discard_node(name)
             self._search = Search()
 
     def _suspect_new_files(self, observation: Observation) -> None:
@@ -170,13 +172,12 @@ class CopyWatch(Struct):
         for node in (node for node in observation.nodes if node.name in members):
             named = observation.named_on(node.name)
             files = named if node.name in lost_volumes(observation) else named - node.files
-            copies = [Copy(node.name, file) for file in sorted(files)]
-            self._refilled.update(copies)
-            self._suspects |= dict.fromkeys(copies)
+            self._refilled.add_files(node.name, files)
+            self._suspects.add_files(node.name, files)
 
     def _suspect(self, readers: Readers, findings: Findings) -> None:
         self._older.update(findings.older)
-        self._suspects |= dict.fromkeys([*findings.doubtful, *findings.unread])
+        self._suspects.update([*findings.doubtful, *findings.unread])
         if findings.unread:
             self._outages.read_files(readers, findings.unread)
 
@@ -185,7 +186,7 @@ class CopyWatch(Struct):
         compared at once, and only copies that lack some become suspects."""
         behind = Comparison().compare_readings(readers, findings.behind, findings.readings, pages=1)
         self._comparison.judge(behind, findings.readings)  # this sets their goals
-        self._suspects |= dict.fromkeys(transfer.target for transfer in behind)
+        self._suspects.update(transfer.target for transfer in behind)
 
     # --- verifying them ---
 
@@ -193,24 +194,25 @@ class CopyWatch(Struct):
         """Reads the unnamed files, and compares the suspects with their sources."""
         observation, comparison = readers.observation, self._comparison
         self._unnamed = read_unnamed_files(readers, comparison, self._unnamed, unnamed_sample)
-        watched = self._take_turn(observation, self._named_suspects(observation))
+        suspects = self._named_suspects(observation)
+        watched = self._take_turn(observation, self._incomplete(observation, suspects))
         transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]
         comparison.compare(readers, transfers)
-        without_vote = frozenset(self._refilled | self._outages.unreadable)
+        without_vote = self._refilled | self._outages.unreadable
         lack_settings = self._compare_settings(readers, watched, without_vote)
         self._unequal_security = find_unequal_security(
             readers, self._unequal_security, self._refilled - self._settled
         )
         self._advance_backlog(observation)
         suspects = self._named_suspects(observation)
-        left = [copy for copy in suspects if self._judge(observation, copy) is CopyState.INCOMPLETE]
+        left = self._incomplete(observation, suspects)
         progress = comparison.progress + len(self._settled) + len(self._backlog.verified)
         now = readers.pool.runtime.clock.now()
         is_stall = self._stalls.note(progress - len(left), now)
         self._behind_since = min(self._behind_since, now) if left else math.inf
         # A file that cannot be read could be the cause of a stall.
         self._outages.read_files(readers, chain(*transfers) if is_stall else ())
-        states = {copy: self._judge(observation, copy) for copy in sorted(suspects)}
+        states = self._judge_all(observation, suspects, self._judge)
         return Copies(
             states,
             older=frozenset(self._older),
@@ -226,13 +228,12 @@ class CopyWatch(Struct):
             equalizing=self._count_backlog(left),
         )
 
-    def _named_suspects(self, observation: Observation) -> list[Copy]:
+    def _named_suspects(self, observation: Observation) -> CopySet:
         """Returns the suspects that a shard map names on an available node."""
-        return [
-            copy
-            for copy in self._suspects
-            if copy.node in observation.names and copy.file in observation.named.get(copy.node, ())
-        ]
+        suspects = CopySet()
+        for name in sorted(observation.names):
+            suspects.add_files(name, self._suspects.on(name) & observation.named_on(name))
+        return suspects
 
     def _advance_backlog(self, observation: Observation) -> None:
         """Replaces the suspects of ``expect_equal`` that are verified by postponed ones."""
@@ -243,11 +244,11 @@ class CopyWatch(Struct):
             is_verified = all(map(self._comparison.is_verified, transfers))
             can_forget = copy in backlog.expected and copy not in self._refilled
             if state is CopyState.COMPLETE and is_verified and can_forget:
-                del self._suspects[copy]
+                self._suspects.discard(copy)
                 backlog.verified.add(copy)
                 self._comparison.drop(transfers)
             unverified += state is CopyState.INCOMPLETE
-        self._suspects |= dict.fromkeys(backlog.resume(unverified))
+        self._suspects.update(backlog.resume(unverified))
 
     def _count_backlog(self, incomplete: Iterable[Copy]) -> Equalizing | None:
         backlog = self._backlog
@@ -258,14 +259,19 @@ class CopyWatch(Struct):
         databases = len(backlog.expected.files.databases)
         return Equalizing(databases, len(left.databases), len(backlog.postponed))
 
-    def _take_turn(self, observation: Observation, suspects: Iterable[Copy]) -> list[Copy]:
-        """Returns the copies to compare now, and puts them last: CouchDB fills copies in an order
-        of its own. Those of this run's nodes come first."""
-        own = {node.name for node in observation.target_nodes}
-        left = [copy for copy in suspects if self._judge(observation, copy) is CopyState.INCOMPLETE]
-        watched = sorted(left, key=lambda copy: copy.node not in own)[:WATCHED]
-        for copy in watched:
-            self._suspects[copy] = self._suspects.pop(copy)
+    def _take_turn(self, observation: Observation, left: CopySet) -> list[Copy]:
+        """Returns the copies to compare now. All take turns, because CouchDB fills copies in an
+        order of its own. Those of this run's nodes come first."""
+        own = CopySet()
+        for node in observation.target_nodes:
+            own.add_files(node.name, left.on(node.name))
+        watched = list[Copy]()
+        for copies in (own, left - own):
+            watched += islice(copies - self._had_turn, WATCHED - len(watched))
+            if len(watched) < WATCHED:  # the next round begins
+                self._had_turn = self._had_turn - copies
+                watched += islice(copies - watched, WATCHED - len(watched))
+        self._had_turn.update(watched)
         return watched
 
     def _left(self, observation: Observation, copy: Copy) -> list[Transfer]:
@@ -314,31 +320,91 @@ class CopyWatch(Struct):
 
     def _judge_rest(self, observation: Observation, copy: Copy) -> CopyState:
         """Judges a copy that has everything that its available sources have."""
-
-        def cover(sources: Iterable[Copy]) -> bool:
-            return count_copies(tuple(other.file.range for other in sources), copy.file.range) > 0
-
-        lost, near = lost_volumes(observation), observation.copies_near(copy.file)
-        kept = [other for other in near if other.node != copy.node and other.node not in lost]
+        lost, kept = lost_volumes(observation), _kept_sources(observation, copy)
         readable = [other for other in kept if not self._outages.is_unreadable(other)]
-        if cover(other for other in readable if other.node in self._reachable):
+        if _cover((other for other in readable if other.node in self._reachable), copy):
             return CopyState.COMPLETE
-        if cover(kept):
+        if _cover(kept, copy):
             return CopyState.NOT_CHECKED
         if copy.node in lost and not copy.file.made_after(lost[copy.node]):
             return CopyState.LOST
         return CopyState.COMPLETE  # it is the only copy
 
-    def _count(self, observation: Observation, states: Mapping[Copy, CopyState]) -> Tally:
+    def _count(self, observation: Observation, states: CopyStates) -> Tally:
         """Counts the copies on the nodes that the search concerns."""
-        search, counts = self._search, Counter[CopyState | None]()
-        for name in search.names & observation.names:
-            for file in observation.named.get(name, ()):
-                state = states.get(copy := Copy(name, file))
-                if state is None and (search.has_read(copy) or copy in self._backlog.verified):
-                    state = self._judge_rest(observation, copy)
-                counts[state] += 1
-        return Tally(counts[CopyState.COMPLETE], counts[None], counts[CopyState.NOT_CHECKED])
+        names = self._search.names & observation.names
+        read, unread = CopySet(), 0
+        for name in names:
+            unsuspected = observation.named_on(name) - self._suspects.on(name)
+            compared = self._search.files_read | self._backlog.verified.on(name)
+            read.add_files(name, unsuspected & compared)
+            unread += len(unsuspected) - len(read.on(name))
+        others = self._judge_all(observation, read, self._judge_rest)
+
+        def count(state: CopyState) -> int:
+            suspects = sum(len(states.copies[state].on(name)) for name in names)
+            return suspects + len(others.copies[state])
+
+        return Tally(count(CopyState.COMPLETE), unread, count(CopyState.NOT_CHECKED))
+
+    # --- judging many at once ---
+
+    def _incomplete(self, observation: Observation, suspects: CopySet) -> CopySet:
+        return self._judge_all(observation, suspects, self._judge).copies[CopyState.INCOMPLETE]
+
+    def _judge_all(
+        self,
+        observation: Observation,
+        copies: CopySet,
+        judge: Callable[[Observation, Copy], CopyState],
+    ) -> CopyStates:
+        """Judges copies that the shard maps name. One copy stands for all that are alike."""
+        states = CopyStates()
+        for name in sorted(observation.names):
+            for files in self._alike(observation, name, copies.on(name)):
+                state = judge(observation, Copy(name, next(iter(files))))
+                states.copies[state].add_files(name, files)
+        return states
+
+    def _alike(self, observation: Observation, node: str, files: FileSet) -> Iterator[FileSet]:
+        """Splits a node's files into sets with the same layout, range and ``_facts``. A database
+        with a failing file is like no other."""
+        failing = self._outages.failing.files.all_numbers
+        for group in observation.maps.groups:
+            for range_ in group.layout.by_range:
+                numbers = files.numbers(range_) & group.numbers
+                parts = [BitMap([number]) for number in numbers & failing]
+                if usual := numbers - failing:
+                    parts += partition(usual, self._facts(observation, node, range_, usual))
+                yield from (FileSet.of_numbers({range_: part}) for part in parts)
+
+    def _facts(
+        self, observation: Observation, node: str, range_: str, numbers: BitMap
+    ) -> Iterator[BitMap]:
+        """Yields the databases for which each fact is true that ``_judge`` asks of a copy. These
+        ``numbers`` have one layout. If ``_judge`` asks for a new fact, add it here."""
+        copy = Copy(node, file_of(numbers.min(), range_))
+        yield self._refilled.on(node).numbers(range_)
+        yield self._settled.on(node).numbers(range_)
+        for other in observation.copies_near(copy.file):  # the copy itself is one of them
+            yield from self._comparison.facts_like(Transfer(other, copy))
+            for holder in observation.nodes:
+                if holder.name == other.node:
+                    yield holder.files.numbers(other.file.range)
+        lost = lost_volumes(observation)
+        if node in lost and not _cover(_kept_sources(observation, copy), copy):
+            yield BitMap(n for n in numbers if file_of(n, range_).made_after(lost[node]))
+
+
+def _kept_sources(observation: Observation, copy: Copy) -> list[Copy]:
+    """Returns the other copies of a copy's range whose volumes were not lost."""
+    lost, near = lost_volumes(observation), observation.copies_near(copy.file)
+    return [other for other in near if other.node != copy.node and other.node not in lost]
+
+
+def _cover(sources: Iterable[Copy], copy: Copy) -> bool:
+    """Whether the sources together have the whole range of a copy."""
+    return count_copies(tuple(other.file.range for other in sources), copy.file.range) > 0
 
 
 def _transfers_to(copy: Copy, shard_map: ShardMap) -> list[Transfer]:

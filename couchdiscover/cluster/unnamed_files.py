@@ -11,15 +11,22 @@ that no node serves are left out: they are known to be unreadable.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 
 from msgspec import Struct
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.comparison import Comparison, read_copy
 from couchdiscover.cluster.copies import Readings, pushed_seq, spread_sample
+from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.volumes import could_be_lost
-from couchdiscover.couch.shards import Copy, ShardFile, Transfer, count_copies
+from couchdiscover.couch.file_sets import CopySet, FileSet
+from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, count_copies
+from couchdiscover.net.workers import batches_of
+
+AT_ONCE = 500
+"""The number of files whose readings are in memory at once."""
 
 
 class UnnamedFiles(Struct, frozen=True):
@@ -27,20 +34,33 @@ class UnnamedFiles(Struct, frozen=True):
     the ``shared`` files, so these need not be read again."""
 
     unshared: Mapping[ShardFile, bool] = {}
-    doubtful: frozenset[Copy] = frozenset()
-    shared: frozenset[Copy] = frozenset()
+    doubtful: AbstractSet[Copy] = frozenset()
+    shared: AbstractSet[Copy] = frozenset()
 
 
 def read_unnamed_files(
     readers: Readers, comparison: Comparison, previous: UnnamedFiles, sample: int | None
 ) -> UnnamedFiles:
     """Reads and judges the files that no shard map names: at most ``sample``, or all."""
+    nodes = readers.observation.nodes
+    candidates = {node: _candidates(readers.observation, node) for node in nodes}
+    copies = (Copy(node.name, file) for node in nodes for file in candidates[node].in_order())
+    chosen = spread_sample(copies, sum(map(len, candidates.values())), sample)
+    unshared, doubtful, shared = dict[ShardFile, bool](), CopySet(), CopySet(previous.shared)
+    for batch in batches_of((copy for copy in chosen if copy not in previous.shared), AT_ONCE):
+        found = _read_some(readers, comparison, batch)
+        unshared |= found.unshared
+        doubtful.update(found.doubtful)
+        shared.update(found.shared)
+    return UnnamedFiles(unshared, doubtful, shared)
+
+
+def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]) -> UnnamedFiles:
     observation = readers.observation
     running = observation.names_in_use | observation.listed
     named_instead = {
         copy: [other for other in observation.copies_near(copy.file) if other.node in running]
-        for copy in spread_sample(_candidates(observation), sample)
-        if copy not in previous.shared
+        for copy in unnamed
     }
     copies = [*named_instead, *(other for others in named_instead.values() for other in others)]
     readings = readers.ask_copies(copies, read_copy).values
@@ -53,7 +73,7 @@ def read_unnamed_files(
     lacking = comparison.compare(readers, transfers)
     pushed = _find_pushed(readers, [copy for copy, others in read.items() if not others], readings)
 
-    shared, unshared = {*previous.shared}, dict[ShardFile, bool]()
+    shared, unshared = set[Copy](), dict[ShardFile, bool]()
     for copy, others in read.items():
         complete = [
             other for other in others if other in readings and Transfer(copy, other) not in lacking
@@ -69,19 +89,26 @@ def read_unnamed_files(
     return UnnamedFiles(unshared, frozenset(named_instead.keys() - shared), frozenset(shared))
 
 
-def _candidates(observation: Observation) -> list[Copy]:
-    """Returns the unnamed files of databases that were deleted, or that available nodes serve."""
+def _candidates(observation: Observation, node: Node) -> FileSet:
+    """Returns a node's unnamed files of databases that were deleted, or that available nodes
+    serve."""
+    files, maps = observation.unnamed[node.pod], observation.maps
 
-    def is_served(database: str) -> bool:
-        shard_map = observation.maps.get(database)
-        return shard_map is not None and shard_map.count_copies(observation.names) > 0
+    def is_served(layout: ShardMap) -> bool:
+        return layout.count_copies(observation.names) > 0
 
-    return [
-        Copy(node.name, file)
-        for node in observation.nodes
-        for file in sorted(observation.unnamed[node.pod])
-        if file.database in observation.deleted or is_served(file.database)
-    ]
+    # Files with another suffix have another number than the shard map of their name.
+    others = maps.other_files(files)
+    found = FileSet(
+        file
+        for file in others
+        if file.database in observation.deleted
+        or (file.database in maps and is_served(maps[file.database]))
+    )
+    for group in maps.groups:
+        if not is_served(group.layout):
+            files = files.without_numbers(group.numbers)
+    return found | (files - others)
 
 
 def _to_compare(copy: Copy, others: Sequence[Copy], readings: Readings) -> list[Copy]:

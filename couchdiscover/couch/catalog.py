@@ -49,10 +49,11 @@ class Catalog:
 
     def find(self, name: str, suffix: str) -> int | None:
         """Returns the number of a database, None if it has none yet."""
-        for number in self.numbers(name):
-            if self._suffixes[number] == suffix:
-                return number
-        return None
+        first = self._first_numbers.get(name)
+        if first is None or self._suffixes[first] == suffix:
+            return first
+        later = self._later_numbers.get(name, ())
+        return next((number for number in later if self._suffixes[number] == suffix), None)
 
     def register(self, name: str, suffix: str) -> int:
         """Returns the number of a database. A new database gets the next number."""

@@ -4,18 +4,33 @@ They hold the numbers of databases (``catalog.py``) in compressed bitmaps. ``&``
 two such sets take microseconds. Iterating creates an object for each item, so combine sets first.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, MutableSet
+from typing import NamedTuple
 
 from pyroaring import BitMap
 
 from couchdiscover.couch.catalog import CATALOG
-from couchdiscover.couch.shards import Copy, ShardFile
+from couchdiscover.couch.shards import SHARD_PATH, Copy, ShardFile, Transfer
 
 
 def names_of(numbers: Iterable[int]) -> list[str]:
     """Returns the sorted names of the databases with these numbers, each once."""
     names = sorted(map(CATALOG.name, numbers))
     return [name for index, name in enumerate(names) if not index or name != names[index - 1]]
+
+
+def partition(numbers: BitMap, others: Iterable[BitMap]) -> list[BitMap]:
+    """Splits numbers into parts, so that each of the ``others`` has all of a part, or nothing."""
+    parts = [numbers]
+    for other in others:
+        parts = [half for part in parts for half in (part & other, part - other) if half]
+    return parts
+
+
+def file_of(number: int, range_: str) -> ShardFile:
+    """Returns a file of the database with this number."""
+    return ShardFile(CATALOG.name(number), range_, CATALOG.suffix(number))
 
 
 class FileSet(MutableSet[ShardFile]):
@@ -32,6 +47,19 @@ class FileSet(MutableSet[ShardFile]):
         files._by_range = {range_: BitMap(some) for range_, some in by_range.items() if some}
         return files
 
+    @classmethod
+    def of_paths(cls, paths: Iterable[str]) -> "FileSet":
+        """Returns the files with these names from ``_all_dbs``. It is twice as fast as adding
+        each ``ShardFile``."""
+        by_range, unsharded = defaultdict[str, BitMap](BitMap), list[ShardFile]()
+        for path in paths:
+            if match := SHARD_PATH.fullmatch(path):
+                range_, database, suffix = match.groups()
+                by_range[range_].add(CATALOG.register(database, suffix))
+            else:
+                unsharded.append(ShardFile.of(path))
+        return cls.of_numbers(by_range) | unsharded
+
     def numbers(self, range_: str) -> BitMap:
         """Returns the numbers of the databases with a file of this range. Do not change them."""
         return self._by_range.get(range_, _NONE)
@@ -41,9 +69,14 @@ class FileSet(MutableSet[ShardFile]):
         return FileSet.of_numbers({range_: own - numbers for range_, own in self._by_range.items()})
 
     @property
+    def all_numbers(self) -> BitMap:
+        """The numbers of the databases with any file."""
+        return BitMap.union(_NONE, *self._by_range.values())
+
+    @property
     def databases(self) -> list[str]:
         """The sorted names of the databases with any file."""
-        return names_of(BitMap.union(_NONE, *self._by_range.values()))
+        return names_of(self.all_numbers)
 
     @property
     def sharded(self) -> "FileSet":
@@ -73,7 +106,7 @@ class FileSet(MutableSet[ShardFile]):
     def __iter__(self) -> Iterator[ShardFile]:
         for range_, numbers in self._by_range.items():
             for number in numbers:
-                yield ShardFile(CATALOG.name(number), range_, CATALOG.suffix(number))
+                yield file_of(number, range_)
 
     def __len__(self) -> int:
         return sum(map(len, self._by_range.values()))
@@ -204,3 +237,46 @@ class CopySet(MutableSet[Copy]):
         for node, files in self._by_node.items():
             copies.add_files(node, files - unwanted.on(node))
         return copies
+
+
+class _Route(NamedTuple):
+    """What the transfers of many databases have in common."""
+
+    source_node: str
+    source_range: str
+    target_node: str
+
+    @classmethod
+    def of(cls, transfer: Transfer) -> "_Route":
+        return cls(transfer.source.node, transfer.source.file.range, transfer.target.node)
+
+
+class TransferSet:
+    """A set of transfers."""
+
+    def __init__(self) -> None:
+        self._targets = dict[_Route, FileSet]()
+
+    def __contains__(self, transfer: Transfer) -> bool:
+        return transfer.target.file in self._targets.get(_Route.of(transfer), ())
+
+    def numbers_like(self, transfer: Transfer) -> BitMap:
+        """Returns the numbers of the databases with a transfer between the same nodes and ranges.
+        Do not change them."""
+        return self._targets.get(_Route.of(transfer), FileSet()).numbers(transfer.target.file.range)
+
+    def add(self, transfer: Transfer) -> None:
+        """Adds a transfer."""
+        self._targets.setdefault(_Route.of(transfer), FileSet()).add(transfer.target.file)
+
+    def discard(self, transfer: Transfer) -> None:
+        """Removes a transfer if the set has it."""
+        self._targets.get(_Route.of(transfer), FileSet()).discard(transfer.target.file)
+
+    def discard_node(self, node: str) -> None:
+        """Removes all transfers from and to a node."""
+        self._targets = {
+            route: files
+            for route, files in self._targets.items()
+            if node not in (route.source_node, route.target_node)
+        }

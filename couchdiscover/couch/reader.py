@@ -486,7 +486,7 @@ def _parse_maps(chunks: Iterable[bytes]) -> _MapPage:
 
 
 def _parse_files(chunks: Iterable[bytes]) -> FileSet:
-    return FileSet(map(ShardFile.of, names_in(chunks)))
+    return FileSet.of_paths(names_in(chunks))
 
 
 def path_of(file: ShardFile) -> str:

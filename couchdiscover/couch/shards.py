@@ -14,7 +14,8 @@ from msgspec import Meta, Struct
 NodeNames = frozenset[str]
 """CouchDB's names of nodes, such as couchdb@couchdb-0.couchdb.default.svc.cluster.local."""
 
-_SHARD_PATH = re.compile(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/([^.]+)((?:\.[0-9]+)?)")
+SHARD_PATH = re.compile(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/([^.]+)((?:\.[0-9]+)?)")
+"""The name of a shard file. The groups are its range, database and suffix."""
 
 
 class ShardFile(Struct, frozen=True, order=True, cache_hash=True):
@@ -50,7 +51,7 @@ class ShardFile(Struct, frozen=True, order=True, cache_hash=True):
     @classmethod
     def of(cls, path: str) -> "ShardFile":
         """Parses a name from ``_all_dbs``. Database names may contain slashes, but no dots."""
-        match = _SHARD_PATH.fullmatch(path)
+        match = SHARD_PATH.fullmatch(path)
         if match is None:
             return cls(path, "", "")
         return cls(match[2], match[1], match[3])
@@ -191,7 +192,8 @@ class Copy(NamedTuple):
 
 
 class Transfer(NamedTuple):
-    """Two copies whose ranges overlap. The target should have the documents of the source."""
+    """Two copies of one database whose ranges overlap. The target should have the documents of the
+    source."""
 
     source: Copy
     target: Copy

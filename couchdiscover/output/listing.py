@@ -1,6 +1,7 @@
 """Lists of names, numbers and sizes in sentences."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from heapq import nsmallest
 
 SHOWN = 5
 """The highest number of names in a sentence. It only counts the rest."""
@@ -28,12 +29,20 @@ def clip(text: str, length: int) -> str:
 def join_names(names: Collection[str], between: str = ", ", *, shown: int = SHOWN) -> str:
     """Sorts names and joins the first ones, for example "couchdb-0, couchdb-1 and 7 more". Shorter
     names come first, so that couchdb-2 precedes couchdb-10."""
-    return first_of(sorted(names, key=lambda name: (len(name), name)), between, shown=shown)
+    return first_of(first_names(names, shown), between, shown=shown, total=len(names))
 
 
-def first_of(texts: Sequence[str], between: str, last: str = " and ", *, shown: int = SHOWN) -> str:
-    """Joins the first texts. ``last`` precedes the number of the remaining ones."""
-    more = len(texts) - shown
+def first_names(names: Iterable[str], count: int) -> list[str]:
+    """Returns the names that ``join_names`` would show first."""
+    return nsmallest(count, names, key=lambda name: (len(name), name))
+
+
+def first_of(
+    texts: Sequence[str], between: str, last: str = " and ", *, shown: int = SHOWN, total: int = 0
+) -> str:
+    """Joins the first texts. ``last`` precedes the number of the remaining ones. ``total`` is the
+    number of all texts if ``texts`` has only the first ones."""
+    more = max(total, len(texts)) - shown
     return between.join(texts[:shown]) + (f"{last}{more} more" if more > 0 else "")
 
 
