@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from functools import lru_cache
+from itertools import chain
 from typing import Any
 
 import ijson
@@ -353,7 +354,7 @@ def local_revision(document: Document) -> int:
 def names_in(chunks: Iterable[bytes]) -> Iterator[str]:
     """Yields the names in a JSON list while its bytes arrive. Raises ValueError if the JSON is
     anything else or breaks off, or if a name has a control character."""
-    events = _events_in(chunks)
+    events = chain.from_iterable(_events_in(chunks))
     if next(events, None) != ("start_array", None):
         raise ValueError("expected a list")
     for kind, value in events:
@@ -363,14 +364,15 @@ def names_in(chunks: Iterable[bytes]) -> Iterator[str]:
             raise ValueError("invalid names")
 
 
-def _events_in(chunks: Iterable[bytes]) -> Iterator[tuple[str, object]]:
-    """Yields ijson's events: the kind and the value of each token. Raises ValueError."""
+def _events_in(chunks: Iterable[bytes]) -> Iterator[Sequence[tuple[str, object]]]:
+    """Yields ijson's events for each chunk: the kind and the value of each token. Raises
+    ValueError."""
     events = ijson.sendable_list()
     parser = ijson.basic_parse_coro(events)
     try:
         for chunk in filter(None, chunks):  # for ijson, an empty chunk is the end
             parser.send(chunk)
-            yield from events
+            yield events
             events.clear()
         parser.close()
     except (ijson.JSONError, UnicodeError):
@@ -378,7 +380,7 @@ def _events_in(chunks: Iterable[bytes]) -> Iterator[tuple[str, object]]:
     finally:
         with suppress(ijson.JSONError):  # or the garbage collector would report it
             parser.close()
-    yield from events
+    yield events
 
 
 _NULL = Raw(b"null")

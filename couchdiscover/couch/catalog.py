@@ -42,6 +42,9 @@ class Catalog:
         self._last_revisions = array("I")
         self._no_revision = self._revisions.append("")
 
+    def __len__(self) -> int:
+        return len(self._names)
+
     def numbers(self, name: str) -> Sequence[int]:
         """Returns the numbers of all databases with this name."""
         first = self._first_numbers.get(name)
@@ -49,20 +52,19 @@ class Catalog:
 
     def find(self, name: str, suffix: str) -> int | None:
         """Returns the number of a database, None if it has none yet."""
-        first = self._first_numbers.get(name)
-        if first is None or self._suffixes[first] == suffix:
-            return first
-        later = self._later_numbers.get(name, ())
-        return next((number for number in later if self._suffixes[number] == suffix), None)
+        for number in self.numbers(name):
+            if self._suffixes[number] == suffix:
+                return number
+        return None
 
     def register(self, name: str, suffix: str) -> int:
         """Returns the number of a database. A new database gets the next number."""
-        number = self.find(name, suffix)
-        if number is None:
-            with self._lock:
-                number = self.find(name, suffix)  # another thread could have been faster
-                return self._append(name, suffix) if number is None else number
-        return number
+        number = self._first_numbers.get(name)
+        if number is not None and self._suffixes[number] == suffix:
+            return number  # the usual case, for each file of each node
+        with self._lock:
+            number = self.find(name, suffix)
+            return self._append(name, suffix) if number is None else number
 
     def _append(self, name: str, suffix: str) -> int:
         number = self._suffixes.append(suffix)

@@ -67,11 +67,13 @@ class ShardMaps(Mapping[str, ShardMap]):
                 yield own
 
     def _put(self, shard_map: ShardMap) -> None:
-        if (former := self._number(shard_map.database)) is not None:
-            self._numbers.remove(former)
-            self._groups[self._group_of[former]].numbers.remove(former)
+        for former in CATALOG.numbers(shard_map.database):
+            if former in self._numbers:
+                self._numbers.remove(former)
+                self._groups[self._group_of[former]].numbers.remove(former)
         number = CATALOG.register(shard_map.database, shard_map.suffix)
-        if (missing := number + 1 - len(self._group_of)) > 0:
+        if number >= len(self._group_of):
+            missing = len(CATALOG) - len(self._group_of)
             self._group_of.extend(repeat(0, missing))
             self._revision_of.extend(repeat(0, missing))
         self._group_of[number] = index = self._group_index(shard_map)
