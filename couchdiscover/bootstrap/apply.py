@@ -337,7 +337,7 @@ def _copy_file_settings(writer: NodeWriter, step: CopyFileSettings, readers: Rea
     changed them in between, and a revoked permission must not come back."""
     observation = readers.observation
     name = _node_of(observation, step.pod).name
-    for files in batches(step.files, BATCH):
+    for files in batches([*step.files], BATCH):
         copies = [Copy(name, file) for file in files]
         for _ in range(COPY_ROUNDS):
             refills = read_refills(readers, copies, observation.copies.without_vote)

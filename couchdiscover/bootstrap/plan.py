@@ -45,7 +45,7 @@ from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.cluster.volumes import former_names_of, lost_volumes, unmapped_databases
 from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.file_sets import FileSet, FrozenFileSet
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.verdicts import (
     Done,
@@ -417,8 +417,8 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Set
         yield Stage([RefillCopies(coordinator.pod, tuple(databases), copies.stalls)])
     if policy.wait_for_copies or not memory.has_copied_settings:
         for node in incomplete:  # one after the other, because each step reads from all nodes
-            lacking = sorted(copy.file for copy in copies.lack_settings if copy.node == node.name)
-            yield Stage([CopyFileSettings(node.pod, tuple(lacking))] if lacking else [])
+            lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
+            yield Stage([CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else [])
     if policy.all_copies and copies.tally and (unread := copies.tally.unread):
         reason = f"Not all shard copies are read yet ({unread:,} left)."
         yield Stage(wait=Wait(reason=reason, remaining=Remaining(unread, Unit.UNREAD_COPIES)))

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import UUID
 from couchdiscover.cluster.observation import Memory
-from couchdiscover.couch.shards import ShardFile, VolumeMarker
+from couchdiscover.couch.file_sets import FrozenFileSet
+from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.steps import Description, Step, Verb
 from couchdiscover.output.listing import join_names
 
@@ -297,7 +298,7 @@ class CopyFileSettings(SetupStep, frozen=True):
     key = "copy_database_settings"
     symptom = "got the settings of refilled shard copies"
 
-    files: tuple[ShardFile, ...]
+    files: FrozenFileSet
 
     def describe(self) -> Description:
         return Description(

@@ -13,6 +13,7 @@ from couchdiscover.cli.common import Format, Outputs
 from couchdiscover.cli.report import Ending, make_report
 from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
+from couchdiscover.net.workers import batches_of
 from couchdiscover.output.listing import LONGEST
 from couchdiscover.output.log import LOGGER, conclude
 from couchdiscover.output.redaction import Redactor
@@ -20,6 +21,9 @@ from couchdiscover.output.text import as_text
 from couchdiscover.settings import CommandName
 
 DEFAULT_TERMINATION_LOG = Path("/dev/termination-log")
+
+JSON_PIECES = 10_000
+"""Pieces of JSON to write at once. A usual report needs only one write."""
 
 
 def end(
@@ -42,7 +46,8 @@ def end(
         )
         level = logging.INFO if ending.exit_code == 0 else logging.ERROR
         if as_json:
-            typer.echo(report.as_json())
+            for pieces in batches_of(report.as_json(), JSON_PIECES):
+                typer.echo("".join(pieces), nl=False)
         else:
             # The message appears once: a terminal shows the result, and a container's log, which
             # merges both streams, ends with the log's line.

@@ -6,6 +6,7 @@ two such sets take microseconds. Iterating creates an object for each item, so c
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, MutableSet
+from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
 from pyroaring import BitMap
@@ -165,6 +166,29 @@ class FileSet(MutableSet[ShardFile]):
 
 
 _NONE = BitMap()
+
+
+class FrozenFileSet(AbstractSet[ShardFile]):
+    """Sorted files for a step. Steps must be hashable, and a run keeps all of its steps."""
+
+    def __init__(self, files: Iterable[ShardFile]) -> None:
+        self._files = FileSet(files)
+        self._hash_value = hash(frozenset(self._files))
+
+    def __contains__(self, file: object) -> bool:
+        return file in self._files
+
+    def __iter__(self) -> Iterator[ShardFile]:
+        return self._files.in_order()
+
+    def __len__(self) -> int:
+        return len(self._files)
+
+    def __hash__(self) -> int:
+        return self._hash_value
+
+    def __repr__(self) -> str:
+        return f"FrozenFileSet({[*self]})"
 
 
 class CopySet(MutableSet[Copy]):

@@ -4,7 +4,7 @@ Texts in a report contain no secret: ``cli/report.py`` has removed them.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec import Struct, to_builtins
 
@@ -76,9 +76,10 @@ class Report(Struct, frozen=True, omit_defaults=True):
     elapsed_seconds: float
     problems: Sequence[ProblemReport] | None = None
 
-    def as_json(self) -> str:
-        """Returns the report as JSON, on one line."""
-        return json.dumps(to_builtins(self), ensure_ascii=False)
+    def as_json(self) -> Iterator[str]:
+        """Yields the report as one line of JSON, in small pieces: it can name 100,000 databases."""
+        yield from json.JSONEncoder(ensure_ascii=False).iterencode(to_builtins(self))
+        yield "\n"
 
 
 def docs_url(reason: str | None, exit_code: int = 0) -> str:

@@ -26,12 +26,12 @@ HOST = "couchdb-0.couchdb.db.svc.cluster.local"
 Ask = Callable[[NodeWriter], Any]
 
 
-def client(api: Api, *answers: Answer, seconds: float = 30) -> NodeWriter:
+def client(api: Api, *answers: Answer, seconds: float = 30, deadline: float = 60) -> NodeWriter:
     """A client for a server that returns these answers, and then repeats the last one."""
     api.answers = list(answers)
     access = wire.CouchAccess(ADMIN, request_timeout=seconds)
     address = Address("127.0.0.1", api.server.port)
-    connection = Connection(Server("couchdb-0", HOST, address), access, Deadline(60, Clock()))
+    connection = Connection(Server("couchdb-0", HOST, address), access, Deadline(deadline, Clock()))
     return NodeWriter(NodeReader(connection))
 
 
@@ -57,6 +57,29 @@ def test_answers_that_couchdb_never_sends(api: Api, answer: Answer, ask: Ask) ->
         ask(client(api, answer, seconds=0.3))
     assert str(caught.value).isprintable()
     assert len(api.requests) == 1
+
+
+BEGINNING = b'HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n["_dbs", "a"]'
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        Response(200, '["_dbs", "a"'),
+        Response(200, '["_dbs"] ["a"]'),
+        Response(200, '["_dbs", ["a"]]'),
+        Response(200, ["_dbs", "a\nINFO done"]),
+        Response(200, {"item": "_dbs"}),
+        Response(200, b'["\xff"]'),
+        Response(200, "[]"),
+        Response(200, ""),
+        Wire((BEGINNING,)),
+        Wire((BEGINNING, 60.0)),
+    ],
+)
+def test_a_list_of_files_is_complete_or_unknown(api: Api, answer: Answer) -> None:
+    with pytest.raises(NoAnswer):
+        client(api, answer, seconds=0.3, deadline=0.5).files()
 
 
 @pytest.mark.parametrize("name", ["couchdb", "a@b\nINFO done"])
