@@ -140,9 +140,10 @@ def measure(
     folder: Path = HERE,
     log: IO[str] | None = None,
     search: bool = True,
+    code: int = 0,
 ) -> Usage:
     """Runs the version in ``folder``, and skips its waits if the nodes are simulated. Its stderr
-    goes to ``log``. Raises RuntimeError if it fails.
+    goes to ``log``. Raises RuntimeError if it does not exit with ``code``.
 
     Without ``search``, it skips the search with a time limit for copies that are behind.
     """
@@ -152,11 +153,11 @@ def measure(
     if not search:
         variables["HURRIED_SEARCH"] = "yes"
     if sandbox.is_real:
-        return watch(command, variables, log=log)
+        return watch(command, variables, code, log)
     command.append("--request-timeout=5m")  # the simulator answers one request at a time
     with tempfile.NamedTemporaryFile(buffering=0) as file, _skipping(sandbox, Path(file.name)):
         file.write(DOUBLE.pack(0))
-        return watch(command, variables | {"HURRIED_WAITS": file.name}, log=log)
+        return watch(command, variables | {"HURRIED_WAITS": file.name}, code, log)
 
 
 @contextmanager

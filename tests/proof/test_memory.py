@@ -1,0 +1,35 @@
+"""The peak memory of the commands grows little with the number of databases.
+
+The limits are generous. ``tests/benchmarks`` has the exact numbers, also for whole moves.
+"""
+
+import sys
+
+import pytest
+
+from tests.support.many import Work, cluster_for, measure
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+
+
+def peak_memory(work: Work, databases: int) -> float:
+    """Returns the peak memory of a command in KiB. A move is only planned: it takes too long."""
+    is_planned = work is Work.DRAIN
+    words = [*work.words, "--dry-run"] if is_planned else work.words
+    with cluster_for(work, databases) as sandbox:
+        usage = measure(sandbox, words, pod=work.pod, search=False, code=3 if is_planned else 0)
+    return 1024 * usage.memory
+
+
+@pytest.mark.parametrize(
+    ("work", "few", "many", "limit"),
+    [
+        (Work.POD, 0, 6000, 2.5),
+        (Work.CHECK, 0, 6000, 2.5),
+        (Work.ADOPT, 100, 400, 9.0),
+        (Work.DRAIN, 0, 1200, 6.0),
+    ],
+)
+def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, limit: float) -> None:
+    growth = (peak_memory(work, many) - peak_memory(work, few)) / (many - few)
+    assert growth <= limit
