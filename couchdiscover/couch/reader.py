@@ -3,6 +3,7 @@
 import json as jsonlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from hashlib import sha256
 from urllib.parse import quote, urlencode
 
 from msgspec import Struct, field, json
@@ -54,12 +55,16 @@ from couchdiscover.couch.wire import SESSION, Connection, CouchAccess, Kind, Req
 from couchdiscover.net.address import Address
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.net.workers import batches
+from couchdiscover.net.workers import batches, batches_of
 from couchdiscover.settings import DEFAULT_DATABASES
 
 PAGE = 500
 """Documents to read at once. CouchDB 3.5.2 needed 0.2 s for so many shard maps on a busy
 machine."""
+
+PATHS_AT_ONCE, KNOWN_PARTS = 1000, 1000
+"""The paths in one part of a list of files, and the number of parts that are not parsed again. A
+part needs about 3 kB."""
 
 FIRST_DOCUMENTS = 25
 """Documents to read to find out whether a system database has any that CouchDB did not write."""
@@ -486,7 +491,25 @@ def _parse_maps(chunks: Iterable[bytes]) -> _MapPage:
 
 
 def _parse_files(chunks: Iterable[bytes]) -> FileSet:
-    return FileSet.of_paths(names_in(chunks))
+    files = FileSet()
+    for paths in batches_of(names_in(chunks), PATHS_AT_ONCE):
+        files.update(_files_at(paths))
+    return files
+
+
+_known_files = dict[bytes, FileSet]()
+"""Parts of lists of files by the hash of their paths. The next observation usually gets the same
+parts, and so does another node with the same copies."""
+
+
+def _files_at(paths: Sequence[str]) -> FileSet:
+    key = sha256("\n".join(paths).encode()).digest()  # no path contains a line break
+    files = _known_files.get(key)
+    if files is None:
+        if len(_known_files) >= KNOWN_PARTS:
+            _known_files.clear()
+        files = _known_files[key] = FileSet.of_paths(paths)
+    return files
 
 
 def path_of(file: ShardFile) -> str:
