@@ -145,6 +145,10 @@ class CopyWatch(Struct):
                     self._backlog.postponed.add(copy)
                     self._comparison.drop(transfers)
 
+    def note_shared(self, copies: Iterable[Copy]) -> None:
+        """Notes that a copy in the shard map has everything that is in these unnamed files."""
+        self._unnamed = replace(self._unnamed, shared=CopySet(self._unnamed.shared) | copies)
+
     def expect_purges(self, transfer: Transfer, seq: int) -> None:
         """Verifies a target only after the source has replicated its purges up to ``seq``."""
         self._comparison.expect_purges(transfer, seq)

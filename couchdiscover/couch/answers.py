@@ -193,6 +193,7 @@ class Change(Struct):
     id: str
     seq: int
     changes: list[Revision]
+    doc: Document | None = None
 
 
 class Changes(Struct):

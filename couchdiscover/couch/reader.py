@@ -377,6 +377,22 @@ class NodeReader:
                 documents.append(self._read(f"{path}?{query}", Document))
         return documents
 
+    def file_documents(self, file: ShardFile, limit: int) -> list[Document] | None:
+        """Returns all leaf revisions in a file like ``file_documents_at``, None if the file has
+        more than ``limit`` documents."""
+        path = f"{path_of(file)}/_changes?limit={limit + 1}&style=all_docs&include_docs=true"
+        rows = self._read(path, Changes).results
+        if len(rows) > limit:
+            return None
+        documents = list[Document]()
+        for row in rows:
+            revisions = [change.rev for change in row.changes]
+            if row.doc and revisions == [row.doc.get("_rev")] and _is_plain(row.doc):
+                documents.append(row.doc)
+            else:
+                documents += self.file_documents_at(file, {row.id: revisions})
+        return documents
+
     def is_deleted(self, database: str, name: str) -> bool:
         """Whether a document in this node's ``_nodes`` or ``_dbs`` was deleted."""
         try:
@@ -386,12 +402,6 @@ class NodeReader:
                 raise
             return failure.reason == "deleted"
         return False
-
-    def map_revisions(self, databases: set[str]) -> dict[str, set[str]]:
-        """Returns the last revisions of these shard maps, also deleted ones and conflicts."""
-        path = "/_node/_local/_dbs/_changes?filter=_doc_ids&style=all_docs"
-        rows = self._read(path, Changes, {"doc_ids": list(databases)}).results
-        return {row.id: {change.rev for change in row.changes} for row in rows}
 
     def map_revisions_until(self, databases: Collection[str], seq: int) -> dict[str, str]:
         """Returns the revisions of those of these shard maps that have not changed on this node
@@ -510,6 +520,12 @@ def _files_at(paths: Sequence[str]) -> FileSet:
             _known_files.clear()
         files = _known_files[key] = FileSet.of_paths(paths)
     return files
+
+
+def _is_plain(document: Document) -> bool:
+    """Whether a document has no history and no attachments, which ``_changes`` leaves out."""
+    is_first = str(document["_rev"]).startswith("1-")
+    return is_first and not document.keys() & {"_attachments", "_deleted"}
 
 
 def path_of(file: ShardFile) -> str:

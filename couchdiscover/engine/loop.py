@@ -324,7 +324,7 @@ class _Patience:
             if (work := copies.equalizing) and work.left:
                 done = work.databases - work.left
                 progress = Progress("Verifying", done, work.databases, "databases")
-            self._session.progress.show(progress)
+            self._session.progress.show(progress, repeats=False)
 
     # waiting between two observations
 

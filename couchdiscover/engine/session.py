@@ -72,7 +72,7 @@ class Session:
         """Sleeps, but not beyond the deadline, and keeps the lock meanwhile."""
         while seconds > KEEP_SECONDS:
             self.deadline.sleep(KEEP_SECONDS)
-            self.lock.keep()
+            self._stay_alive()
             seconds -= KEEP_SECONDS
         self.deadline.sleep(seconds)
 
@@ -150,10 +150,12 @@ class Session:
         pool = connect(
             self.discovery, credentials, self.settings, self.deadline, self.runtime, self.failures
         )
-        return replace(pool, before_request=self._keep_lock)
+        return replace(pool, before_request=self._stay_alive)
 
-    def _keep_lock(self) -> None:
+    def _stay_alive(self) -> None:
+        """Shows other runs and the user that this run is still working."""
         self.lock.keep()
+        self.progress.repeat()
 
 
 def _log_changes(observation: Observation, previous: Observation | None) -> None:

@@ -7,7 +7,8 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.cluster.suspects import Depth
-from couchdiscover.couch.shards import NodeNames, ShardFile
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shards import NodeNames
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
@@ -50,6 +51,7 @@ from couchdiscover.move.plan import (
     save_late_writes,
     wait_until_ready,
 )
+from couchdiscover.move.progress import moving_sizes, nothing_done
 from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
 from couchdiscover.output.listing import counted, join_names
 
@@ -89,8 +91,6 @@ class Mover(Planner[MoveStep]):
         super().__init__(session)
         self._goal = goal
         self._journal = journal
-        self._sizes = dict[ShardFile, int]()
-        self._seen_moves = set[MapRevision]()
         self._moves_seen_at = session.runtime.clock.now()
 
     def announce(self, nodes: str, statefulset: str) -> str:
@@ -114,14 +114,14 @@ class Mover(Planner[MoveStep]):
         ):
             return verdict
         cordoned, emptied = leaving = find_leaving(observation, self._goal)
-        self._sizes = read_sizes(readers, self._sizes)
+        sizes = self._journal.sizes
+        read_sizes(readers, sizes, self.session.progress)
         # This comes first, so that nothing is written if too few nodes would remain.
-        moves = needed_moves(
-            observation, self._goal, self._sizes, emptied, self._journal.kept, cordoned
-        )
+        moves = needed_moves(observation, self._goal, sizes, emptied, self._journal.kept, cordoned)
         sources = find_sources(observation) & cordoned
         to_restart = sources - find_restarted(readers, sources)
         begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
+        self._show_begun_moves(observation)
         cordon = cordon_nodes(observation, cordoned)
         return (
             (None if any(cordon) else refuse_other_drain(observation, emptied, sources))
@@ -143,7 +143,7 @@ class Mover(Planner[MoveStep]):
         editor = editor_of(observation)
         steps = [
             DeleteAgain(observation.pods[editor], shard_map.database, shard_map.revision)
-            for shard_map in find_undeleted(readers.of_node(editor), self._journal)
+            for shard_map in find_undeleted(readers, self._journal)
         ]
         return Apply(steps) if steps else None
 
@@ -152,14 +152,24 @@ class Mover(Planner[MoveStep]):
         could have named a new copy right before this observation. An edit that failed has changed
         no revision, so it starts no new wait, and causes no second restart."""
         now = self.session.runtime.clock.now()
-        maps = observation.maps.values()
-        moving = {MapRevision.of(shard_map) for shard_map in maps if shard_map.moving is not None}
-        if moving - self._seen_moves:
+        journal, maps = self._journal, observation.maps
+        moving = {
+            database: MapRevision.of(maps[database])
+            for database in maps.where(lambda layout: layout.moving is not None)
+        }
+        if not moving.items() <= journal.seen_moves.items():
             self._moves_seen_at = now
-        if moving != self._seen_moves:
-            self._journal.maps_changed_at = now
-        self._seen_moves = moving
+        if moving != journal.seen_moves:
+            journal.maps_changed_at = now
+        journal.seen_moves = moving
         return now - self._moves_seen_at
+
+    def _show_begun_moves(self, observation: Observation) -> None:
+        """Shows what is left while the run waits for old requests and restarts."""
+        journal = self._journal
+        if journal.seen_moves and not observation.policy.dry_run:
+            sizes = moving_sizes(observation, journal.sizes, journal.seen_moves)
+            self.session.progress.show(nothing_done("Finishing", sizes))
 
     def _seconds_since_change(self) -> float:
         """Returns how long no run has changed any shard map."""
@@ -172,7 +182,7 @@ class Mover(Planner[MoveStep]):
         """Deletes unused files, or else begins moves, or else waits for the last old requests."""
         observation = readers.observation
         departures = read_departures(readers, {copy.node for copy in old_copies(observation)})
-        stage = delete_files(observation, self._goal, self._journal, departures, self._sizes)
+        stage = delete_files(observation, self._goal, self._journal, departures)
         if stage := stage or copy_shards(observation, moves):
             return stage
         is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
@@ -190,11 +200,11 @@ class Mover(Planner[MoveStep]):
             pods = [node.pod for node in observation.nodes if node.name not in leaving.cordoned]
             return Done(f"These pods get new databases: {join_names(pods)}.")
         if isinstance(self._goal, Rebalance):
-            return Done(describe_balance(observation, self._sizes, leaving.cordoned))
+            return Done(describe_balance(observation, journal.sizes, leaving.cordoned))
         if refused := refuse_immovable(observation, emptied):
             return refused
-        copies = {copy for copy in old_copies(observation) if copy.node in emptied}
-        unsaved = find_late_writes(readers, journal, copies)
+        copies = CopySet(copy for copy in old_copies(observation) if copy.node in emptied)
+        unsaved = find_late_writes(readers, journal, copies, self.session.progress)
         return (
             next_stage([save_late_writes(observation, journal, unsaved)], problems)
             or refuse_unknown_file(observation, find_unknown_file(readers, journal, emptied))

@@ -1,13 +1,13 @@
 """What one ``rebalance`` or ``drain`` reads and remembers. The next run is safe without it."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec import Struct, field
 
 from couchdiscover.cluster.copies import Counts
-from couchdiscover.couch.answers import Document
-from couchdiscover.couch.shards import Copy, ShardMap, Transfer
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer
 from couchdiscover.move.steps import CopyLateWrites
 
 
@@ -19,7 +19,8 @@ class SourceState(Struct, frozen=True):
     update_seq: int
     is_tiny: bool
     """Whether couchdiscover can copy the file itself, which is faster than CouchDB's push."""
-    local_documents: Mapping[str, Document]
+    local_documents: bytes
+    """A hash of its local documents, which can be large."""
 
 
 class TransferState(Struct, frozen=True):
@@ -51,14 +52,31 @@ class MapRevision(NamedTuple):
         return cls(shard_map.database, shard_map.suffix, shard_map.revision)
 
 
+class Amount(Struct, frozen=True):
+    """A number of databases, and the bytes of their copies that are moved."""
+
+    databases: int = 0
+    size: int = 0
+
+    def __add__(self, other: "Amount") -> "Amount":
+        return Amount(self.databases + other.databases, self.size + other.size)
+
+
 class Journal(Struct):
-    """The applier writes it, and the planner reads it."""
+    """The applier writes what it has done, and the planner what it has read."""
 
     maps_changed_at: float
     """When this run has last changed a shard map, or could have, on the program's clock."""
     replaced_maps: set[MapRevision] = field(default_factory=set)
     """The revisions that this run has edited."""
-    filled: set[Copy] = field(default_factory=set)
+    deletions_checked: dict[str, int] = field(default_factory=dict)
+    """By the UUID of a node's ``_dbs``, the sequence up to which no deletion has lost against an
+    edit of this run."""
+    seen_moves: dict[str, MapRevision] = field(default_factory=dict)
+    """The shard maps with moves in the last observation, unless this run has finished them."""
+    sizes: dict[ShardFile, int] = field(default_factory=dict)
+    """The bytes of each range."""
+    filled: CopySet = field(default_factory=CopySet)
     """The new copies that this run has begun to fill."""
     never_named: set[Copy] = field(default_factory=set)
     """Those of them that had no file before, and that this run has not tried to name."""
@@ -69,4 +87,12 @@ class Journal(Struct):
     kept: set[Copy] = field(default_factory=set)
     """Old files with documents that other copies lack. They stay, and block new copies there."""
     late_writes_copied: set[CopyLateWrites] = field(default_factory=set)
-    bytes_copied: int = 0
+    named: Amount = Amount()
+    """What this run has copied and named."""
+
+    def note_finished(self, databases: Iterable[str], now: float) -> None:
+        """Notes that all nodes use the shard maps without the old copies. The wait for old requests
+        begins now, and not with the next observation."""
+        for database in databases:
+            self.seen_moves.pop(database, None)
+        self.maps_changed_at = now

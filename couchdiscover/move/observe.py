@@ -1,16 +1,26 @@
 """Reads what only a move must know. Its functions raise CouchFailure."""
 
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from hashlib import sha256
 
-from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.comparison import Comparison
+from msgspec import json
+
+from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
+from couchdiscover.cluster.comparison import REVISIONS, Comparison
 from couchdiscover.cluster.copies import Reading, Seqs
-from couchdiscover.couch.answers import shard_map_of
-from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.answers import Revisions, shard_map_of
+from couchdiscover.couch.file_sets import CopySet, FileSet
+from couchdiscover.couch.reader import PAGE, NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
 from couchdiscover.move.journal import Departure, Journal, MapRevision, SourceState, TransferState
 from couchdiscover.move.phases import editor_of
+from couchdiscover.move.progress import DATABASES, in_batches
+from couchdiscover.net.workers import batches_of
+from couchdiscover.output.progress import Progress, ProgressDisplay
+
+DBS = ShardFile("_dbs", "", "")
+"""A node's own file with the shard maps."""
 
 SMALL_BYTES = 1_000_000
 """The size of a shard copy below which the size of one range tells that of the others."""
@@ -41,43 +51,79 @@ def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Depar
 
 def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
     """Returns those of these nodes that any run has restarted for their present moves."""
+    maps = readers.observation.maps
 
     def has_restarted(reader: NodeReader, name: str) -> bool:
         note = reader.restart_note()
-        moving = {
-            database: shard_map.revision
-            for database, shard_map in readers.observation.maps.items()
-            if any(copy.source == name for copy in (shard_map.moving or {}).values())
-        }
-        if note is None or reader.map_revisions_until(moving, note.seq) != moving:
+        if note is None:
             return False
+        moving = maps.where(
+            lambda layout: any(copy.source == name for copy in (layout.moving or {}).values())
+        )
+        for databases in batches_of(moving, PAGE):
+            revisions = {database: maps[database].revision for database in databases}
+            if reader.map_revisions_until(databases, note.seq) != revisions:
+                return False
         uptime = reader.uptime()
         return reader.server_time - uptime >= note.time - 1  # all three are rounded down
 
-    answers = readers.ask(names, lambda name: name, has_restarted).complete()
+    seconds = SECONDS_A_REQUEST * (1 + len(maps) // PAGE)
+    answers = readers.ask(names, lambda name: name, has_restarted, seconds).complete()
     return frozenset(name for name in answers if answers[name])
 
 
-def read_sizes(readers: Readers, known: Mapping[ShardFile, int]) -> dict[ShardFile, int]:
-    """Returns the bytes of each range that available nodes have. It asks only for unknown ones."""
+def read_sizes(readers: Readers, sizes: dict[ShardFile, int], display: ProgressDisplay) -> None:
+    """Adds to ``sizes`` the bytes of each range that available nodes have, unless it is known."""
     observation = readers.observation
-    owners = dict[ShardFile, list[str]]()
-    for name in sorted(observation.names):
-        for file in observation.named.get(name, ()):
-            owners.setdefault(file, []).append(name)
+    files = FileSet().union(*map(observation.named_on, observation.names))
+    unknown = FileSet(file for file in files if file not in sizes)
+    databases = unknown.databases
+    progress = Progress("Measuring", 0, len(databases), "databases")
+    for some in batches_of(databases, DATABASES):
+        if len(databases) > DATABASES:
+            display.show(progress)
+        sizes |= _read_sizes(readers, [unknown.of_database(database) for database in some])
+        progress = progress.advanced(len(some))
+    if len(databases) > DATABASES:
+        display.finish(progress)
+
+
+def _read_sizes(readers: Readers, databases: Sequence[Sequence[ShardFile]]) -> dict[ShardFile, int]:
+    """Returns the bytes of these files of some databases."""
+    observation = readers.observation
+
+    def any_copy(file: ShardFile) -> Copy:
+        """Any node with the file can answer. The hash gives all nodes the same amount of work."""
+        owners = observation.maps[file.database].by_range[file.range]
+        available = sorted(observation.names.intersection(owners))
+        return Copy(available[hash(file) % len(available)], file)
 
     def ask(files: Iterable[ShardFile]) -> dict[ShardFile, int]:
-        # Any node with the file can answer. The hash gives all nodes the same amount of work.
-        copies = [Copy(owners[file][hash(file) % len(owners[file])], file) for file in files]
-        infos = readers.ask_copies(copies, NodeReader.file_info).complete()
+        infos = readers.ask_copies(map(any_copy, files), NodeReader.file_info).complete()
         return {copy.file: info.size for copy, info in infos.items()}
 
-    samples = {file.database: file for file in owners}
-    sizes = {**known, **ask(file for file in samples.values() if file not in known)}
-    for file in owners:
-        if (size := sizes[samples[file.database]]) < SMALL_BYTES:
-            sizes.setdefault(file, size)
-    return sizes | ask(file for file in owners if file not in sizes)
+    sizes = ask(files[-1] for files in databases)
+    for files in databases:
+        if (size := sizes[files[-1]]) < SMALL_BYTES:
+            sizes |= dict.fromkeys(files, size)
+    return sizes | ask(file for files in databases for file in files if file not in sizes)
+
+
+def read_states(readers: Readers, transfers: Collection[Transfer]) -> dict[Transfer, TransferState]:
+    """Returns the present state of each transfer."""
+    copies = {transfer.source for transfer in transfers}
+    return _states(readers, transfers, readers.ask_copies(copies, _read_source).complete())
+
+
+def _states(
+    readers: Readers, transfers: Iterable[Transfer], sources: Mapping[Copy, SourceState]
+) -> dict[Transfer, TransferState]:
+    volumes = {node.name: node.uuid for node in readers.observation.nodes}
+    return {
+        transfer: TransferState(sources[transfer.source], volumes.get(transfer.target.node))
+        for transfer in transfers
+        if transfer.source in sources
+    }
 
 
 def find_changed(
@@ -85,17 +131,9 @@ def find_changed(
 ) -> dict[Transfer, TransferState]:
     """Returns the transfers whose state is not the one in the journal, each with the present one.
     The targets of the other ones still have everything."""
-    volumes = {node.name: node.uuid for node in readers.observation.nodes}
-    sources = readers.ask_copies(
-        {transfer.source for transfer in transfers}, _read_source
-    ).complete()
-    states = {
-        transfer: TransferState(sources[transfer.source], volumes.get(transfer.target.node))
-        for transfer in transfers
-    }
     return {
         transfer: state
-        for transfer, state in states.items()
+        for transfer, state in read_states(readers, transfers).items()
         if state != journal.copied.get(transfer)
     }
 
@@ -104,9 +142,8 @@ def _read_source(reader: NodeReader, file: ShardFile) -> SourceState:
     info = reader.file_info(file)
     needs_couchdb = info.purge_seq or info.props  # only its push brings purges and partitioning
     is_tiny = info.documents + info.deleted <= FEW and info.size < TINY_BYTES and not needs_couchdb
-    return SourceState(
-        info.uuid, Reading(info).counts, info.update_seq, is_tiny, reader.local_documents(file)
-    )
+    local = sha256(json.encode(reader.local_documents(file), order="sorted")).digest()
+    return SourceState(info.uuid, Reading(info).counts, info.update_seq, is_tiny, local)
 
 
 def find_unsaved(readers: Readers, old_copies: Iterable[Copy]) -> Seqs:
@@ -121,28 +158,61 @@ def find_unsaved(readers: Readers, old_copies: Iterable[Copy]) -> Seqs:
     return Comparison().compare(readers, transfers, all_pages=True)
 
 
-def find_late_writes(readers: Readers, journal: Journal, old_copies: Collection[Copy]) -> Seqs:
-    """Does the same, without files that are unchanged since this run has copied them."""
-    copied = {transfer for transfer in journal.copied if transfer.source in old_copies}
-    unchanged = {
-        transfer.source for transfer in copied - find_changed(readers, journal, copied).keys()
-    }
-    return find_unsaved(readers, [copy for copy in old_copies if copy not in unchanged])
+def find_unchanged_files(
+    readers: Readers, journal: Journal, old_copies: Collection[Copy], display: ProgressDisplay
+) -> CopySet:
+    """Returns those old files that are certainly unchanged since this run has copied them."""
+    copied = (transfer for transfer in journal.copied if transfer.source in old_copies)
+    unchanged = CopySet()
+    for transfers in in_batches(display, "Verifying", copied, _file_of, journal.sizes):
+        sources = readers.ask_copies((transfer.source for transfer in transfers), _read_source)
+        for transfer, state in _states(readers, transfers, sources.values).items():
+            if state == journal.copied[transfer]:
+                unchanged.add(transfer.source)
+    return unchanged
 
 
-def find_undeleted(editor: NodeReader, journal: Journal) -> list[ShardMap]:
+def _file_of(item: Copy | Transfer) -> ShardFile:
+    return item.file
+
+
+def find_late_writes(
+    readers: Readers, journal: Journal, old_copies: CopySet, display: ProgressDisplay
+) -> Seqs:
+    """Like ``find_unsaved``, without files that are unchanged since this run has copied them."""
+    others = old_copies - find_unchanged_files(readers, journal, old_copies, display)
+    unsaved = Seqs()
+    for copies in in_batches(display, "Comparing old files", others, _file_of, journal.sizes):
+        unsaved |= find_unsaved(readers, copies)
+    return unsaved
+
+
+def find_undeleted(readers: Readers, journal: Journal) -> list[ShardMap]:
     """Returns databases that a client has deleted while this run changed their shard maps.
 
     CouchDB keeps a changed document if it was deleted on another node at the same moment. Then a
-    deletion has replaced a revision that this run has replaced, too.
+    deletion has replaced a revision that this run has replaced, too. Only maps that have changed
+    since the last search without a result are read.
     """
     if not journal.replaced_maps:
         return []
-    leaves = editor.map_revisions({replaced.database for replaced in journal.replaced_maps})
+    name = editor_of(readers.observation)
+    editor = readers.of_node(name)
+    volume = next(node.uuid for node in readers.observation.nodes if node.name == name)
+    while True:
+        page = editor.file_revisions(DBS, journal.deletions_checked.get(volume, 0), REVISIONS)
+        if undeleted := _undeleted_among(editor, journal, page.revisions):
+            return undeleted
+        journal.deletions_checked[volume] = page.last_seq
+        if len(page.revisions) < REVISIONS:
+            return []
+
+
+def _undeleted_among(editor: NodeReader, journal: Journal, leaves: Revisions) -> list[ShardMap]:
     undeleted = []
     for database in (database for database, revisions in leaves.items() if len(revisions) > 1):
         for shard_map in map(shard_map_of, editor.map_documents([database]).values()):
-            for other in leaves[database] - {shard_map.revision}:
+            for other in {*leaves[database]} - {shard_map.revision}:
                 deleted = editor.deleted_revision(database, other)
                 if (
                     deleted

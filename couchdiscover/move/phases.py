@@ -10,7 +10,7 @@ each run measures the wait itself, from the moment at which it has first seen th
 """
 
 import math
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from enum import IntEnum, auto
 
 from msgspec import Struct
@@ -18,10 +18,11 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copies import CopyState
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardMap
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
 from couchdiscover.engine.verdicts import Remaining, Stage, Unit, Wait
 from couchdiscover.move.internals import MapChange
-from couchdiscover.move.steps import FinishMoves, MoveStep, RestartNode
+from couchdiscover.move.steps import CopyShard, FinishMoves, MoveStep, RestartNode
 
 REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
@@ -100,6 +101,29 @@ def continue_moves(
     )
     if databases:
         yield Stage([FinishMoves(observation.pods[editor_of(observation)], tuple(databases))])
+
+
+def next_round(steps: Sequence[CopyShard], leaving: NodeNames) -> list[CopyShard]:
+    """Returns the steps that can begin together: one for each range.
+
+    A node that is ``leaving`` gives up all of its copies in the same round, or waits for a later
+    one. So it is restarted only once.
+    """
+    by_source = dict[str, list[CopyShard]]()
+    for step in steps:
+        if step.move.source in leaving and step.move.removes_source:
+            by_source.setdefault(step.move.source, []).append(step)
+    taken, postponed = FileSet(), set[str]()
+    for source, own in sorted(by_source.items()):
+        if any(step.move.file in taken for step in own):
+            postponed.add(source)
+        else:
+            taken.update(step.move.file for step in own)
+    first = dict[ShardFile, CopyShard]()
+    for step in steps:
+        if step.move.source not in postponed:
+            first.setdefault(step.move.file, step)
+    return [*first.values()]
 
 
 def find_sources(observation: Observation) -> NodeNames:

@@ -53,29 +53,34 @@ class _Rank(NamedTuple):
     uneven: float
 
 
+class _Moves(Struct, frozen=True):
+    """The moves of one range, and those of the ranges before it. Placements share them."""
+
+    last: tuple[Move, ...]
+    earlier: "_Moves | None"
+
+
 class _Placement(Struct, frozen=True):
     """A possible result for the ranges so far.
 
     ``loads`` are the bytes on each node that stays, ``moved`` the bytes that were moved, and
-    ``uneven`` those that are too much or too little on some nodes. ``moves`` are those of the last
-    range that has any, and ``previous`` is the placement before them.
+    ``uneven`` those that are too much or too little on some nodes.
     """
 
     loads: Mapping[str, int]
     moved: int
     uneven: float
-    moves: tuple[Move, ...] = ()
-    previous: "_Placement | None" = None
+    moves: _Moves | None = None
 
     @property
     def rank(self) -> _Rank:
         return _Rank(self.moved + WORTH * self.uneven, self.uneven)
 
     def all_moves(self) -> list[Move]:
-        moves, placement = list[Move](), self
-        while placement.previous is not None:
-            moves += reversed(placement.moves)
-            placement = placement.previous
+        moves, link = list[Move](), self.moves
+        while link is not None:
+            moves += reversed(link.last)
+            link = link.earlier
         return moves[::-1]
 
 
@@ -94,11 +99,13 @@ def needed_moves(
     node = observation.nodes[0]
     # Without a placement, CouchDB ignores the zones, too. With one, it ignores `[cluster] n`.
     return plan_moves(
-        [
-            replace(shard_map, by_range=without_old_copies(shard_map).by_range)
+        (
+            shard_map
+            if shard_map.moving is None
+            else replace(shard_map, by_range=without_old_copies(shard_map).by_range)
             for database, shard_map in observation.maps.items()
             if database not in immovable_databases(observation)
-        ],
+        ),
         sizes,
         observation.names,
         leaving,
@@ -219,7 +226,7 @@ def _apply(placement: _Placement, moves: tuple[Move, ...], bounds: _Bounds) -> _
         loads[move.target] += move.size
         if move.removes_source and move.source in loads:
             loads[move.source] -= move.size
-    return _Placement(loads, moved, _uneven(loads, bounds), moves, placement)
+    return _Placement(loads, moved, _uneven(loads, bounds), _Moves(moves, placement.moves))
 
 
 def _choices(

@@ -5,7 +5,7 @@ nodes between them. ``phases.py`` decides how moves continue once they have begu
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import dropwhile
+from itertools import chain, dropwhile
 from typing import NamedTuple, Never
 
 from couchdiscover.check.plan import refuse_loss, wait_for_fix, wait_for_run
@@ -14,6 +14,7 @@ from couchdiscover.cluster.finders import members_scaled_away, way_back, without
 from couchdiscover.cluster.nodes import have_equal_maps
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import FoundProblem, sentence
+from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
@@ -142,16 +143,17 @@ def refuse_other_drain(
     )
 
 
-def old_copies(observation: Observation) -> list[Copy]:
+def old_copies(observation: Observation) -> CopySet:
     """Returns files that no shard map names any more, or that were never filled completely,
     although their range exists."""
-    named = frozenset[ShardFile]().union(*observation.named.values())
-    return [
+    named = FileSet().union(*observation.named.values())
+    immovable = immovable_databases(observation)
+    return CopySet(
         Copy(node.name, file)
         for node in observation.nodes
-        for file in sorted(observation.unnamed[node.pod] & named)
-        if file.database not in immovable_databases(observation)
-    ]
+        for file in observation.unnamed[node.pod] & named
+        if file.database not in immovable
+    )
 
 
 def delete_files(
@@ -159,7 +161,6 @@ def delete_files(
     goal: Goal,
     journal: Journal,
     departures: Mapping[str, Departure],
-    sizes: Mapping[ShardFile, int],
 ) -> Stage[MoveStep]:
     """Deletes files that no request can use any more.
 
@@ -168,16 +169,20 @@ def delete_files(
     nodes that have restarted, unless ``_global_changes`` would report their database as deleted.
     """
     files = {node.name: node.files for node in observation.nodes}
-    unused = [
-        copy
-        for copy in sorted(journal.filled | journal.sources.keys())
-        if is_deleted(observation, copy.file) and copy.file in files.get(copy.node, ())
-    ]
+    unused = sorted(
+        {
+            copy
+            for copy in chain(journal.filled, journal.sources)
+            if is_deleted(observation, copy.file) and copy.file in files.get(copy.node, ())
+        }
+    )
     if isinstance(goal, Rebalance) and "_global_changes" not in observation.maps:
-        unused += [copy for copy in old_copies(observation) if departures[copy.node].has_restarted]
+        unused += sorted(
+            copy for copy in old_copies(observation) if departures[copy.node].has_restarted
+        )
     return Stage(
         [
-            DeleteFile(observation.pods[copy.node], copy, sizes.get(copy.file, 0))
+            DeleteFile(observation.pods[copy.node], copy, journal.sizes.get(copy.file, 0))
             for copy in unused
             if copy not in journal.kept
         ]

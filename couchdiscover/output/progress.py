@@ -1,11 +1,13 @@
 """Shows how far long work has come: a bar on a terminal, or lines with the same numbers."""
 
 import math
+import threading
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.output.listing import describe_size
 from couchdiscover.output.log import LOGGER, Output, terminal_output
@@ -13,28 +15,39 @@ from couchdiscover.output.log import LOGGER, Output, terminal_output
 if TYPE_CHECKING:
     import rich.progress
 
-LINE_SECONDS = 30.0
-"""Seconds between two lines about the same work."""
+LINE_SECONDS = 15.0
+"""Seconds after which the log repeats a line about the same work. That happens between requests and
+pauses, so the lines are at most 30 s apart."""
 
-BYTES = "bytes"
+
+class Bytes(Struct, frozen=True):
+    """How many bytes of some work are done."""
+
+    done: int
+    total: int
 
 
 class Progress(Struct, frozen=True):
-    """How much of some work is done. ``unit`` is ``BYTES``, or a noun in the plural."""
+    """How much of some work is done. ``unit`` is a noun in the plural. ``size`` is the same in
+    bytes, None if they are not known."""
 
     title: str
     done: int
     total: int
     unit: str
+    size: Bytes | None = None
+
+    def advanced(self, count: int, size: int = 0) -> "Progress":
+        """Returns the progress after so many more units, with so many bytes."""
+        bytes_ = self.size and Bytes(self.size.done + size, self.size.total)
+        return replace(self, done=self.done + count, size=bytes_)
 
     def __str__(self) -> str:
-        numbers = self.done, self.total, self.total - self.done
-        if self.unit == BYTES:
-            done, total, left = map(describe_size, numbers)
-        else:
-            done, total, left = (f"{number:,}" for number in numbers)
-            total = f"{total} {self.unit}"
-        return f"{self.title}: {done} of {total} done, {left} left"
+        done, left = f"{self.done:,} of {self.total:,} {self.unit}", f"{self.total - self.done:,}"
+        if (size := self.size) is not None:
+            done += f" ({describe_size(size.done)} of {describe_size(size.total)})"
+            left += f" ({describe_size(size.total - size.done)})"
+        return f"{self.title}: {done} done, {left} left"
 
 
 class ProgressDisplay:
@@ -42,22 +55,35 @@ class ProgressDisplay:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._logged_title = ""
-        self._logged_at = -math.inf
+        self._repeated: Progress | None = None
+        self._logged_at = dict[str, float]()
+        self._mutex = threading.Lock()
         self._bar: rich.progress.Progress | None = None
 
-    def show(self, progress: Progress) -> None:
-        """Updates the bar, or logs a line if the work is new or a line is due."""
+    def show(self, progress: Progress, *, repeats: bool = True) -> None:
+        """Updates the bar, or logs a line if the work is new or a line is due. With ``repeats``,
+        the log says it again until other work is shown, or until ``close``."""
         output = terminal_output()
         if output is not None:
             bar = self._bar = self._bar or _start_bar(output)
             (task,) = bar.task_ids
-            bar.update(
-                task, description=str(progress), completed=progress.done, total=progress.total
-            )
-        elif progress.title != self._logged_title or self._now() - self._logged_at >= LINE_SECONDS:
-            self._logged_title, self._logged_at = progress.title, self._now()
-            LOGGER.info(str(progress))
+            amount = progress.size or progress
+            bar.update(task, description=str(progress), completed=amount.done, total=amount.total)
+            return
+        if repeats:
+            self._repeated = progress
+        self._log_if_due(progress)
+
+    def repeat(self) -> None:
+        """Logs the last progress again if a line is due. Any thread may call it."""
+        if (progress := self._repeated) is not None:
+            self._log_if_due(progress)
+
+    def _log_if_due(self, progress: Progress) -> None:
+        with self._mutex:
+            if self._now() - self._logged_at.get(progress.title, -math.inf) >= LINE_SECONDS:
+                self._logged_at[progress.title] = self._now()
+                LOGGER.info(str(progress))
 
     def finish(self, progress: Progress) -> None:
         """Removes the bar, and logs the final numbers."""
@@ -66,7 +92,7 @@ class ProgressDisplay:
 
     def close(self) -> None:
         """Removes the bar. The next ``show`` begins again."""
-        self._logged_title = ""
+        self._repeated, self._logged_at = None, {}
         if self._bar is not None:
             self._bar.stop()
             self._bar = None

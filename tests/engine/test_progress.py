@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from couchdiscover.output import log
-from couchdiscover.output.progress import BYTES, Progress, ProgressDisplay
+from couchdiscover.output.progress import Bytes, Progress, ProgressDisplay
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
@@ -29,16 +29,17 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
     seconds = 0.0
     display = ProgressDisplay(lambda: seconds)
     for seconds in range(61):
-        display.show(Progress("Copying", int(seconds * 1e6), 80_000_000, BYTES))
+        size = Bytes(int(seconds * 1e6), 80_000_000)
+        display.show(Progress("Copying", int(seconds), 80, "databases", size))
     log.LOGGER.info("A line [with] brackets")
     display.close()
     text = output.getvalue()
-    assert "Copying: 60.0 MB of 80.0 MB done, 20.0 MB left" in text
+    assert "Copying: 60 of 80 databases (60.0 MB of 80.0 MB) done, 20 (20.0 MB) left" in text
     assert "A line [with] brackets" in text
     if stream is Terminal:
         assert "━" in text
     else:
-        assert text.count("Copying") == 3  # after 0, 30 and 60 s
+        assert text.count("Copying") == 5  # every 15 s
 
 
 @pytest.mark.proof

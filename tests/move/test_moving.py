@@ -86,7 +86,9 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
 
 def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
     ended = run(grown(make_sandbox), "rebalance")
-    first, *_, last = re.findall(r"Copying: (\d+) kB of (\d+) kB done, (\d+) kB left", ended.err)
+    first, *_, last = re.findall(
+        r"Copying: .*\((\d+) kB of (\d+) kB\) done, \d+ \((\d+) kB\) left", ended.err
+    )
     assert (first[0], last[2]) == ("0", "0")
     assert first[1] == first[2] == last[0] != "0"
 
@@ -667,5 +669,5 @@ def test_progress_is_shown_before_all_copies_are_filled(
     sandbox.scale(5)
     form_cluster(sandbox).pause_replication("couchdb-3")
     ended = run(sandbox, "rebalance", "--timeout=45s")
-    done, total = re.findall(r"Copying: (\d+) kB of (\d+) kB done", ended.err)[-1]
+    done, total = re.findall(r"Copying: .*\((\d+) kB of (\d+) kB\) done", ended.err)[-1]
     assert (ended.code, 0 < int(done) < int(total)) == (4, True)

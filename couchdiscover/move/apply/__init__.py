@@ -1,8 +1,8 @@
 """Sends the steps of ``rebalance`` and ``drain``.
 
-``copies.py`` fills and finishes new copies, with the help of ``pushes.py``, ``file_settings.py``
-and ``indexes.py``. ``maps.py`` edits shard maps, ``files.py`` deletes files, ``room.py`` notices
-full volumes, and ``workplace.py`` has what all of them need.
+``copies.py`` creates new copies, with the help of ``fills.py``, ``pushes.py``, ``file_settings.py``
+and ``indexes.py``. ``finish.py`` gives up the old ones. ``maps.py`` edits shard maps, ``files.py``
+deletes files, ``room.py`` notices full volumes, and ``workplace.py`` has what all of them need.
 """
 
 import contextlib
@@ -16,8 +16,9 @@ from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.engine.verdicts import Remaining, Unit
-from couchdiscover.move.apply.copies import create_copies, finish_moves
+from couchdiscover.move.apply.copies import create_copies
 from couchdiscover.move.apply.files import delete_unused, give_up_copies
+from couchdiscover.move.apply.finish import finish_moves
 from couchdiscover.move.apply.pushes import copy_documents
 from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
@@ -50,10 +51,9 @@ def apply_moves(
     deletions = [step for step in steps if isinstance(step, DeleteFile)]
     databases = {step.move.file.database for step in copies}
     databases |= {step.copy.file.database for step in deletions}
-    databases |= {name for name, shard_map in observation.maps.items() if shard_map.moving}
-    work = Workplace(
-        session.readers(observation), journal, lease, waiter, session.progress, databases
-    )
+    databases.update(observation.maps.where(lambda layout: layout.moving))
+    readers, watch = session.readers(observation), session.observer.copies
+    work = Workplace(readers, journal, lease, waiter, session.progress, watch, databases)
     work.renew_lease()
     try:
         if copies:

@@ -13,6 +13,7 @@ from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.observe import find_unsaved
 from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.plan import is_deleted
+from couchdiscover.move.progress import in_batches
 from couchdiscover.move.steps import DeleteFile
 from couchdiscover.output.listing import counted
 
@@ -26,6 +27,12 @@ LOOKS = 6
 def delete_unused(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
     """Deletes files that no request can use any more, and yields these steps. If a file could have
     documents of its own, it stays, and the journal says so."""
+    title, sizes = "Deleting old files", work.journal.sizes
+    for some in in_batches(work.display, title, steps, lambda step: step.copy.file, sizes):
+        yield from _delete_some(work, some)
+
+
+def _delete_some(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
     observation = work.observation
     orphans = {step.copy for step in steps if is_deleted(observation, step.copy.file)}
     moved = {step.copy for step in steps} - orphans
@@ -51,7 +58,6 @@ def give_up_copies(work: Workplace, full: VolumeFull) -> Iterator[DeleteFile]:
     """
     pod = work.observation.pods[full.node]
     begun = {copy for copy in work.journal.never_named if copy.node == full.node}
-    sizes = {transfer.target: size for transfer, size in work.sizes.items()}
     deleted = set[Copy]()
     may_delete = "_global_changes" not in work.observation.maps
     try:
@@ -62,7 +68,8 @@ def give_up_copies(work: Workplace, full: VolumeFull) -> Iterator[DeleteFile]:
         result = "Unfinished copies could still be there. "
     if begun and not may_delete:
         result = "Unfinished copies stay there, because `_global_changes` exists. "
-    yield from (DeleteFile(pod, copy, sizes.get(copy, 0)) for copy in sorted(deleted))
+    for copy in sorted(deleted):
+        yield DeleteFile(pod, copy, work.journal.sizes.get(copy.file, 0))
     raise Incomplete(
         f"The volume of {pod} is full: CouchDB reports `{full.code}`. {result}Enlarge the volume "
         "or make room, then run the command again."

@@ -45,7 +45,7 @@ def edit_maps_without_waiting(
 def _changed_documents(
     work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
-    for shard_map in find_undeleted(work.editor, work.journal):
+    for shard_map in find_undeleted(work.readers, work.journal):
         work.editor.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
     documents = list[Document]()

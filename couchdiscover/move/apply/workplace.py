@@ -5,10 +5,10 @@ import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.suspects import CopyWatch
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
@@ -33,15 +33,18 @@ class Workplace(Struct):
     lease: Lease
     waiter: Waiter
     display: ProgressDisplay
+    watch: CopyWatch
     databases: Collection[str]
     """The databases whose copies are moving, or whose files these steps copy or delete."""
-    progress: Progress | None = None
-    sizes: Mapping[Transfer, int] = {}
-    """The bytes of the new copies that are being filled."""
+    meanwhile: Callable[[], None] | None = None
+    """Is called every few seconds."""
     with_placeholders: Sequence[str] = ()
     """The databases whose shard maps could name a placeholder for a fill now."""
     is_full: bool = False
     """Whether a volume was found to be full. Then no shard map can be edited."""
+    _progress: Progress | None = None
+    _filling: Mapping[Transfer, int] = {}
+    _most_filled: int = 0
     _probes: Probes = {}
     _checked_at: float = -math.inf
     _probed_at: float = -math.inf
@@ -66,16 +69,25 @@ class Workplace(Struct):
         return NodeWriter(self.readers.of_node(name))
 
     def show(self, progress: Progress) -> None:
-        """Shows this from now on, also during waits."""
-        self.progress = progress
+        """Shows this from now on."""
+        self._progress = progress
         self.display.show(progress)
+
+    @contextlib.contextmanager
+    def filling(self, sizes: Mapping[Transfer, int]) -> Iterator[None]:
+        """Lets ``show_filled`` count these copies, each with its bytes."""
+        self._filling, self._most_filled = sizes, 0
+        try:
+            yield
+        finally:
+            self._filling = {}
 
     def show_filled(self, shares: Mapping[Transfer, float]) -> None:
         """Shows how far new copies are filled, each as a share from 0 to 1 of its changes."""
-        if self.progress is not None and self.sizes:
-            filled = sum(self.sizes[transfer] * share for transfer, share in shares.items())
-            done = max(self.progress.done, self.journal.bytes_copied + int(filled))
-            self.show(replace(self.progress, done=done))
+        if self._progress is not None and self._filling:
+            filled = sum(size * shares.get(transfer, 1) for transfer, size in self._filling.items())
+            self._most_filled = max(self._most_filled, int(filled))
+            self.display.show(self._progress.advanced(0, self._most_filled))
 
     def renew_lease(self) -> None:
         """Renews the lease if it is time. Raises CouchFailure if it is lost, or if CouchDB is
@@ -84,8 +96,8 @@ class Workplace(Struct):
             if splitting := self.editor.split_jobs().keys() & self.databases:
                 raise CouchFailure(f"CouchDB is splitting the shards of {min(splitting)}")
             self._checked_at = self.clock.now()
-            if self.progress is not None:
-                self.display.show(self.progress)
+            if self.meanwhile is not None:
+                self.meanwhile()
         self.lease.confirm_if_due()
 
     @contextlib.contextmanager

@@ -142,7 +142,9 @@ def _bulk_docs(request: Request, network: Network, node: Member, path: str) -> l
 
 def _replicate(file: File, document: Json) -> None:
     """Adds a revision, with its history, to a document."""
-    name, history = document["_id"], document["_revisions"]
+    number, _, digest = document["_rev"].partition("-")
+    without_history = {"start": int(number), "ids": [digest]}
+    name, history = document["_id"], document.get("_revisions", without_history)
     digest, *ancestors = history["ids"]
     body = {key: value for key, value in document.items() if not key.startswith("_")}
     deleted = document.get("_deleted", False)

@@ -70,6 +70,7 @@ def changes(file: File, query: Mapping[str, str]) -> Json:
                 for leaf in document.leaves[: None if query.get("style") == "all_docs" else 1]
             ],
             **({"deleted": True} if document.winner.deleted else {}),
+            **({"doc": document.json({})} if query.get("include_docs") == "true" else {}),
         }
         for seq, document in entries[: int(query.get("limit", len(entries)))]
     ]

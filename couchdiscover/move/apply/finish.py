@@ -1,0 +1,81 @@
+"""Takes old copies out of the shard maps, once the new copies have everything."""
+
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+
+from couchdiscover.couch.answers import shard_map_of
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shards import NewCopy, Transfer
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.move.apply.file_settings import equalize_settings
+from couchdiscover.move.apply.maps import edit_maps
+from couchdiscover.move.apply.pushes import push_to_named
+from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.observe import find_changed, find_unchanged_files
+from couchdiscover.move.phases import without_old_copies
+from couchdiscover.move.progress import moving_sizes, show_batches
+
+PURGE_LIMIT = 1000
+"""The purges that a new copy remembers: CouchDB's default for ``_purged_infos_limit``."""
+
+TELLING_SECONDS = 0.2
+"""Seconds in which all nodes have told each other of a change."""
+
+
+def complete_named_copies(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Gives copies that the shard maps name what their sources got since they were last equal."""
+    changed = find_changed(work.readers, work.journal, transfers)
+    push_to_named(work, changed)
+    equalize_settings(work, changed)
+    work.journal.copied |= changed
+
+
+def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
+    """Finishes the moves of these databases. Then it reads the old files once more, which spares
+    the next observation a comparison of those that have not changed."""
+    sizes = moving_sizes(work.observation, work.journal.sizes, databases)
+    old_copies = CopySet()
+    for batch in show_batches(work.display, "Finishing", sizes):
+        notes = _read_named_copies(work, batch)
+        with work.watching({transfer.target.node: None for transfer in notes}):
+            _finish(work, batch, notes)
+        old_copies.update(transfer.source for transfer in notes if notes[transfer].removes_source)
+    work.watch.note_shared(
+        find_unchanged_files(work.readers, work.journal, old_copies, work.display)
+    )
+
+
+def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
+    complete_named_copies(work, notes)
+    sources = {
+        note.source for note in notes.values() if note.removes_source
+    } & work.observation.names
+
+    def put_move_notes() -> None:
+        work.readers.ask_nodes(
+            sources, lambda reader: NodeWriter(reader).put_move_note()
+        ).complete()
+
+    put_move_notes()  # if the edit is interrupted, an older note would allow deleting the old files
+    edit_maps(work, databases, partial(without_old_copies, dead_names=work.observation.dead_names))
+    work.journal.note_finished(databases, work.clock.now())
+    work.clock.sleep(TELLING_SECONDS)
+    put_move_notes()
+    for transfer, note in notes.items():
+        if note.purge_limit != PURGE_LIMIT:
+            work.editor.set_purge_limit(transfer.file.database, note.purge_limit)
+
+
+def _read_named_copies(work: Workplace, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
+    """Returns the new copies that the shard maps name now, each with a source and its note."""
+    running, notes = work.observation.names, dict[Transfer, NewCopy]()
+    for shard_map in map(shard_map_of, work.editor.map_documents(databases).values()):
+        for range_, note in (shard_map.moving or {}).items():
+            owners = running.intersection(shard_map.by_range.get(range_, ()))
+            if note.target not in owners:
+                continue  # somebody has edited the map since, or the new copy is gone
+            # If the source is gone, the new copy needs what the other copies have.
+            sources = {note.source} if note.source in running else owners - {note.target}
+            for source in sources:
+                notes[Transfer.of(shard_map.file(range_), source, note.target)] = note
+    return notes

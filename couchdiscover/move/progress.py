@@ -1,0 +1,69 @@
+"""Divides the work of a move into batches of databases, and says how far it has come."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TypeVar
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.shards import ShardFile
+from couchdiscover.net.workers import batches_of
+from couchdiscover.output.progress import Bytes, Progress, ProgressDisplay
+
+DATABASES = 100
+"""Databases whose copies are read, filled, named or finished at once."""
+
+Item = TypeVar("Item")
+
+
+def group_by_database(
+    items: Iterable[Item], file_of: Callable[[Item], ShardFile]
+) -> dict[str, list[Item]]:
+    """Returns the items by the database of their files, in the order in which they come."""
+    groups = dict[str, list[Item]]()
+    for item in items:
+        groups.setdefault(file_of(item).database, []).append(item)
+    return groups
+
+
+def moving_sizes(
+    observation: Observation, sizes: Mapping[ShardFile, int], databases: Iterable[str]
+) -> dict[str, int]:
+    """Returns the bytes of the copies that are moving, for each of these databases."""
+    maps = (observation.maps[database] for database in databases)
+    return {
+        shard_map.database: sum(
+            sizes.get(shard_map.file(range_), 0) for range_ in shard_map.moving or ()
+        )
+        for shard_map in maps
+    }
+
+
+def nothing_done(title: str, sizes: Mapping[str, int]) -> Progress:
+    """Returns the progress of work that has not begun. ``sizes`` has the bytes by database."""
+    return Progress(title, 0, len(sizes), "databases", Bytes(0, sum(sizes.values())))
+
+
+def show_batches(
+    display: ProgressDisplay, title: str, sizes: Mapping[str, int]
+) -> Iterator[list[str]]:
+    """Yields the databases of ``sizes`` in batches, and shows how many are done."""
+    progress = nothing_done(title, sizes)
+    for batch in batches_of(sizes, DATABASES):
+        display.show(progress)
+        yield batch
+        progress = progress.advanced(len(batch), sum(sizes[database] for database in batch))
+    if sizes:
+        display.show(progress)
+
+
+def in_batches(
+    display: ProgressDisplay,
+    title: str,
+    items: Iterable[Item],
+    file_of: Callable[[Item], ShardFile],
+    sizes: Mapping[ShardFile, int],
+) -> Iterator[list[Item]]:
+    """Does the same with items that each concern a file. ``sizes`` has the bytes of the files."""
+    groups = group_by_database(items, file_of)
+    totals = {name: sum(sizes.get(file_of(item), 0) for item in groups[name]) for name in groups}
+    for databases in show_batches(display, title, totals):
+        yield [item for database in databases for item in groups.pop(database)]

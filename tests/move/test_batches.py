@@ -1,0 +1,147 @@
+"""Moves work in batches whose waits overlap. No wait gets shorter, and the log is never silent."""
+
+from collections import Counter
+from itertools import pairwise
+
+import pytest
+
+from couchdiscover.move.internals import INDEX_SECONDS
+from couchdiscover.move.phases import REQUEST_SECONDS
+from couchdiscover.output.log import LOGGER
+from couchdiscover.sandbox.http import Request, Response
+from tests.support.nodes import Make, ask, has_equal_copies, intercept, put, send_request
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+pytestmark = pytest.mark.proof
+
+NAMES = [f"db{number}" for number in range(4)]
+DRAIN = ("drain", "--replicas=3")
+
+
+@pytest.fixture(autouse=True)
+def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("progress", "observe", "apply.copies"):
+        monkeypatch.setattr(f"couchdiscover.move.{module}.DATABASES", 2)
+
+
+def indexed(make: Make, nodes: int = 4) -> Sandbox:
+    """A cluster with databases that each have an index."""
+    sandbox = form_cluster(make(nodes))
+    for name in NAMES:
+        put(sandbox, "couchdb-0", f"/{name}?q=2")
+        put(sandbox, "couchdb-0", f"/{name}/_design/app", {"views": {"all": {"map": "..."}}})
+    return sandbox
+
+
+class Timeline:
+    """When each database was filled, named and finished, on the simulated clock."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.now = sandbox.network.now
+        self.filled, self.named, self.finished = (dict[str, float]() for _ in range(3))
+        self.restarts = Counter[str]()
+        intercept(sandbox, self.note)
+
+    def note(self, pod: str, request: Request) -> Response | None:
+        self.restarts[pod] += request.path.endswith("/_restart")
+        if request.path.endswith("/_dbs/_bulk_docs"):
+            for document in request.json()["docs"]:
+                times = self.named if "couchdiscover" in document else self.finished
+                times[document["_id"]] = self.now()
+        elif request.method == "PUT" and request.target.count("/") == 3:
+            self.filled |= {name: self.now() for name in NAMES if f"/{name}." in request.path}
+        return None
+
+
+def test_the_waits_overlap_and_stay_as_long(make_sandbox: Make) -> None:
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+    assert run(sandbox, *DRAIN).code == 0
+    for name in NAMES:
+        assert timeline.named[name] - timeline.filled[name] >= INDEX_SECONDS
+        assert timeline.finished[name] - max(timeline.named.values()) >= REQUEST_SECONDS
+    assert timeline.now() - max(timeline.finished.values()) >= REQUEST_SECONDS
+    assert max(timeline.filled.values()) < min(timeline.named[name] for name in NAMES)
+    assert +timeline.restarts == {"couchdb-3": 1}
+
+
+def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox: Make) -> None:
+    """It could have kept CouchDB from indexing the first batch."""
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+    task, ends_at = dict[str, object](), 0.0
+
+    def build(pod: str, request: Request) -> Response | None:
+        nonlocal ends_at
+        timeline.note(pod, request)
+        if len(timeline.filled) == len(NAMES) and not task:
+            file = request.path.removeprefix("/_node/_local/")
+            task.update(type="indexer", node=sandbox.nodes[pod].name, database=file, updated_on=9)
+            ends_at = timeline.now() + 30
+        if request.path == "/_active_tasks" and timeline.now() < ends_at:
+            return Response(200, [task])
+        return None
+
+    intercept(sandbox, build)
+    assert run(sandbox, *DRAIN).code == 0
+    assert min(timeline.named[name] for name in NAMES) - INDEX_SECONDS >= ends_at > 0
+
+
+def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Make) -> None:
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+    late = [f"late{number}" for number in range(8)]
+    written, lacking = list[str](), list[str]()
+
+    def write_and_look(pod: str, request: Request) -> None:
+        timeline.note(pod, request)
+        if request.path == "/_active_tasks" and len(timeline.filled) == len(NAMES) and not written:
+            written.extend(late)
+            for name in late:
+                put(sandbox, "couchdb-0", f"/db0/{name}", {})
+        if request.path.endswith("/_dbs/_bulk_docs") and b'"db0"' in request.body:
+            lacking.extend([] if has_equal_copies(sandbox, "db0") else [request.path])
+
+    intercept(sandbox, write_and_look)
+    assert (run(sandbox, *DRAIN).code, written, lacking) == (0, late, [])
+
+
+def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandbox: Make) -> None:
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+    deleted = list[str]()
+
+    def delete(pod: str, request: Request) -> None:
+        timeline.note(pod, request)
+        if request.path == "/_active_tasks" and len(timeline.filled) == len(NAMES) and not deleted:
+            deleted.append([*timeline.filled][-1])
+            ask(sandbox, "couchdb-0", f"/{deleted[0]}", "DELETE")
+
+    intercept(sandbox, delete)
+    ended = run(sandbox, *DRAIN)
+    assert (ended.code, +timeline.restarts) == (0, {"couchdb-3": 1}), ended.last_line
+    assert send_request(sandbox, "couchdb-1", f"/{deleted[0]}").status_code == 404
+
+
+def test_each_of_several_emptied_nodes_is_restarted_once(make_sandbox: Make) -> None:
+    timeline = Timeline(sandbox := indexed(make_sandbox, nodes=5))
+    assert run(sandbox, *DRAIN).code == 0
+    assert +timeline.restarts == {"couchdb-3": 1, "couchdb-4": 1}
+
+
+def test_the_log_says_every_30_seconds_what_is_left(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox, times = indexed(make_sandbox), list[float]()
+    log = LOGGER.info
+
+    def note(text: str) -> None:
+        if "B) done, " in text:
+            times.append(sandbox.network.now())
+        log(text)
+
+    def slow_down(_: str, request: Request) -> None:
+        if "/shards/" in request.path:
+            sandbox.network.sleep(1.0)
+
+    monkeypatch.setattr(LOGGER, "info", note)
+    intercept(sandbox, slow_down)
+    assert run(sandbox, *DRAIN).code == 0
+    assert max(later - first for first, later in pairwise([*times, sandbox.network.now()])) <= 30
