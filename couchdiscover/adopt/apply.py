@@ -106,7 +106,9 @@ class _Adopter(Struct, frozen=True):
             problems += failed.values()
             left -= len(databases) - len(failed)
             self.waiter.note(Remaining(left, Unit.SHARD_MAPS))
-            self.session.progress.show(Progress("Updating", total - left, total, "databases"))
+            self.session.progress.show(
+                Progress("Updating", total - left, total, "databases"), repeats=False
+            )
         if problems:
             raise CouchFailure(min(problems))
 
@@ -175,7 +177,7 @@ class _Adopter(Struct, frozen=True):
     def _show(self, title: str, done: int, total: int) -> None:
         """Shows the progress of work on many databases. A few need no line in the log."""
         if total > MAPS:
-            self.session.progress.show(Progress(title, done, total, "databases"))
+            self.session.progress.show(Progress(title, done, total, "databases"), repeats=False)
 
     def _read_copies(self, maps: Iterable[ShardMap]) -> _ReadCopies:
         """Reads all copies of databases on the available nodes, without older files that no shard

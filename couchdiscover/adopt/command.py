@@ -103,7 +103,9 @@ class Adoption(Planner[AdoptStep]):
         def report(database: str) -> None:
             databases.add(database)
             if total > SAMPLE:
-                self.session.progress.show(Progress("Reading", len(databases), total, "databases"))
+                self.session.progress.show(
+                    Progress("Reading", len(databases), total, "databases"), repeats=False
+                )
 
         return self.session.observer.copies.read_all(readers, report)
 

@@ -53,7 +53,7 @@ class Observer(Struct):
     """Observes the nodes again and again. What cannot have changed is not read twice."""
 
     pool: ReaderPool
-    copies: CopyWatch = field(default_factory=CopyWatch)
+    copies: CopyWatch
     _connector: Connector = field(default_factory=Connector)
     _logins: dict[str, Logins] = field(default_factory=dict)
     _unaware_since: dict[Unaware, float] = field(default_factory=dict)

@@ -22,6 +22,7 @@ from couchdiscover.cluster.volumes import lost_volumes
 from couchdiscover.couch.file_sets import CopySet, FileSet, file_of, partition
 from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, count_copies, overlap
 from couchdiscover.net.workers import batches
+from couchdiscover.output.progress import ProgressDisplay
 
 WATCHED = 250
 """The highest number of copies that one observation compares with their sources."""
@@ -75,6 +76,7 @@ class _Stalls(Struct):
 class CopyWatch(Struct):
     """What a run knows about copies that could be incomplete, from all its observations."""
 
+    display: ProgressDisplay
     _search: Search = field(default_factory=Search)
     _comparison: Comparison = field(default_factory=Comparison)
     _suspects: CopySet = field(default_factory=CopySet)
@@ -197,7 +199,9 @@ class CopyWatch(Struct):
     def _verify(self, readers: Readers, unnamed_sample: int | None) -> Copies:
         """Reads the unnamed files, and compares the suspects with their sources."""
         observation, comparison = readers.observation, self._comparison
-        self._unnamed = read_unnamed_files(readers, comparison, self._unnamed, unnamed_sample)
+        self._unnamed = read_unnamed_files(
+            readers, comparison, self._unnamed, unnamed_sample, self.display
+        )
         suspects = self._named_suspects(observation)
         watched = self._take_turn(observation, self._incomplete(observation, suspects))
         transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]

@@ -24,6 +24,7 @@ from couchdiscover.cluster.volumes import could_be_lost
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, count_copies
 from couchdiscover.net.workers import batches_of
+from couchdiscover.output.progress import Progress, ProgressDisplay
 
 AT_ONCE = 500
 """The number of files whose readings are in memory at once."""
@@ -39,7 +40,11 @@ class UnnamedFiles(Struct, frozen=True):
 
 
 def read_unnamed_files(
-    readers: Readers, comparison: Comparison, previous: UnnamedFiles, sample: int | None
+    readers: Readers,
+    comparison: Comparison,
+    previous: UnnamedFiles,
+    sample: int | None,
+    display: ProgressDisplay,
 ) -> UnnamedFiles:
     """Reads and judges the files that no shard map names: at most ``sample``, or all."""
     nodes = readers.observation.nodes
@@ -47,11 +52,19 @@ def read_unnamed_files(
     copies = (Copy(node.name, file) for node in nodes for file in candidates[node].in_order())
     chosen = spread_sample(copies, sum(map(len, candidates.values())), sample)
     unshared, doubtful, shared = dict[ShardFile, bool](), CopySet(), CopySet(previous.shared)
-    for batch in batches_of((copy for copy in chosen if copy not in previous.shared), AT_ONCE):
+    unread = CopySet(chosen) - shared
+    progress = Progress("Comparing", 0, len(unread), "old shard files")
+    is_long = len(unread) > AT_ONCE
+    for batch in batches_of(unread, AT_ONCE):
+        if is_long:
+            display.show(progress)
+        progress = progress.advanced(len(batch))
         found = _read_some(readers, comparison, batch)
         unshared |= found.unshared
         doubtful.update(found.doubtful)
         shared.update(found.shared)
+    if is_long:
+        display.finish(progress)
     return UnnamedFiles(unshared, doubtful, shared)
 
 

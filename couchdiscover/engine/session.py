@@ -10,7 +10,7 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.observe import Observer
-from couchdiscover.cluster.suspects import Depth
+from couchdiscover.cluster.suspects import CopyWatch, Depth
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.engine.connect import connect
@@ -108,7 +108,7 @@ class Session:
     @cached_property
     def observer(self) -> Observer:
         """Asks the nodes."""
-        return Observer(self._connect())
+        return Observer(self._connect(), CopyWatch(self.progress))
 
     def readers(self, observation: Observation) -> Readers:
         """Returns the readers of the nodes that have answered."""
