@@ -150,11 +150,12 @@ def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
 
 
 @contextmanager
-def _real_cluster(nodes: int, home: Path) -> Iterator[Sandbox]:
+def _real_cluster(nodes: int, home: Path, folder: Path = HERE) -> Iterator[Sandbox]:
+    """Forms a cluster with the version in ``folder``."""
     # With the default, hashing the password would dominate the time of each request.
     ini = {"chttpd_auth": {"iterations": "10"}}
     with Sandbox(nodes, real=home, password="benchmark", ini=ini) as sandbox:
-        measure(sandbox, ["run"])
+        measure(sandbox, ["run"], folder=folder)
         yield sandbox
 
 
@@ -193,7 +194,7 @@ def _change(databases: int, work: Work, folder: Path) -> Change:
             restarts.append(pod)
         return proceed()
 
-    with cluster_for(work, databases) as sandbox, _log_file() as log:
+    with cluster_for(work, databases, folder=folder) as sandbox, _log_file() as log:
         sandbox.intercept = intercept
         started = sandbox.network.now()
         usage = measure(sandbox, work.words, folder=folder, log=log)
@@ -274,7 +275,7 @@ def _slow_slowdown(drain: Drain) -> float:
 
 
 def _drain(databases: int, home: Path, has_index: bool, folder: Path) -> Drain:
-    with _real_cluster(4, home) as sandbox, _log_file() as log:
+    with _real_cluster(4, home, folder) as sandbox, _log_file() as log:
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(partial(_create, sandbox, has_index), range(databases)))
         wait_until(lambda: not ask(sandbox, sandbox.pods[0], "/_active_tasks"))

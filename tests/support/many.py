@@ -62,10 +62,18 @@ class Work(StrEnum):
 
 
 @contextmanager
-def cluster_for(work: Work, databases: int, documents: int = 0) -> Iterator[Sandbox]:
-    """Creates a simulated cluster that is ready for the work. Each database has ``documents``."""
+def cluster_for(
+    work: Work, databases: int, documents: int = 0, folder: Path = HERE
+) -> Iterator[Sandbox]:
+    """Creates a simulated cluster that is ready for the work. Each database has ``documents``.
+
+    The version in ``folder`` forms it: an older one does not know the files that this one leaves.
+    """
     with Sandbox(4 if work in (Work.DRAIN, Work.REBALANCE) else 3) as sandbox:
-        form_cluster(sandbox)
+        if folder == HERE:
+            form_cluster(sandbox)  # this needs no process
+        else:
+            measure(sandbox, ["run"], folder=folder)
         holders = sandbox.pods if work is Work.DRAIN else sandbox.pods[:3]
         with _without_collections():
             add_databases(sandbox, holders, databases, documents)
@@ -194,7 +202,7 @@ def main() -> None:
     options = parser.parse_args()
     work, log = options.work, sys.stderr if options.log else None
     for databases in options.databases:
-        with cluster_for(work, databases, options.documents) as sandbox:
+        with cluster_for(work, databases, options.documents, options.folder) as sandbox:
             usage = measure(
                 sandbox,
                 work.words,
