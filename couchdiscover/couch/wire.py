@@ -253,6 +253,8 @@ class Connection:
             reason = explain(error)
             LOGGER.debug(f"{self.address} {request.what}: {reason}")
             raise NoAnswer(reason) from error
+        if "Connection" in headers:  # requests would use it again unless the answer says so, too
+            self._session.close()
         LOGGER.debug(
             f"{self.address} {request.what}: {response.status_code} after "
             f"{response.elapsed.total_seconds() * 1000:.0f} ms"

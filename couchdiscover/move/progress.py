@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import ShardFile
+from couchdiscover.move.placement import EMPTY_COPY
 from couchdiscover.net.workers import batches_of
 from couchdiscover.output.progress import Bytes, Progress, ProgressDisplay
 
@@ -24,6 +25,11 @@ def group_by_database(
     return groups
 
 
+def _size(file: ShardFile, sizes: Mapping[ShardFile, int]) -> int:
+    """Returns the bytes that a copy counts for in the plan."""
+    return sizes.get(file, 0) + EMPTY_COPY
+
+
 def moving_sizes(
     observation: Observation, sizes: Mapping[ShardFile, int], databases: Iterable[str]
 ) -> dict[str, int]:
@@ -31,7 +37,7 @@ def moving_sizes(
     maps = (observation.maps[database] for database in databases)
     return {
         shard_map.database: sum(
-            sizes.get(shard_map.file(range_), 0) for range_ in shard_map.moving or ()
+            _size(shard_map.file(range_), sizes) for range_ in shard_map.moving or ()
         )
         for shard_map in maps
     }
@@ -64,6 +70,6 @@ def in_batches(
 ) -> Iterator[list[Item]]:
     """Does the same with items that each concern a file. ``sizes`` has the bytes of the files."""
     groups = group_by_database(items, file_of)
-    totals = {name: sum(sizes.get(file_of(item), 0) for item in groups[name]) for name in groups}
+    totals = {name: sum(_size(file_of(item), sizes) for item in groups[name]) for name in groups}
     for databases in show_batches(display, title, totals):
         yield [item for database in databases for item in groups.pop(database)]
