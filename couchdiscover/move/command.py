@@ -16,7 +16,7 @@ from couchdiscover.engine.verdicts import Apply, Done, Refuse, Stage, Verdict, n
 from couchdiscover.errors import Incomplete
 from couchdiscover.move.apply import apply_moves
 from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
-from couchdiscover.move.journal import Journal, MapRevision
+from couchdiscover.move.journal import Journal, map_digest
 from couchdiscover.move.lease import holding_lease
 from couchdiscover.move.observe import (
     find_late_writes,
@@ -154,7 +154,7 @@ class Mover(Planner[MoveStep]):
         now = self.session.runtime.clock.now()
         journal, maps = self._journal, observation.maps
         moving = {
-            database: MapRevision.of(maps[database])
+            database: map_digest(maps[database])
             for database in maps.where(lambda layout: layout.moving is not None)
         }
         if not moving.items() <= journal.seen_moves.items():

@@ -1,14 +1,23 @@
 """What one ``rebalance`` or ``drain`` reads and remembers. The next run is safe without it."""
 
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+from typing import NewType
 
-from msgspec import Struct, field
+from msgspec import Struct, field, json
 
 from couchdiscover.cluster.copies import Counts
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer
 from couchdiscover.move.steps import CopyLateWrites
+
+Digest = NewType("Digest", bytes)
+"""A hash that stands for a value, because a move remembers several for each database."""
+
+
+def digest(value: object) -> Digest:
+    """Returns the digest of a value that can be written as JSON."""
+    return Digest(blake2b(json.encode(value, order="sorted"), digest_size=15).digest())
 
 
 class SourceState(Struct, frozen=True):
@@ -19,8 +28,7 @@ class SourceState(Struct, frozen=True):
     update_seq: int
     is_tiny: bool
     """Whether couchdiscover can copy the file itself, which is faster than CouchDB's push."""
-    local_documents: bytes
-    """A hash of its local documents, which can be large."""
+    local_documents: Digest
 
 
 class TransferState(Struct, frozen=True):
@@ -39,17 +47,10 @@ class Departure(Struct, frozen=True):
     """Whether requests with the older map could still run."""
 
 
-class MapRevision(NamedTuple):
-    """A revision of a shard map. A new database with the same name has another suffix."""
-
-    database: str
-    suffix: str
-    revision: str
-
-    @classmethod
-    def of(cls, shard_map: ShardMap) -> "MapRevision":
-        """Returns the revision of this shard map."""
-        return cls(shard_map.database, shard_map.suffix, shard_map.revision)
+def map_digest(shard_map: ShardMap, revision: str | None = None) -> Digest:
+    """Identifies this revision of a shard map, or another one. A new database with the same name
+    has another suffix."""
+    return digest([shard_map.database, shard_map.suffix, revision or shard_map.revision])
 
 
 class Amount(Struct, frozen=True):
@@ -67,12 +68,12 @@ class Journal(Struct):
 
     maps_changed_at: float
     """When this run has last changed a shard map, or could have, on the program's clock."""
-    replaced_maps: set[MapRevision] = field(default_factory=set)
+    replaced_maps: set[Digest] = field(default_factory=set)
     """The revisions that this run has edited."""
     deletions_checked: dict[str, int] = field(default_factory=dict)
     """By the UUID of a node's ``_dbs``, the sequence up to which no deletion has lost against an
     edit of this run."""
-    seen_moves: dict[str, MapRevision] = field(default_factory=dict)
+    seen_moves: dict[str, Digest] = field(default_factory=dict)
     """The shard maps with moves in the last observation, unless this run has finished them."""
     sizes: dict[ShardFile, int] = field(default_factory=dict)
     """The bytes of each range."""
@@ -82,13 +83,21 @@ class Journal(Struct):
     """Those of them that had no file before, and that this run has not tried to name."""
     sources: dict[Copy, str] = field(default_factory=dict)
     """The copies from which it did, with the UUIDs of their files."""
-    copied: dict[Transfer, TransferState] = field(default_factory=dict)
-    """The state of each transfer when its target got everything."""
+    copied: dict[Transfer, Digest] = field(default_factory=dict)
+    """The ``TransferState`` of each transfer when its target got everything."""
     kept: set[Copy] = field(default_factory=set)
     """Old files with documents that other copies lack. They stay, and block new copies there."""
     late_writes_copied: set[CopyLateWrites] = field(default_factory=set)
     named: Amount = Amount()
     """What this run has copied and named."""
+
+    def note_copied(self, states: Mapping[Transfer, TransferState]) -> None:
+        """Notes that the targets have everything that their sources had in these states."""
+        self.copied |= {transfer: digest(state) for transfer, state in states.items()}
+
+    def is_copied(self, transfer: Transfer, state: TransferState) -> bool:
+        """Whether the target got everything in this state."""
+        return self.copied.get(transfer) == digest(state)
 
     def note_finished(self, databases: Iterable[str], now: float) -> None:
         """Notes that all nodes use the shard maps without the old copies. The wait for old requests

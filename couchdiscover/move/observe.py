@@ -2,9 +2,6 @@
 
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from hashlib import sha256
-
-from msgspec import json
 
 from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
 from couchdiscover.cluster.comparison import REVISIONS, Comparison
@@ -13,7 +10,14 @@ from couchdiscover.couch.answers import Revisions, shard_map_of
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import PAGE, NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
-from couchdiscover.move.journal import Departure, Journal, MapRevision, SourceState, TransferState
+from couchdiscover.move.journal import (
+    Departure,
+    Journal,
+    SourceState,
+    TransferState,
+    digest,
+    map_digest,
+)
 from couchdiscover.move.phases import editor_of
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.net.workers import batches_of
@@ -134,7 +138,7 @@ def find_changed(
     return {
         transfer: state
         for transfer, state in read_states(readers, transfers).items()
-        if state != journal.copied.get(transfer)
+        if not journal.is_copied(transfer, state)
     }
 
 
@@ -142,7 +146,7 @@ def _read_source(reader: NodeReader, file: ShardFile) -> SourceState:
     info = reader.file_info(file)
     needs_couchdb = info.purge_seq or info.props  # only its push brings purges and partitioning
     is_tiny = info.documents + info.deleted <= FEW and info.size < TINY_BYTES and not needs_couchdb
-    local = sha256(json.encode(reader.local_documents(file), order="sorted")).digest()
+    local = digest(reader.local_documents(file))
     return SourceState(info.uuid, Reading(info).counts, info.update_seq, is_tiny, local)
 
 
@@ -167,7 +171,7 @@ def find_unchanged_files(
     for transfers in in_batches(display, "Verifying", copied, _file_of, journal.sizes):
         sources = readers.ask_copies((transfer.source for transfer in transfers), _read_source)
         for transfer, state in _states(readers, transfers, sources.values).items():
-            if state == journal.copied[transfer]:
+            if journal.is_copied(transfer, state):
                 unchanged.add(transfer.source)
     return unchanged
 
@@ -214,10 +218,7 @@ def _undeleted_among(editor: NodeReader, journal: Journal, leaves: Revisions) ->
         for shard_map in map(shard_map_of, editor.map_documents([database]).values()):
             for other in {*leaves[database]} - {shard_map.revision}:
                 deleted = editor.deleted_revision(database, other)
-                if (
-                    deleted
-                    and MapRevision(database, shard_map.suffix, deleted) in journal.replaced_maps
-                ):
+                if deleted and map_digest(shard_map, deleted) in journal.replaced_maps:
                     undeleted.append(shard_map)
                     break
     return undeleted

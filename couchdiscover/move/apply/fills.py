@@ -100,7 +100,7 @@ def _bring_documents(
         purges = info.purge_seq - first_states[transfer].source.counts.purges
         if purges > purge_limits[transfer.file.database]:
             raise CouchFailure(f"{transfer.file.path} had more purges than CouchDB remembers")
-    work.journal.copied |= states
+    work.journal.note_copied(states)
 
 
 def _copy(work: Workplace, transfers: Collection[Transfer]) -> list[Transfer]:

@@ -27,7 +27,7 @@ def complete_named_copies(work: Workplace, transfers: Collection[Transfer]) -> N
     changed = find_changed(work.readers, work.journal, transfers)
     push_to_named(work, changed)
     equalize_settings(work, changed)
-    work.journal.copied |= changed
+    work.journal.note_copied(changed)
 
 
 def finish_moves(work: Workplace, databases: Sequence[str]) -> None:

@@ -7,7 +7,7 @@ from couchdiscover.couch.shards import ShardMap
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import MapChange
-from couchdiscover.move.journal import MapRevision
+from couchdiscover.move.journal import map_digest
 from couchdiscover.move.observe import find_undeleted
 from couchdiscover.move.phases import editor_of
 
@@ -51,7 +51,7 @@ def _changed_documents(
     documents = list[Document]()
     for document in work.editor.map_documents(databases).values():
         shard_map = shard_map_of(document)
-        work.journal.replaced_maps.add(MapRevision.of(shard_map))
+        work.journal.replaced_maps.add(map_digest(shard_map))
         changed = change(shard_map)
         if updated := update_document(document, changed.by_range, changed.moving):
             documents.append(updated)
