@@ -142,6 +142,7 @@ class Connection:
         self._before_request = before_request
         self._cookie = ""
         self._redactor = Redactor()  # CouchDB's errors may repeat the request
+        self._last_secret = Redactor()
         user, password = access.credentials.user, access.credentials.password
         self._redactor.hide(password, f"{user}:{password}")
         self._headers = {
@@ -171,6 +172,11 @@ class Connection:
     def hide(self, secret: str) -> None:
         """Masks a value that is about to be sent, since CouchDB's errors may repeat it."""
         self._redactor.hide(secret)
+
+    def hide_until_next(self, secret: str) -> None:
+        """Masks a value for one request, instead of the last such value: there can be millions."""
+        self._last_secret = Redactor()
+        self._last_secret.hide(secret)
 
     def join_session(self, other: "Connection") -> None:
         """Uses the session of another node, or user and password if it has none. If this node
@@ -263,13 +269,19 @@ class Connection:
             self.server_time = parsedate_to_datetime(response.headers["Date"]).timestamp()
         if match := re.match(r"CouchDB/([\w.+-]{1,32})", response.headers.get("Server", "")):
             self.version = match[1]
-        if request.path == SESSION:
-            match = re.search(r"AuthSession=([^;]+)", response.headers.get("Set-Cookie", ""))
-            self._cookie = match[1] if match else ""
-            self._redactor.hide(self._cookie)
+        self._note_session(request, response)
         if parse and is_success(response):
             return Reply(response.status_code, self._parsed(request, response, parse))
         return Reply(response.status_code, self._checked(request, response))
+
+    def _note_session(self, request: Request, response: requests.Response) -> None:
+        """Keeps the cookie of a login, and the newer ones with which CouchDB extends this session.
+        Otherwise it would end after ten minutes, in the middle of a long move."""
+        match = re.search(r"AuthSession=([^;]+)", response.headers.get("Set-Cookie", ""))
+        has_own_session = self._cookie and "Cookie" not in request.headers
+        if request.path == SESSION or (match and has_own_session):
+            self._cookie = match[1] if match else ""
+            self._redactor.hide(self._cookie)
 
     def _parsed(
         self, request: Request, response: requests.Response, parse: Parser[object]
@@ -314,4 +326,5 @@ class Connection:
         return answer
 
     def _clean(self, text: object, limit: int) -> str:
-        return without_stack_trace(plain(self._redactor.clean(str(text)), 2000))[:limit]
+        masked = self._last_secret.clean(self._redactor.clean(str(text)))
+        return without_stack_trace(plain(masked, 2000))[:limit]

@@ -61,7 +61,7 @@ class NodeWriter(NodeReader):
         """Returns the headers of a login that this node refuses after ``LOGIN_SECONDS``."""
         config, user = self.config(), self._connection.user
         session = expiring_session(config, user, self.server_time, LOGIN_SECONDS)
-        self._connection.hide(session)
+        self._connection.hide_until_next(session)
         return {"Cookie": f"AuthSession={session}"}
 
     # --- the node ---

@@ -104,6 +104,17 @@ def test_an_error_repeats_no_secret(api: Api, before: int) -> None:
     assert "a-new" not in text
 
 
+def test_a_session_is_extended_by_the_cookies_in_later_answers(api: Api) -> None:
+    def answer(cookie: str) -> Response:
+        return Response(200, {"status": "ok"}, {"set-cookie": f"AuthSession={cookie}; Path=/"})
+
+    node = client(api, answer("first"), answer("second"), answer("third"))
+    node.open_session()
+    assert (node.up(), node.up()) == ("ok", "ok")
+    cookies = [request.headers.get("cookie") for request in api.requests]
+    assert cookies == [None, "AuthSession=first", "AuthSession=second"]
+
+
 def test_sessions(api: Api) -> None:
     """After an expired session, the request is sent again with user and password."""
     opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=c00kie; Path=/"})

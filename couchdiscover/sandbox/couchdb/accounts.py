@@ -118,9 +118,18 @@ class Accounts:
         name = self._log_in(form["name"], form["password"])
         if self._node.config.secret is None:
             self._node.config.set("chttpd_auth", "secret", secrets.token_hex(16))
+        return Response(200, {**OK, "name": name, "roles": ["_admin"]}, self._new_session(name))
+
+    def extend_session(self, request: Request) -> dict[str, str]:
+        """Returns the header with a new cookie if a tenth of the request's session has passed."""
+        name = self._from_cookie(request)
+        if name is None or self._from_cookie(request, younger_than=SESSION_SECONDS / 10):
+            return {}
+        return self._new_session(name)
+
+    def _new_session(self, name: str) -> dict[str, str]:
         time = f"{int(self._network.wall()):X}"
-        cookie = f"AuthSession={self._sign(name, time)}; Version=1; Path=/; HttpOnly"
-        return Response(200, {**OK, "name": name, "roles": ["_admin"]}, {"set-cookie": cookie})
+        return {"set-cookie": f"AuthSession={self._sign(name, time)}; Version=1; Path=/; HttpOnly"}
 
     def _sign(self, name: str, time: str) -> str:
         """Returns a session cookie. ``time`` is that of the login, in hexadecimal Unix seconds."""
@@ -130,12 +139,12 @@ class Accounts:
         digest = hmac.new(f"{config.secret}{salt}".encode(), message, "sha256").digest()
         return base64.urlsafe_b64encode(message + b":" + digest).decode().rstrip("=")
 
-    def _from_cookie(self, request: Request) -> str | None:
+    def _from_cookie(self, request: Request, younger_than: float = SESSION_SECONDS) -> str | None:
         morsel = SimpleCookie(request.headers.get("cookie", "")).get("AuthSession")
         if morsel is None or self._node.config.secret is None:
             return None
         name, time, _ = base64.urlsafe_b64decode(morsel.value + "==").split(b":", 2)
-        expired = int(time, 16) + SESSION_SECONDS <= int(self._network.wall())
+        expired = int(time, 16) + younger_than <= int(self._network.wall())
         if expired or morsel.value != self._sign(name.decode(), time.decode()):
             return None
         return name.decode()

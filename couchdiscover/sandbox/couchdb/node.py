@@ -220,7 +220,7 @@ class Node(Member):
         server = f"CouchDB/{self.version} (Erlang OTP/27)"
         date = formatdate(self.network.wall(), usegmt=True)
         headers = {"cache-control": "must-revalidate", "date": date, "server": server}
-        headers |= answer.headers
+        headers |= {**self.accounts.extend_session(request), **answer.headers}
         return Response(answer.status, answer.body, headers)
 
     def _answer(self, request: Request) -> Response:
