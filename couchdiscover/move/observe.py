@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
 from couchdiscover.cluster.comparison import REVISIONS, Comparison
 from couchdiscover.cluster.copies import Reading, Seqs
-from couchdiscover.couch.answers import Revisions, shard_map_of
+from couchdiscover.couch.answers import ErrorAnswer, Revisions, shard_map_of
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import PAGE, NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
@@ -150,6 +150,15 @@ def _read_source(reader: NodeReader, file: ShardFile) -> SourceState:
     return SourceState(info.uuid, Reading(info).counts, info.update_seq, is_tiny, local)
 
 
+def _read_source_if_present(reader: NodeReader, file: ShardFile) -> SourceState | None:
+    try:
+        return _read_source(reader, file)
+    except ErrorAnswer as failure:
+        if failure.status != 404:  # a client can delete the database at any time
+            raise
+        return None
+
+
 def find_unsaved(readers: Readers, old_copies: Iterable[Copy]) -> Seqs:
     """Compares old files with the copies in their shard maps. Returns the transfers whose target
     could lack documents, each with the sequence up to which it certainly has everything."""
@@ -165,12 +174,18 @@ def find_unsaved(readers: Readers, old_copies: Iterable[Copy]) -> Seqs:
 def find_unchanged_files(
     readers: Readers, journal: Journal, old_copies: Collection[Copy], display: ProgressDisplay
 ) -> CopySet:
-    """Returns those old files that are certainly unchanged since this run has copied them."""
+    """Returns those old files that are unchanged since this run has copied them.
+
+    A file that cannot be read is a failure. If it counted as changed, documents that were purged
+    since could pass for late writes, and come back.
+    """
     copied = (transfer for transfer in journal.copied if transfer.source in old_copies)
     unchanged = CopySet()
     for transfers in in_batches(display, "Verifying", copied, _file_of, journal.sizes):
-        sources = readers.ask_copies((transfer.source for transfer in transfers), _read_source)
-        for transfer, state in _states(readers, transfers, sources.values).items():
+        copies = (transfer.source for transfer in transfers)
+        answers = readers.ask_copies(copies, _read_source_if_present).complete()
+        sources = {copy: state for copy, state in answers.items() if state is not None}
+        for transfer, state in _states(readers, transfers, sources).items():
             if journal.is_copied(transfer, state):
                 unchanged.add(transfer.source)
     return unchanged

@@ -14,7 +14,13 @@ from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.shards import NewCopy, Transfer, is_replicator
 from couchdiscover.engine.verdicts import Remaining, Unit
 from couchdiscover.move.apply.file_settings import copy_settings
-from couchdiscover.move.apply.fills import Fill, fill, fill_again, keep_files_with_own_revisions
+from couchdiscover.move.apply.fills import (
+    SHORT_PUSH_SECONDS,
+    Fill,
+    fill,
+    fill_again,
+    keep_files_with_own_revisions,
+)
 from couchdiscover.move.apply.finish import complete_named_copies
 from couchdiscover.move.apply.indexes import IndexWatch, have_indexes
 from couchdiscover.move.apply.maps import edit_maps
@@ -101,11 +107,17 @@ def _fill_batch(work: Workplace, steps: Sequence[CopyShard], indexes: IndexWatch
     targets = [transfer.target for transfer in transfers]
     files = {node.name: node.files for node in work.observation.nodes}
     work.journal.never_named.update(copy for copy in targets if copy.file not in files[copy.node])
+    asked_at = work.clock.now()
     if has_indexes := have_indexes(work, _databases_of(steps)):
         indexes.add(targets)
     sizes = {step.move.transfer: step.move.size for step in steps}
     with work.watching({copy.node: copy.file for copy in targets}), work.filling(sizes):
-        return _FilledBatch(steps, fill(work, transfers), has_indexes)
+        filled = fill(work, transfers)
+    is_outdated = filled.ended_at - asked_at > SHORT_PUSH_SECONDS  # a fill can take hours
+    if not has_indexes and is_outdated and have_indexes(work, _databases_of(steps)):
+        has_indexes = True
+        indexes.add(targets)
+    return _FilledBatch(steps, filled, has_indexes)
 
 
 def _name_batch(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> Sequence[CopyShard]:

@@ -1,9 +1,10 @@
 """Takes old copies out of the shard maps, once the new copies have everything."""
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
-from couchdiscover.couch.answers import shard_map_of
+from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
@@ -39,10 +40,15 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
         notes = _read_named_copies(work, batch)
         with work.watching({transfer.target.node: None for transfer in notes}):
             _finish(work, batch, notes)
-        old_copies.update(transfer.source for transfer in notes if notes[transfer].removes_source)
-    work.watch.note_shared(
-        find_unchanged_files(work.readers, work.journal, old_copies, work.display)
-    )
+        old_copies.update(
+            transfer.source
+            for transfer, note in notes.items()
+            if note.removes_source and transfer.source.node == note.source  # other sources stay
+        )
+    with suppress(CouchFailure):  # then the next observation compares all of them
+        work.watch.note_shared(
+            find_unchanged_files(work.readers, work.journal, old_copies, work.display)
+        )
 
 
 def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
