@@ -255,6 +255,7 @@ class _Patience:
 
     * a step succeeds whose class has ``is_progress``,
     * an amount that remains (``Remaining``) reaches a new minimum since the last such step,
+    * work whose ``Progress`` is shown comes further than ever since the last such step,
     * an incomplete shard copy advances (``Copies.progress``),
     * ``Pending.amount`` falls while an applier waits. Nested waits and waits after a failed step do
       not count, so that endless retries time out.
@@ -263,6 +264,8 @@ class _Patience:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._lowest = dict[Unit, float]()
+        self._furthest = Counter[str]()
+        session.progress.listener = self._note_work
         self._has_failed = False
         self._is_waiting = False
         self._last_wait: Wait | None = None
@@ -282,6 +285,11 @@ class _Patience:
             self._lowest[remaining.unit] = remaining.amount
             self._restart_deadline()
 
+    def _note_work(self, progress: Progress) -> None:
+        if progress.amount.done > self._furthest[progress.title]:
+            self._furthest[progress.title] = progress.amount.done
+            self._restart_deadline()
+
     def note_outcome(self, outcome: Outcome) -> None:
         self._note_cause(outcome)
         if outcome.failure:
@@ -291,6 +299,7 @@ class _Patience:
         elif outcome.step.is_progress:
             self._has_failed = False
             self._lowest.clear()
+            self._furthest.clear()
             self._restart_deadline()
 
     def _note_cause(self, outcome: Outcome) -> None:

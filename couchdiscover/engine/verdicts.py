@@ -33,7 +33,6 @@ class Unit(Enum):
     SECONDS = auto()
     COPIES = auto()
     UNREAD_COPIES = auto()
-    COPIES_TO_FILL = auto()
     SHARD_MAPS = auto()
     DATABASES = auto()
     NODES = auto()

@@ -37,6 +37,11 @@ class Progress(Struct, frozen=True):
     unit: str
     size: Bytes | None = None
 
+    @property
+    def amount(self) -> "Bytes | Progress":
+        """What measures the work best: its bytes, or else its units."""
+        return self.size or self
+
     def advanced(self, count: int, size: int = 0) -> "Progress":
         """Returns the progress after so many more units, with so many bytes."""
         bytes_ = self.size and Bytes(self.size.done + size, self.size.total)
@@ -55,6 +60,8 @@ class ProgressDisplay:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
+        self.listener: Callable[[Progress], None] | None = None
+        """Is told all progress that is shown."""
         self._repeated: Progress | None = None
         self._logged_at = dict[str, float]()
         self._mutex = threading.Lock()
@@ -63,11 +70,13 @@ class ProgressDisplay:
     def show(self, progress: Progress, *, repeats: bool = True) -> None:
         """Updates the bar, or logs a line if the work is new or a line is due. With ``repeats``,
         the log says it again until other work is shown, or until ``close``."""
+        if self.listener is not None:
+            self.listener(progress)
         output = terminal_output()
         if output is not None:
             bar = self._bar = self._bar or _start_bar(output)
             (task,) = bar.task_ids
-            amount = progress.size or progress
+            amount = progress.amount
             bar.update(task, description=str(progress), completed=amount.done, total=amount.total)
             return
         if repeats:

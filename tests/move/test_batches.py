@@ -145,3 +145,16 @@ def test_the_log_says_every_30_seconds_what_is_left(
     intercept(sandbox, slow_down)
     assert run(sandbox, *DRAIN).code == 0
     assert max(later - first for first, later in pairwise([*times, sandbox.network.now()])) <= 30
+
+
+def test_the_last_verification_may_take_longer_than_the_timeout(make_sandbox: Make) -> None:
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+
+    def slow_down(pod: str, request: Request) -> None:
+        timeline.note(pod, request)
+        if timeline.finished.keys() >= {*NAMES} and "/shards/" in request.path:
+            sandbox.network.sleep(3.0)
+
+    intercept(sandbox, slow_down)
+    ended = run(sandbox, *DRAIN, "--timeout=40s")
+    assert ended.code == 0, ended.last_line

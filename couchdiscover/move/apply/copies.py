@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.shards import NewCopy, Transfer, is_replicator
-from couchdiscover.engine.verdicts import Remaining, Unit
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import (
     SHORT_PUSH_SECONDS,
@@ -78,7 +77,6 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
             filled.append(_fill_batch(work, to_fill.popleft(), indexes))
             filled_so_far.add(filled[-1].steps)
             work.show(filled_so_far.progress)
-            work.waiter.note(Remaining(sum(map(len, to_fill)), Unit.COPIES_TO_FILL))
         else:
             named = _name_batch(work, filled.popleft(), indexes)
             named_so_far.add(named)
