@@ -126,6 +126,11 @@ class RealNode:
         """Whether the process is running."""
         return self._process is not None and self._process.poll() is None
 
+    @property
+    def pid(self) -> int | None:
+        """The id of the process, None if it was not started."""
+        return self._process.pid if self._process else None
+
     def start(self, *, wait: bool = True) -> None:
         """Starts the process and, with ``wait``, waits until it is usable.
 

@@ -23,6 +23,7 @@ from typing import IO, Generic, TypeVar
 import requests
 
 from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover.sandbox.real import RealNode
 from couchdiscover.sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
 from tests.benchmarks.versions import create_empty
@@ -30,7 +31,7 @@ from tests.support.many import HERE, Work, cluster_for, measure
 from tests.support.nodes import ask
 from tests.support.processes import MAX_SECONDS
 from tests.support.sandbox import Sandbox
-from tests.support.usage import Usage
+from tests.support.usage import Usage, processor_seconds
 from tests.support.waiting import wait_until
 
 Result = TypeVar("Result")
@@ -242,12 +243,13 @@ class Reads:
 @dataclass(frozen=True)
 class Drain:
     """A drain with the reads ``before`` and ``during`` it, and the longest ``silence`` in its log
-    in seconds."""
+    in seconds. ``of_couchdb`` is the processor time of all nodes meanwhile, in seconds."""
 
     usage: Usage
     before: Reads
     during: Reads
     silence: float
+    of_couchdb: float
 
 
 def drain_real(turns: Turns, databases: int, home: Path, *, has_index: bool) -> list[Row]:
@@ -257,6 +259,8 @@ def drain_real(turns: Turns, databases: int, home: Path, *, has_index: bool) -> 
     compare = partial(results.rows, f"`drain`, {databases:,} real databases {kind}")
     return [
         *compare("time", lambda r: r.usage.cost.seconds, "s", ratio=0.5 if has_index else 1.0),
+        *compare("processor time", lambda r: r.usage.cost.cpu, "s"),
+        *compare("processor time of CouchDB", lambda r: r.of_couchdb, "s"),
         *compare("peak memory", lambda r: r.usage.memory, "MiB"),
         *compare("longest silence in the log", lambda r: r.silence, "s", limit=30),
         *compare("median read before", lambda r: r.before.median, "ms"),
@@ -282,9 +286,17 @@ def _drain(databases: int, home: Path, has_index: bool, folder: Path) -> Drain:
         time.sleep(CALM_SECONDS)
         with _reading(sandbox, databases) as before:
             time.sleep(CALM_SECONDS)
+        used = _processor_seconds_of(sandbox)
         with _reading(sandbox, databases) as during:
             usage = measure(sandbox, Work.DRAIN.words, folder=folder, log=log)
-        return Drain(usage, before, during, _longest_silence(log))
+        used = _processor_seconds_of(sandbox) - used
+        return Drain(usage, before, during, _longest_silence(log), used)
+
+
+def _processor_seconds_of(sandbox: Sandbox) -> float:
+    """Returns the processor time of all real nodes. A restart by CouchDB keeps the process."""
+    nodes = [node for node in sandbox.nodes.values() if isinstance(node, RealNode)]
+    return sum(processor_seconds(node.pid) for node in nodes if node.pid)
 
 
 def _create(sandbox: Sandbox, has_index: bool, number: int) -> None:

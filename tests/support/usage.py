@@ -26,6 +26,13 @@ class Usage:
     threads: int
 
 
+def processor_seconds(pid: int) -> float:
+    """Returns the processor time that a running process has used so far (Linux only)."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    user, system = fields[11:13]  # proc_pid_stat(5): utime and stime
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
 def watch(
     command: Sequence[str],
     environment: Mapping[str, str],

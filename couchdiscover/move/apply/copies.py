@@ -32,6 +32,9 @@ from couchdiscover.move.steps import CopyShard
 from couchdiscover.net.workers import batches_of
 from couchdiscover.output.progress import Bytes, Progress
 
+LAST_BATCHES = 3
+"""So many batches at the end are filled early. Then they wait while the others are named."""
+
 
 class _FilledBatch(Struct, frozen=True):
     """Steps whose copies are filled, but not named."""
@@ -73,7 +76,7 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
     filled, indexes = deque[_FilledBatch](), IndexWatch(work)
     work.meanwhile = indexes.look
     while to_fill or filled:
-        if to_fill and (not filled or _waits_for_indexes(filled[0], indexes)):
+        if to_fill and (not filled or _fills_first(filled[0], len(to_fill), indexes)):
             filled.append(_fill_batch(work, to_fill.popleft(), indexes))
             filled_so_far.add(filled[-1].steps)
             work.show(filled_so_far.progress)
@@ -93,8 +96,11 @@ def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
         yield [step for database in databases for step in by_database[database]]
 
 
-def _waits_for_indexes(batch: _FilledBatch, indexes: IndexWatch) -> bool:
-    return batch.has_indexes and indexes.seconds_left(batch.fill.ended_at) > 0
+def _fills_first(oldest: _FilledBatch, batches_left: int, indexes: IndexWatch) -> bool:
+    """Whether the next batch is filled before the oldest one is named."""
+    if not oldest.has_indexes:
+        return False
+    return batches_left <= LAST_BATCHES or indexes.seconds_left(oldest.fill.ended_at) > 0
 
 
 def _fill_batch(work: Workplace, steps: Sequence[CopyShard], indexes: IndexWatch) -> _FilledBatch:
