@@ -5,6 +5,7 @@ from hashlib import blake2b
 from typing import NewType
 
 from msgspec import Struct, field, json
+from msgspec.structs import replace
 
 from couchdiscover.cluster.copies import Counts
 from couchdiscover.couch.file_sets import CopySet
@@ -28,7 +29,8 @@ class SourceState(Struct, frozen=True):
     update_seq: int
     is_tiny: bool
     """Whether couchdiscover can copy the file itself, which is faster than CouchDB's push."""
-    local_documents: Digest
+    local_documents: Digest | None = None
+    """None if they were not read."""
 
 
 class TransferState(Struct, frozen=True):
@@ -36,6 +38,10 @@ class TransferState(Struct, frozen=True):
 
     source: SourceState
     target_volume: str | None
+
+    def with_local_documents(self, local_documents: Digest) -> "TransferState":
+        """Returns the state with the source's local documents, which were read later."""
+        return replace(self, source=replace(self.source, local_documents=local_documents))
 
 
 class Departure(Struct, frozen=True):

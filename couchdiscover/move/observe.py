@@ -3,6 +3,8 @@
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
 from couchdiscover.cluster.comparison import REVISIONS, Comparison
 from couchdiscover.cluster.copies import Reading, Seqs
@@ -114,9 +116,9 @@ def _read_sizes(readers: Readers, databases: Sequence[Sequence[ShardFile]]) -> d
 
 
 def read_states(readers: Readers, transfers: Collection[Transfer]) -> dict[Transfer, TransferState]:
-    """Returns the present state of each transfer."""
-    copies = {transfer.source for transfer in transfers}
-    return _states(readers, transfers, readers.ask_copies(copies, _read_source).complete())
+    """Returns the present state of each transfer, without the local documents."""
+    copies = (transfer.source for transfer in transfers)
+    return _states(readers, transfers, readers.ask_copies(copies, _read_file).complete())
 
 
 def _states(
@@ -135,19 +137,24 @@ def find_changed(
 ) -> dict[Transfer, TransferState]:
     """Returns the transfers whose state is not the one in the journal, each with the present one.
     The targets of the other ones still have everything."""
+    sources = readers.ask_copies((transfer.source for transfer in transfers), _read_source)
     return {
         transfer: state
-        for transfer, state in read_states(readers, transfers).items()
+        for transfer, state in _states(readers, transfers, sources.complete()).items()
         if not journal.is_copied(transfer, state)
     }
 
 
-def _read_source(reader: NodeReader, file: ShardFile) -> SourceState:
+def _read_file(reader: NodeReader, file: ShardFile) -> SourceState:
     info = reader.file_info(file)
     needs_couchdb = info.purge_seq or info.props  # only its push brings purges and partitioning
     is_tiny = info.documents + info.deleted <= FEW and info.size < TINY_BYTES and not needs_couchdb
-    local = digest(reader.local_documents(file))
-    return SourceState(info.uuid, Reading(info).counts, info.update_seq, is_tiny, local)
+    return SourceState(info.uuid, Reading(info).counts, info.update_seq, is_tiny)
+
+
+def _read_source(reader: NodeReader, file: ShardFile) -> SourceState:
+    state = _read_file(reader, file)
+    return replace(state, local_documents=digest(reader.local_documents(file)))
 
 
 def _read_source_if_present(reader: NodeReader, file: ShardFile) -> SourceState | None:

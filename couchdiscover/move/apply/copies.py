@@ -67,10 +67,8 @@ class _Tally:
 def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyShard]:
     """Creates at most one new copy of each range, and has the shard maps name it. Yields the steps
     that are done."""
-    filled_so_far, named_so_far = (
-        _Tally(work.journal.named, steps),
-        _Tally(work.journal.named, steps),
-    )
+    filled_so_far = _Tally(work.journal.named, steps)
+    named_so_far = _Tally(work.journal.named, steps)
     work.show(filled_so_far.progress)
     to_fill = deque(_batches(next_round(steps, work.observation.leaving)))
     filled, indexes = deque[_FilledBatch](), IndexWatch(work)
@@ -133,8 +131,14 @@ def _name_batch(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> Se
             indexes.remove(targets)
         steps = _without_deleted(work, batch.steps)
         transfers = _transfers_of(steps)
-        fill_again(work, batch.fill, transfers)
-        copy_settings(work, transfers)
+        states = fill_again(work, batch.fill, transfers)
+        local = copy_settings(work, transfers)
+    work.journal.note_copied(
+        {
+            transfer: state.with_local_documents(local[transfer])
+            for transfer, state in states.items()
+        }
+    )
     limits = batch.fill.purge_limits
     notes = {
         move.file: NewCopy(

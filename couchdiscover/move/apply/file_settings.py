@@ -5,10 +5,11 @@ from collections.abc import Collection, Mapping
 from msgspec import Struct
 
 from couchdiscover.couch.reader import FileSettings, NodeReader
-from couchdiscover.couch.shards import Transfer
+from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.journal import Digest, digest
 
 
 class _Difference(Struct, frozen=True):
@@ -16,9 +17,12 @@ class _Difference(Struct, frozen=True):
     present: FileSettings
 
 
-def copy_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
-    """Gives targets that no shard map names yet the settings of their sources."""
-    _correct(work, _find_differences(work, transfers))
+def copy_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Transfer, Digest]:
+    """Gives targets that no shard map names yet the settings of their sources. Returns the digests
+    of the local documents that they have now."""
+    settings = _read_settings(work, transfers)
+    _correct(work, _differences(transfers, settings))
+    return {transfer: digest(settings[transfer.source].local_documents) for transfer in transfers}
 
 
 def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
@@ -28,7 +32,7 @@ def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
 
     def poll() -> Pending | None:
         nonlocal left, previous
-        found = _find_differences(work, left)
+        found = _differences(left, _read_settings(work, left))
         _correct(
             work,
             {
@@ -45,11 +49,14 @@ def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
         work.wait(poll)
 
 
-def _find_differences(
-    work: Workplace, transfers: Collection[Transfer]
+def _read_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Copy, FileSettings]:
+    copies = (copy for transfer in transfers for copy in transfer)
+    return work.readers.ask_copies(copies, NodeReader.file_settings).complete()
+
+
+def _differences(
+    transfers: Collection[Transfer], settings: Mapping[Copy, FileSettings]
 ) -> dict[Transfer, _Difference]:
-    copies = {copy for transfer in transfers for copy in transfer}
-    settings = work.readers.ask_copies(copies, NodeReader.file_settings).complete()
     return {
         transfer: _Difference(settings[transfer.source], settings[transfer.target])
         for transfer in transfers

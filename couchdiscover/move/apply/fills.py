@@ -14,7 +14,7 @@ from couchdiscover.move.apply.pushes import push_to_unnamed
 from couchdiscover.move.apply.room import noticing_full_volume
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import TransferState
-from couchdiscover.move.observe import FEW, find_changed, read_states
+from couchdiscover.move.observe import FEW, read_states
 from couchdiscover.net.workers import batches_of
 
 SHORT_PUSH_SECONDS = 10.0
@@ -80,11 +80,17 @@ def fill(work: Workplace, transfers: Collection[Transfer]) -> Fill:
     return Fill(states, purge_limits, work.clock.now())
 
 
-def fill_again(work: Workplace, earlier: Fill, transfers: Collection[Transfer]) -> None:
-    """Brings these targets what clients have written since, unless the fill has only just ended."""
-    if work.clock.now() - earlier.ended_at > SHORT_PUSH_SECONDS:
-        changed = find_changed(work.readers, work.journal, transfers)
-        _bring_documents(work, changed, earlier.states, earlier.purge_limits)
+def fill_again(work: Workplace, earlier: Fill, transfers: Collection[Transfer]) -> States:
+    """Brings these targets what clients have written since, unless the fill has only just ended.
+    Returns the states whose documents they have."""
+    if work.clock.now() - earlier.ended_at <= SHORT_PUSH_SECONDS:
+        return {transfer: earlier.states[transfer] for transfer in transfers}
+    states = read_states(work.readers, transfers)
+    changed = {
+        transfer: state for transfer, state in states.items() if state != earlier.states[transfer]
+    }
+    _bring_documents(work, changed, earlier.states, earlier.purge_limits)
+    return states
 
 
 def _bring_documents(
@@ -100,7 +106,6 @@ def _bring_documents(
         purges = info.purge_seq - first_states[transfer].source.counts.purges
         if purges > purge_limits[transfer.file.database]:
             raise CouchFailure(f"{transfer.file.path} had more purges than CouchDB remembers")
-    work.journal.note_copied(states)
 
 
 def _copy(work: Workplace, transfers: Collection[Transfer]) -> list[Transfer]:
