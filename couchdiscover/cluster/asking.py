@@ -1,4 +1,4 @@
-"""Asks many questions: each node one after the other, and all nodes at once."""
+"""Asks many questions: all nodes at once, and each node one question after the other."""
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -17,6 +17,9 @@ SECONDS_A_REQUEST = 8.0
 """The average time for a request, in seconds, after which a node's questions are given up. If
 packets are dropped, CouchDB needs 7 s to report that a member is down."""
 
+FEWEST_ITEMS = 10
+"""The questions for which another connection to a node is worthwhile."""
+
 Item = TypeVar("Item")
 Answer = TypeVar("Answer")
 
@@ -34,36 +37,46 @@ class Answers(Struct, Generic[Item, Answer], frozen=True):
         return self.values
 
 
+class _Queue(Struct, Generic[Item], frozen=True):
+    """The items that a node is asked about over one of its connections."""
+
+    node: str
+    connection: int
+    items: Sequence[Item]
+
+
 class Readers(Struct, frozen=True):
     """The readers of the nodes that have answered in an observation.
 
     ``relays`` has more members whose files can be read, each with the pod that passes the requests
-    on to it.
+    on to it. ``connections`` is the most requests that ``ask`` sends to a node at once.
     """
 
     observation: Observation
     pool: ReaderPool
     relays: Mapping[str, str] = {}
+    connections: int = 1
 
     @property
     def names(self) -> NodeNames:
         """The names of the nodes that can be asked."""
         return self.observation.names.union(self.relays)
 
-    def of_pod(self, name: str, member: str = "") -> NodeReader:
+    def of_pod(self, name: str, member: str = "", connection: int = 0) -> NodeReader:
         """Returns the reader of a pod's node. Raises CouchFailure if it is unavailable."""
         pod, node = self.observation.topology.pod(name), self.observation.node(name)
         if pod is None or node is None:
             raise CouchFailure(f"{name} is not available any more")
-        return self.pool.reader(Server(pod.name, pod.host_name, node.address, member))
+        return self.pool.reader(Server(pod.name, pod.host_name, node.address, member, connection))
 
-    def of_node(self, name: str) -> NodeReader:
+    def of_node(self, name: str, connection: int = 0) -> NodeReader:
         """Returns the reader of the node with this name. Raises CouchFailure likewise."""
-        if name in self.relays:
-            reader = self.of_pod(self.relays[name], member=name)
-            reader.join_session(self.of_pod(self.relays[name]))
-            return reader
-        return self.of_pod(self.observation.pods.get(name, name))
+        pod = self.relays.get(name) or self.observation.pods.get(name, name)
+        first = self.of_pod(pod)
+        reader = self.of_pod(pod, name if name in self.relays else "", connection)
+        if reader is not first:
+            reader.join_session(first)
+        return reader
 
     def ask_nodes(
         self, names: Iterable[str], question: Callable[[NodeReader], Answer]
@@ -91,10 +104,8 @@ class Readers(Struct, frozen=True):
         Raises no CouchFailure: failures are part of the result. A timeout names the last one, even
         if the caller ignores them.
         """
-        queues = dict[str, list[Item]]()
-        for item in dict.fromkeys(items):
-            queues.setdefault(node_of(item), []).append(item)
-        names = [name for name in queues if name in self.names]
+        queues = self._queues(items, node_of)
+        asked = [queue for queue in queues if queue.node in self.names]
         given_up = threading.Event()
 
         def note(name: str, failure: CouchFailure) -> None:
@@ -102,27 +113,37 @@ class Readers(Struct, frozen=True):
             if _is_refusal(failure):
                 self.pool.refusals[name] = str(failure)
 
-        def work(name: str) -> Answers[Item, Answer]:
-            if refusal := self.pool.refusals.get(name):
-                return Answers({}, dict.fromkeys(queues[name], refusal))
-            reader = self.of_node(name)
-            return _ask_in_turn(reader, queues[name], question, given_up, partial(note, name))
+        def work(queue: _Queue[Item]) -> Answers[Item, Answer]:
+            if refusal := self.pool.refusals.get(queue.node):
+                return Answers({}, dict.fromkeys(queue.items, refusal))
+            reader = self.of_node(queue.node, queue.connection)
+            return _ask_in_turn(reader, queue.items, question, given_up, partial(note, queue.node))
 
-        longest = max((len(queues[name]) for name in names), default=0)
+        longest = max((len(queue.items) for queue in asked), default=0)
         limit = max(self.pool.patience, seconds * longest)
-        by_node = dict(zip(names, self.pool.runtime.for_each(names, work, limit), strict=True))
+        results = iter(self.pool.runtime.for_each(asked, work, limit))
         given_up.set()
-        for name in names:
-            if by_node[name] is None:
-                note(name, NoAnswer("no answer in time"))
         answers: Answers[Item, Answer] = Answers({}, {})
-        for name, queue in queues.items():
-            of_node = by_node.get(name) or Answers({}, dict.fromkeys(queue, "no answer in time"))
-            answers.values.update(of_node.values)
-            for item, reason in of_node.failures.items():
-                pod = self.observation.pods.get(name, name)
+        for queue in queues:
+            result = next(results) if queue.node in self.names else None
+            if result is None and queue.node in self.names:
+                note(queue.node, NoAnswer("no answer in time"))
+            result = result or Answers({}, dict.fromkeys(queue.items, "no answer in time"))
+            answers.values.update(result.values)
+            for item, reason in result.failures.items():
+                pod = self.observation.pods.get(queue.node, queue.node)
                 answers.failures[item] = f"failed to ask {pod}: {reason}"
         return answers
+
+    def _queues(self, items: Iterable[Item], node_of: Callable[[Item], str]) -> list[_Queue[Item]]:
+        by_node = dict[str, list[Item]]()
+        for item in dict.fromkeys(items):
+            by_node.setdefault(node_of(item), []).append(item)
+        queues = list[_Queue[Item]]()
+        for name, own in by_node.items():
+            count = max(1, min(self.connections, len(own) // FEWEST_ITEMS))
+            queues += [_Queue(name, number, own[number::count]) for number in range(count)]
+        return queues
 
 
 def _is_refusal(failure: CouchFailure) -> bool:

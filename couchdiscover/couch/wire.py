@@ -81,12 +81,14 @@ class Server(Struct, frozen=True):
     """One address of a pod's node. ``host_name`` is the name in its TLS certificate.
 
     With a ``member``, the node passes requests for its own files on to the node with this name.
+    Each number in ``connection`` gets a connection of its own.
     """
 
     pod: str
     host_name: str
     address: Address
     member: str = ""
+    connection: int = 0
 
 
 class Reply(Struct, frozen=True):

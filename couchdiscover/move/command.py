@@ -23,6 +23,7 @@ from couchdiscover.move.observe import (
     find_restarted,
     find_undeleted,
     find_unknown_file,
+    move_readers,
     read_departures,
     read_sizes,
 )
@@ -106,7 +107,8 @@ class Mover(Planner[MoveStep]):
         if not observation.topology.expected:
             return Refuse(Incomplete(describe_cluster(observation)))
         observation = accept_moving_copies(observation)
-        readers, problems = self.session.readers(observation), find_problems(observation, Role.WAIT)
+        readers = move_readers(self.session, observation)
+        problems = find_problems(observation, Role.WAIT)
         if verdict := (
             refusal(observation, problems)
             or self._delete_again(readers)

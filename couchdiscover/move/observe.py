@@ -8,10 +8,12 @@ from msgspec.structs import replace
 from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
 from couchdiscover.cluster.comparison import REVISIONS, Comparison
 from couchdiscover.cluster.copies import Reading, Seqs
+from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import ErrorAnswer, Revisions, shard_map_of
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import PAGE, NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
+from couchdiscover.engine.session import Session
 from couchdiscover.move.journal import (
     Departure,
     Journal,
@@ -28,6 +30,10 @@ from couchdiscover.output.progress import Progress, ProgressDisplay
 DBS = ShardFile("_dbs", "", "")
 """A node's own file with the shard maps."""
 
+CONNECTIONS = 2
+"""Requests that a node gets at once. In a drain, most go to one node. More would slow its clients
+down, and could lock the account after a change of the password."""
+
 SMALL_BYTES = 1_000_000
 """The size of a shard copy below which the size of one range tells that of the others."""
 
@@ -39,6 +45,11 @@ TINY_BYTES = 100_000
 
 CLOCK_SECONDS = 600.0
 """How far the clocks of two runs may differ, in seconds."""
+
+
+def move_readers(session: Session, observation: Observation) -> Readers:
+    """Returns the readers for a move."""
+    return replace(session.readers(observation), connections=CONNECTIONS)
 
 
 def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Departure]:

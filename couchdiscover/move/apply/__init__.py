@@ -24,6 +24,7 @@ from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
+from couchdiscover.move.observe import move_readers
 from couchdiscover.move.phases import editor_of
 from couchdiscover.move.steps import (
     CopyLateWrites,
@@ -52,7 +53,7 @@ def apply_moves(
     databases = {step.move.file.database for step in copies}
     databases |= {step.copy.file.database for step in deletions}
     databases.update(observation.maps.where(lambda layout: layout.moving))
-    readers, watch = session.readers(observation), session.observer.copies
+    readers, watch = move_readers(session, observation), session.observer.copies
     work = Workplace(readers, journal, lease, waiter, session.progress, watch, databases)
     work.renew_lease()
     try:
