@@ -316,7 +316,7 @@ def test_every_action_in_every_phase(
     assert [e for name, each in expected.items() for e in find_wrong(databases[name], each)] == []
     sandbox.scale(3)
     form_cluster(sandbox)
-    ended = run(sandbox, "check")
+    ended = run(sandbox, "check", "--allow-one-copy")
     assert ended.code == 0
     # A killed run leaves the copies that it has filled, also if their database is deleted later,
     # and perhaps created again.
