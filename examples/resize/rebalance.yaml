@@ -52,7 +52,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          resources: # measured: 40 MiB for up to 20 nodes, and 12 MiB more for each 1,000 databases
+          resources: # measured: 40 MiB, and 4 MiB more for each 1,000 databases. Enough for 20,000
             requests:
               cpu: 50m
               memory: 48Mi
