@@ -77,8 +77,8 @@ class Journal(Struct):
     replaced_maps: set[Digest] = field(default_factory=set)
     """The revisions that this run has edited."""
     deletions_checked: dict[str, int] = field(default_factory=dict)
-    """By the UUID of a node's ``_dbs``, the sequence up to which no deletion has lost against an
-    edit of this run."""
+    """How far this run has searched each node's ``_dbs`` for deletions that its edits have undone.
+    The keys are the UUIDs of these files, and the values are sequences."""
     seen_moves: dict[str, Digest] = field(default_factory=dict)
     """The shard maps with moves in the last observation, unless this run has finished them."""
     sizes: dict[ShardFile, int] = field(default_factory=dict)

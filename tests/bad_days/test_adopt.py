@@ -388,7 +388,7 @@ BEHIND = [f"db{number}" for number in range(8)]
 
 
 def start_with_an_older_volume(make: Make) -> Sandbox:
-    """Restores volumes of which the first lacks a document in each of ``BEHIND``."""
+    """Restores volumes. The first volume lacks one document of each database in ``BEHIND``."""
     sandbox = form_cluster(make(3, namespace="prod"))
     for name in BEHIND:
         put(sandbox, "couchdb-0", f"/{name}?q=1")

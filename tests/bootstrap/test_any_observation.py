@@ -132,7 +132,7 @@ class World:
             told = {
                 "members": members,
                 "connected": members & {each.name for each in self.up},
-                "maps": ShardMaps.latest([each.maps for each in group.nodes]),
+                "maps": ShardMaps.latest([node.maps for node in group.nodes]),
             }
             told |= {"state": SetupState.FINISHED} if group.finished else {}
             self.nodes |= {each.pod: replace(each, **told) for each in group.nodes}
@@ -225,7 +225,7 @@ NODE = facts(
     uptime=[1.0],
     up=["seeding"],
     files=[FileSet({ORDERS.file(RANGE), ShardFile.of("old")})],
-    maps=[ShardMaps([each]) for each in MAPS],
+    maps=[ShardMaps([shard_map]) for shard_map in MAPS],
     uuid=["0", "z"],
     marker=MARKS,
     traces=[(Trace(DEAD, "0", "2026"), Trace(name(0), "1"))],

@@ -110,7 +110,7 @@ def _bring_documents(
 
 def _copy(work: Workplace, transfers: Collection[Transfer]) -> list[Transfer]:
     """Copies tiny files document by document, and returns the transfers that are done. CouchDB must
-    push a file that has grown, or of which ``validate_doc_update`` has refused a document."""
+    push a file if it has grown, or if ``validate_doc_update`` refuses one of its documents."""
 
     def read(reader: NodeReader, transfer: Transfer) -> list[Document] | None:
         return reader.file_documents(transfer.file, FEW)
