@@ -281,7 +281,8 @@ class Connection:
         Otherwise it would end after ten minutes, in the middle of a long move."""
         match = re.search(r"AuthSession=([^;]+)", response.headers.get("Set-Cookie", ""))
         has_own_session = self._cookie and "Cookie" not in request.headers
-        if request.path == SESSION or (match and has_own_session):
+        is_login = (request.method, request.path) == ("POST", SESSION)
+        if is_login or (match and has_own_session):
             self._cookie = match[1] if match else ""
             self._redactor.hide(self._cookie)
 

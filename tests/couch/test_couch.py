@@ -1,6 +1,7 @@
 """CouchDB's client over real HTTP: invalid answers, secrets and sessions."""
 
 import json
+import time
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -19,6 +20,7 @@ from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.sandbox.http import Response, Wire
 from tests.support.api import Answer, Api
+from tests.support.nodes import Make
 
 ADMIN = Credentials("ädmin", "pässwörd€ and:colon", "the test")
 HOST = "couchdb-0.couchdb.db.svc.cluster.local"
@@ -113,6 +115,20 @@ def test_a_session_is_extended_by_the_cookies_in_later_answers(api: Api) -> None
     assert (node.up(), node.up()) == ("ok", "ok")
     cookies = [request.headers.get("cookie") for request in api.requests]
     assert cookies == [None, "AuthSession=first", "AuthSession=second"]
+
+
+@pytest.mark.proof
+def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) -> None:
+    sandbox = real_sandbox(1, ini={"chttpd_auth": {"timeout": "10"}})
+    login = Credentials(sandbox.deployment.user, sandbox.deployment.password)
+    server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
+    access = wire.CouchAccess(login, request_timeout=30)
+    connection = Connection(server, access, Deadline(0, Clock()))
+    connection.open_session()
+    for _ in range(13):
+        time.sleep(1)
+        session: Any = connection.send(wire.Request("GET", wire.SESSION)).content
+    assert session["info"]["authenticated"] == "cookie"
 
 
 def test_sessions(api: Api) -> None:
