@@ -115,8 +115,7 @@ class Reading:
 def _read(sandbox: Sandbox, work: Work, folder: Path) -> Reading:
     run = partial(measure, sandbox, work.words, pod=work.pod, folder=folder)
     whole = run()
-    # Only `run` of this version has a search with a time limit.
-    has_search = folder == HERE and work is not Work.CHECK
+    has_search = folder == HERE  # 594cb93 does not search for copies that are behind
     return Reading(whole, run(search=False) if has_search else whole)
 
 

@@ -5,12 +5,11 @@ variables leave something out:
 
 * ``HURRIED_WAITS`` names a file, and skips the waits. The file holds the sum of the skipped seconds
   as a double, so that simulated nodes can skip them, too.
-* ``HURRIED_SEARCH`` skips the search with a time limit for copies that are behind. Only this
+* ``HURRIED_SEARCH`` skips the bounded search for copies that are behind. Only this
   version has it.
 """
 
 import gc
-import math
 import mmap
 import os
 import threading
@@ -36,13 +35,10 @@ def hurry(skipped: "memoryview[float]") -> None:
 
 
 def skip_search() -> None:
-    """Makes a search with a time limit read nothing. A search of a sample stays."""
+    """Makes the search read nothing: that of ``run``, and the sample of ``check``."""
     from couchdiscover.cluster.search import Search
 
-    advance = Search.advance
-    Search.advance = lambda self, readers, seconds: (  # type: ignore[method-assign]
-        advance(self, readers, seconds) if self.limit.seconds == math.inf else iter(())
-    )
+    Search.files_left = lambda self, observation: iter(())  # type: ignore[method-assign]
 
 
 def main() -> None:

@@ -153,7 +153,7 @@ def measure(
     """Runs the version in ``folder``, and skips its waits if the nodes are simulated. Its stderr
     goes to ``log``. Raises RuntimeError if it does not exit with ``code``.
 
-    Without ``search``, it skips the search with a time limit for copies that are behind.
+    Without ``search``, it skips the bounded search for copies that are behind.
     """
     script = Path(__file__).with_name("hurried.py")
     command = [sys.executable, "-P", str(script), *words, "--timeout=60m"]
@@ -198,7 +198,7 @@ def main() -> None:
     parser.add_argument("--documents", type=int, default=0, help="in each database [0]")
     parser.add_argument("--folder", type=Path, default=HERE, help="checkout of another version")
     parser.add_argument("--log", action="store_true", help="show the command's log")
-    parser.add_argument("--no-search", action="store_true", help="skip the search of run")
+    parser.add_argument("--no-search", action="store_true", help="skip the search for copies")
     options = parser.parse_args()
     work, log = options.work, sys.stderr if options.log else None
     for databases in options.databases:
