@@ -61,10 +61,12 @@ class Purpose(StrEnum):
 
 
 class Via(StrEnum):
-    """How to reach the nodes: directly, or through the API server's pod proxy."""
+    """How to reach the nodes: at the pods' addresses, or through ``kubectl port-forward``. ``AUTO``
+    forwards the ports if it uses a kubeconfig, and no pod answers at its address."""
 
+    AUTO = "auto"
     DIRECT = "direct"
-    API_PROXY = "api-proxy"
+    PORT_FORWARD = "port-forward"
 
 
 class ReplicationChoice(StrEnum):
@@ -122,7 +124,7 @@ class Settings(Confidential, Policy, frozen=True):
     wait: bool = False
     purpose: Purpose = Purpose.HEALTHY
     write_test: bool = False
-    via: Via = Via.DIRECT
+    via: Via = Via.AUTO
     replications: ReplicationChoice | None = None
     tolerance: float = TOLERANCE
     replicas: int | None = None

@@ -419,7 +419,7 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Set
         for node in incomplete:  # one after the other, because each step reads from all nodes
             lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
             yield Stage([CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else [])
-    if policy.all_copies and copies.tally and (unread := copies.tally.unread):
+    if policy.all_copies and (unread := copies.tally.unread):
         reason = f"Not all shard copies are read yet ({unread:,} left)."
         yield Stage(wait=Wait(reason=reason, remaining=Remaining(unread, Unit.UNREAD_COPIES)))
     if policy.wait_for_copies:

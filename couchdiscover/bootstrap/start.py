@@ -141,7 +141,7 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
 def _silent_peers(observation: Observation) -> list[str]:
     """Returns the pods whose nodes run but have not answered, if copies were not compared because
     of this. They get a second chance: a busy node misses single requests."""
-    if not (tally := observation.copies.tally) or not tally.unmatched:
+    if not observation.copies.tally.unmatched:
         return []
     running = {observation.pods.get(name) for name in observation.connected}
     return [pod for pod in observation.unseen_pods if pod in running]

@@ -15,16 +15,14 @@ from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.engine.verdicts import Verdict
-from couchdiscover.errors import Incomplete, InvalidConfig
+from couchdiscover.errors import Incomplete
 from couchdiscover.net.deadline import Deadline
-from couchdiscover.settings import Purpose, Via
+from couchdiscover.settings import Purpose
 
 
 def check(session: Session) -> str:
     """Describes the cluster if it is ready. With ``--wait``, it waits until it is."""
     settings = session.settings
-    if settings.write_test and settings.via is Via.API_PROXY:
-        raise InvalidConfig("--write-test does not work with --via api-proxy. Run it in a Job.")
     planner = Serving(session) if settings.purpose is Purpose.SERVING else Check(session)
     result = converge(session, planner, _no_steps) if settings.wait else inspect(session, planner)
     observation = session.history.observation

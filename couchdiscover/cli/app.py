@@ -9,7 +9,7 @@ from typer import Option
 
 from couchdiscover import __version__
 from couchdiscover.cli import parsers
-from couchdiscover.cli.common import CONNECTION, Common, with_common_options
+from couchdiscover.cli.common import Common, with_common_options
 from couchdiscover.cli.demo import demo
 from couchdiscover.settings import (
     MAX_SIZE,
@@ -21,7 +21,6 @@ from couchdiscover.settings import (
     ReplicationChoice,
     Scope,
     Settings,
-    Via,
 )
 
 EPILOG = (
@@ -139,16 +138,6 @@ StartAlone = Annotated[
         help="Let an empty pod start although unavailable pods could have a cluster",
     ),
 ]
-ViaOption = Annotated[
-    Via,
-    Option(
-        "--via",
-        envvar="COUCHDISCOVER_VIA",
-        case_sensitive=False,
-        rich_help_panel=CONNECTION,
-        help="How to connect to the nodes. Use api-proxy outside the cluster",
-    ),
-]
 
 
 def _show_version(value: bool) -> None:
@@ -166,8 +155,8 @@ def _general(
 ) -> None:
     """Join the CouchDB pods of a Kubernetes StatefulSet into one cluster, verify it, and exit.
 
-    `run` is the default command. In a pod of the StatefulSet, it needs no options. In a Job, set
-    --statefulset or COUCHDISCOVER_STATEFULSET.
+    `run` is the default command. In a pod of the StatefulSet, it needs no options. In a Job or on
+    your own machine, set --statefulset or COUCHDISCOVER_STATEFULSET.
     """
 
 
@@ -244,7 +233,6 @@ def plan(
     allow_one_copy: AllowOneCopy = False,
     sync_settings: SyncSettingsFlag = True,
     sync_settings_from: SyncSettingsFrom = None,
-    via: ViaOption = Via.DIRECT,
 ) -> int:
     """Print the steps that `run` would do now, and change nothing.
 
@@ -259,7 +247,6 @@ def plan(
         allow_one_copy=allow_one_copy,
         sync_settings=sync_settings,
         sync_settings_from=sync_settings_from,
-        via=via,
     )
     return _execute(CommandName.PLAN, common, settings)
 
@@ -292,15 +279,14 @@ def check(
     ensure_db: EnsureDb = None,
     allow_one_copy: AllowOneCopy = False,
     all_copies: AllCopies = False,
-    via: ViaOption = Via.DIRECT,
 ) -> int:
     """Check the cluster and list its problems.
 
     Exits with 0 if the cluster is ready. Otherwise the exit code depends on the problem. Nothing is
     written, except by --write-test.
     """
-    if all_copies and (purpose is Purpose.SERVING or via is Via.API_PROXY):
-        raise typer.BadParameter("--all-copies does not work with --for serving or api-proxy.")
+    if all_copies and purpose is Purpose.SERVING:
+        raise typer.BadParameter("--all-copies does not work with --for serving.")
     settings = replace(
         common.settings,
         scope=Scope.STATEFULSET,
@@ -312,7 +298,6 @@ def check(
         timeout=timeout,
         extra_databases=tuple(ensure_db or ()),
         allow_one_copy=allow_one_copy,
-        via=via,
     )
     return _execute(CommandName.CHECK, common, settings)
 

@@ -35,7 +35,7 @@ def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime
         gc.freeze()  # see __main__; from here on the run can take long and leave garbage
         gc.enable()
         session = Session(settings, runtime, history, redactor)
-        with closing(session.progress):
+        with closing(session):
             ending = Ending.of_success(command(session), history)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too
         ending = Ending.of_failure(error)

@@ -13,7 +13,7 @@ from typer import Option
 
 from couchdiscover.cli import parsers
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.settings import MAX_SIZE, REQUEST_TIMEOUT, Scheme, Settings
+from couchdiscover.settings import MAX_SIZE, REQUEST_TIMEOUT, Scheme, Settings, Via
 
 KUBERNETES, CONNECTION, LOG = "Kubernetes", "Connection to CouchDB", "Log"
 """Panels of the help. The usual options have none, and come first."""
@@ -147,6 +147,18 @@ def read_common(
             help="Context of the kubeconfig",
         ),
     ] = None,
+    via: Annotated[
+        Via,
+        Option(
+            "--via",
+            envvar="COUCHDISCOVER_VIA",
+            case_sensitive=False,
+            metavar="WAY",
+            rich_help_panel=CONNECTION,
+            help="`direct` connects to the pods' addresses, and `port-forward` uses kubectl. "
+            "`auto` forwards the ports if it is outside the cluster, and no address answers",
+        ),
+    ] = Via.AUTO,
     scheme: Annotated[
         Scheme,
         Option(
@@ -248,6 +260,7 @@ def read_common(
         cluster_domain=cluster_domain,
         kubeconfig=kubeconfig,
         context=context,
+        via=via,
         scheme=scheme,
         port=port,
         ca_file=str(ca_file) if ca_file else None,

@@ -43,7 +43,7 @@ class Connector(Struct):
         """Returns the observation with the new connections, and with the errors."""
         observation = readers.observation
         links = _missing_links(observation)
-        if not links or readers.pool.access.proxied:
+        if not links:
             self._attempts.clear()  # a connection that breaks later is tried at once
             return observation
         now = readers.pool.runtime.clock.now()

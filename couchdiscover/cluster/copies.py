@@ -94,8 +94,7 @@ class Copies(Struct, frozen=True, dict=True):
     """Refilled copies that this observation has found to lack settings."""
     unequal_security: frozenset[str] = frozenset()
     """Databases whose copies have different security objects."""
-    tally: Tally | None = Tally()
-    """None if the copies cannot be read at all, as through the API server's proxy."""
+    tally: Tally = Tally()
     is_recent: bool = False
     """Whether the incomplete copies were found so recently that writes could be on their way."""
     progress: int = 0

@@ -16,7 +16,7 @@ def verified_nodes(observation: Observation) -> list[str]:
 def verified_copies(observation: Observation) -> list[str]:
     """Returns the shard copies that were read, and have what the other copies have."""
     tally = observation.copies.tally
-    return [_copies(tally.verified)] if tally and tally.verified else []
+    return [_copies(tally.verified)] if tally.verified else []
 
 
 def not_checked(observation: Observation) -> list[str]:
@@ -24,8 +24,6 @@ def not_checked(observation: Observation) -> list[str]:
     tally, phrases = observation.copies.tally, list[str]()
     if observation.unavailable:
         phrases.append(f"{join_names(observation.unavailable, shown=2)} (unavailable)")
-    if tally is None:
-        return [*phrases, "the shard copies (the API server's proxy cannot read them)"]
     if tally.unmatched:
         phrases.append(f"{_copies(tally.unmatched)} without another copy to compare")
     if tally.unread:

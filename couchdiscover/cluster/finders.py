@@ -476,7 +476,7 @@ def copies_not_compared(observation: Observation) -> Subjects:
     """Pods that refuse the login, if the copies of this run's nodes have no other to compare."""
     tally = observation.copies.tally
     refusing = (pod for pod, node in observation.unavailable.items() if node.refusal)
-    return without_details(refusing) if tally and tally.unmatched else {}
+    return without_details(refusing) if tally.unmatched else {}
 
 
 def how_to_refill(observation: Observation) -> str:

@@ -85,27 +85,26 @@ class Logins(Struct):
 
 def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAccess) -> Refusal:
     """Returns why a node has refused the login. It sends no password, so it locks no account."""
-    handler, method = ("cookie", "cookie") if access.proxied else ("default", "basic")
-    if failure.status == 401 and _ignores_logins(reader, failure, handler):
+    if failure.status == 401 and _ignores_logins(reader, failure):
         fix = (
-            f"Add {{chttpd_auth, {handler}_authentication_handler}} to "
+            "Add {chttpd_auth, default_authentication_handler} to "
             "`[chttpd] authentication_handlers`, and restart the pods"
         )
-        return Refusal(f"{method} authentication is off", (fix,))
+        return Refusal("basic authentication is off", (fix,))
     credentials = access.credentials
     fix = f"Correct user {credentials.user!r} or the password from {credentials.source}"
     fixes = (fix, "Then wait 5 minutes") if failure.status == 403 else (fix,)
     return Refusal(failure.reason.rstrip("."), fixes)
 
 
-def _ignores_logins(reader: NodeReader, refused: ErrorAnswer, handler: str) -> bool:
+def _ignores_logins(reader: NodeReader, refused: ErrorAnswer) -> bool:
     """Whether a node is known to lack the handler that reads the login.
 
     With ``require_valid_user``, a node does not list its handlers. But without the handler, it
     refuses a request with a login in the same words as one without.
     """
     try:
-        return handler not in reader.authentication_handlers()
+        return "default" not in reader.authentication_handlers()
     except ErrorAnswer as anonymous:
         return (anonymous.status, anonymous.reason) == (refused.status, refused.reason)
     except CouchFailure:

@@ -11,7 +11,6 @@ from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.checksums import reads_only_md5
 from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.connectivity import Connector
-from couchdiscover.cluster.copies import Copies
 from couchdiscover.cluster.identity import uuid_seems_generated
 from couchdiscover.cluster.join_conflicts import find_join_conflicts
 from couchdiscover.cluster.logins import LOGIN_TRIES, Logins, explain_refusal
@@ -80,8 +79,6 @@ class Observer(Struct):
             overdue=self._find_overdue(observation),
         )
         observation = find_join_conflicts(Readers(observation, self.pool))
-        if self.pool.access.proxied:  # the proxy cannot pass the path of a shard file on
-            return replace(observation, copies=Copies(tally=None))
         copies = self.copies.read(Readers(observation, self.pool), depth)
         return replace(observation, copies=copies)
 
@@ -241,7 +238,7 @@ class Observer(Struct):
             maps = known.get(_DbsVersion.of(node))
             if maps is None:
                 maps = reader.shard_maps() if node.edits else ShardMaps()
-            blank = frozenset() if self.pool.access.proxied else _read_blank(reader, node, maps)
+            blank = _read_blank(reader, node, maps)
             deleted = find_deleted(reader, maps) if node.edits else frozenset()
             return replace(node, maps=maps, blank=blank, deleted=deleted)
 

@@ -12,6 +12,7 @@ from couchdiscover.couch.answers import (
     OWN_LOCAL_DOCUMENTS,
     ActiveTask,
     Changes,
+    CouchFailure,
     Document,
     DocumentWithHistory,
     ErrorAnswer,
@@ -164,6 +165,15 @@ class NodeReader:
                 raise
         if self.version is None:
             self.welcome()
+
+    def is_reachable(self) -> bool:
+        """Whether a server answers in JSON, as CouchDB does. It gets no password: outside the
+        Kubernetes cluster, a pod's address could belong to any machine."""
+        try:
+            self._connection.send(Request("GET", "/_up", anonymous=True))
+        except CouchFailure as failure:
+            return isinstance(failure, ErrorAnswer)
+        return True
 
     def welcome(self) -> None:
         """Reads the welcome message. A node without a UUID generates one for it.

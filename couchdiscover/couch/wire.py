@@ -20,12 +20,10 @@ from requests.auth import HTTPBasicAuth
 from couchdiscover import __version__
 from couchdiscover.couch.answers import ErrorAnswer, NoAnswer, plain, without_stack_trace
 from couchdiscover.couch.failures import FailureLog
-from couchdiscover.errors import Denied
-from couchdiscover.net.address import Address, Credentials
+from couchdiscover.net.address import Address, Credentials, Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.http import (
     BoundedAdapter,
-    OpenProxy,
     Transport,
     chunks_of,
     explain,
@@ -57,24 +55,13 @@ class CouchAccess(Struct, frozen=True):
     """How to reach CouchDB.
 
     ``verify`` is a CA file, or whether to check certificates. ``request_timeout`` is in seconds.
-    ``open_proxy`` returns the gateway to a pod through the Kubernetes API server, and is None for
-    direct connections.
     """
 
     credentials: Credentials
     scheme: str = "http"
     verify: bool | str = True
     request_timeout: float = 5.0
-    open_proxy: OpenProxy | None = None
-
-    @property
-    def proxied(self) -> bool:
-        """Whether requests go through the Kubernetes API server's proxy.
-
-        It does not forward encoded slashes, so shard files cannot be read. It does not forward the
-        Authorization header either, so a session cookie is necessary.
-        """
-        return self.open_proxy is not None
+    route: Route = Route()
 
 
 class Server(Struct, frozen=True):
@@ -119,9 +106,8 @@ class Connection:
     """A connection to one node, for one thread at a time.
 
     After ``open_session``, requests have a session cookie instead of user and password. Otherwise
-    CouchDB needs 90 ms of CPU to hash the password for each request for local files. Requests
-    through the API server always need a session. A node without a session secret would create one
-    for the first session.
+    CouchDB needs 90 ms of CPU to hash the password for each request for local files. A node
+    without a session secret would create one for the first session.
     """
 
     def __init__(
@@ -151,20 +137,15 @@ class Connection:
             "Accept": "application/json",  # with text/html, CouchDB redirects instead of 401
             "Accept-Encoding": "identity",
             "User-Agent": f"couchdiscover/{__version__}",
+            "Host": f"{server.host_name}:{address.port}",
         }
-        if access.open_proxy is not None:
-            gateway = access.open_proxy(server.pod, address.port)
-            self._base, self._login, self._session = gateway.url, None, gateway.session
-        else:
-            self._base = f"{access.scheme}://{address}"
-            # Bytes, because requests would encode a str as Latin-1.
-            self._login = HTTPBasicAuth(user.encode(), password.encode())
-            self._session = new_session()
-            adapter = BoundedAdapter(
-                partial(tls_context, access.verify), tls_name=server.host_name, transport=transport
-            )
-            self._session.mount(f"{access.scheme}://", adapter)
-            self._headers["Host"] = f"{server.host_name}:{address.port}"
+        # Bytes, because requests would encode a str as Latin-1.
+        self._login = HTTPBasicAuth(user.encode(), password.encode())
+        self._session = new_session()
+        adapter = BoundedAdapter(
+            partial(tls_context, access.verify), tls_name=server.host_name, transport=transport
+        )
+        self._session.mount(f"{access.scheme}://", adapter)
 
     @property
     def user(self) -> str:
@@ -218,8 +199,6 @@ class Connection:
         tries = CONFLICT_TRIES if request.path.startswith("/_node/") else 1
         session = self._cookie
         while True:
-            if self._access.proxied and request.path != SESSION:
-                self.open_session()
             try:
                 return self._send_once(request, parse)
             except ErrorAnswer as failure:
@@ -244,11 +223,13 @@ class Connection:
         if "/_changes" in request.path:
             # CouchDB keeps a shard file open until the connection ends, and can open only 500.
             headers["Connection"] = "close"
+        route = self._access.route
         try:
+            base = f"{self._access.scheme}://{route.entrance(self._pod, self.address)}"
             # Not ``Session.request``, which would add cookies of its own, and is much slower.
             prepared = requests.Request(
                 request.method,
-                self._base + request.path.replace(OWN_NODE, self._files_of, 1),
+                base + request.path.replace(OWN_NODE, self._files_of, 1),
                 json=request.body,
                 headers=headers,
                 auth=None if "Cookie" in headers or request.anonymous else self._login,
@@ -260,7 +241,9 @@ class Connection:
         except (requests.RequestException, OSError, ValueError) as error:
             reason = explain(error)
             LOGGER.debug(f"{self.address} {request.what}: {reason}")
+            route.note(self._pod, has_answered=False)
             raise NoAnswer(reason) from error
+        route.note(self._pod, has_answered=True)
         if "Connection" in headers:  # requests would use it again unless the answer says so, too
             self._session.close()
         LOGGER.debug(
@@ -302,21 +285,13 @@ class Connection:
         return NoAnswer(f"{request.what} returned an invalid answer: {self._clean(error, 200)}")
 
     def _checked(self, request: Request, response: requests.Response) -> object:
-        """Returns the JSON of an answer. Raises CouchFailure or Denied if it is an error."""
+        """Returns the JSON of an answer. Raises CouchFailure if it is an error."""
         try:
             answer = msgspec.json.decode(response.content)
         except (ValueError, RecursionError):
             answer = None
         status = response.status_code
         content = answer if isinstance(answer, dict) else {}
-        if self._access.proxied and content.get("kind") == "Status":
-            # This answer comes from the Kubernetes API server, not from CouchDB.
-            if status in (401, 403):
-                raise Denied("Cannot use pods/proxy. Grant `get` and `create`, or use a Job.")
-            if status == 404:
-                raise NoAnswer("the pod does not exist")
-            message = self._clean(content.get("message", ""), 200)
-            raise NoAnswer(f"the API server returned {status}: {message}")
         succeeded = is_success(response)
         if content and not succeeded:
             error = self._clean(content.get("error", ""), 80)

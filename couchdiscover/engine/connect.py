@@ -1,46 +1,63 @@
-"""How the nodes are reached: at their addresses, or through the Kubernetes API server."""
-
-from functools import partial
+"""Chooses how the nodes are reached: at their addresses, or through forwarded ports."""
 
 from msgspec.structs import replace
 
-from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
-from couchdiscover.couch.wire import CouchAccess
-from couchdiscover.errors import InvalidConfig, NotReadyYet
-from couchdiscover.kube.discovery import Discovery
-from couchdiscover.net.address import Credentials
-from couchdiscover.net.deadline import Deadline
-from couchdiscover.net.runtime import Runtime
+from couchdiscover.couch.wire import Server
+from couchdiscover.kube.topology import Topology
+from couchdiscover.net.address import Address, Route
+from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Settings, Via
 
+PROBE_SECONDS = 2.0
+"""Seconds in which a pod must answer at its address. If it is only slow, nothing is lost: its port
+is forwarded then."""
 
-def connect(
-    discovery: Discovery,
-    credentials: Credentials,
-    settings: Settings,
-    deadline: Deadline,
-    runtime: Runtime,
-    failures: FailureLog,
-) -> ReaderPool:
-    """Returns the connections to all nodes. Sends no request to a node.
 
-    The API server's pod proxy does not pass the Authorization header on, so it needs sessions. A
-    session on a node without a secret would make this node set one. So the StatefulSet must show
-    that there is a secret. Raises NotReadyYet or InvalidConfig if it does not.
-    """
-    access = CouchAccess(credentials, settings.scheme, settings.verify, settings.request_timeout)
-    if settings.via is not Via.API_PROXY:
-        return ReaderPool(access, deadline, runtime, failures)
-    if discovery.has_older_pods():
-        raise NotReadyYet(
-            f"Pods of StatefulSet {discovery.target.statefulset} could still run an older revision "
-            "without COUCHDB_SECRET. Finish the rollout, or run this command in a Job."
-        )
-    if not discovery.sets_secret():
-        raise InvalidConfig(
-            "Cannot use --via api-proxy: it opens a session on each node, which would change nodes "
-            "without a secret. Set COUCHDB_SECRET in the StatefulSet, or run this command in a Job."
-        )
-    open_proxy = partial(discovery.kube.pod_gateway, discovery.target.namespace, access.scheme)
-    return ReaderPool(replace(access, open_proxy=open_proxy), deadline, runtime, failures)
+class ChosenRoute(Route):
+    """The route of ``--via``. It is chosen once, as soon as a pod has an address."""
+
+    def __init__(self) -> None:
+        self._route = Route()
+        self._is_chosen = False
+
+    def choose(
+        self, settings: Settings, context: str | None, topology: Topology, pool: ReaderPool
+    ) -> None:
+        """``context`` is that of the kubeconfig, None in the cluster. Raises InvalidConfig."""
+        if self._is_chosen or not any(pod.addresses for pod in topology.expected):
+            return
+        if settings.via is Via.PORT_FORWARD or (
+            settings.via is Via.AUTO and context is not None and not _any_answers(topology, pool)
+        ):
+            from couchdiscover.kube.forward import PortForwards  # runs in pods do not need it
+
+            self._route = PortForwards(
+                topology.namespace, context, settings.kubeconfig, settings.environment
+            )
+            LOGGER.info("Connecting to the pods through kubectl port-forward.")
+        self._is_chosen = True
+
+    def entrance(self, pod: str, address: Address) -> Address:
+        return self._route.entrance(pod, address)
+
+    def note(self, pod: str, *, has_answered: bool) -> None:
+        self._route.note(pod, has_answered=has_answered)
+
+    def close(self) -> None:
+        self._route.close()
+
+
+def _any_answers(topology: Topology, pool: ReaderPool) -> bool:
+    """Whether a node answers at the address of its pod."""
+    access = replace(pool.access, request_timeout=PROBE_SECONDS)
+    probes = replace(pool.with_deadline(pool.deadline), access=access)
+    servers = [
+        Server(pod.name, pod.host_name, address)
+        for pod in topology.expected
+        for address in pod.addresses
+    ]
+    answers = pool.runtime.for_each(
+        servers, lambda server: probes.reader(server).is_reachable(), 2 * PROBE_SECONDS
+    )
+    return any(answers)

@@ -17,7 +17,6 @@ from typing import Generic
 from msgspec.structs import replace
 
 from couchdiscover.cluster.copies import Copies
-from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.couch.answers import CouchFailure, Failure
 from couchdiscover.engine.history import Attempts
 from couchdiscover.engine.planner import Applier, OwnStep, Pending, Planner
@@ -39,7 +38,7 @@ from couchdiscover.kube.client import DeniedForNow
 from couchdiscover.output.listing import LONGEST, counted, first_of
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.progress import Progress
-from couchdiscover.settings import CommandName, Via
+from couchdiscover.settings import CommandName
 
 OBSERVATION_PAUSE = (0.25, 0.45)
 """The shortest and longest pause between two observations, in seconds: short enough to see a new
@@ -70,11 +69,6 @@ TRIES = 3
 STEP_LINES = 10
 """Steps of one kind that get a line each in the log."""
 
-OUTSIDE = (
-    "No pod answers. Outside the Kubernetes cluster, `plan` and `check` need --via api-proxy, and "
-    "the other commands run in a Job."
-)
-
 
 def inspect(session: Session, planner: Planner[OwnStep]) -> str:
     """Describes the present state in a sentence. It cannot write.
@@ -85,7 +79,6 @@ def inspect(session: Session, planner: Planner[OwnStep]) -> str:
     previous: Wait | None = None
     while True:
         verdict = _ask_planner(session, planner)
-        session.warn([OUTSIDE] if _seems_outside(session) else [])
         match verdict:
             case Done() | Refuse():
                 return _end(session, verdict)
@@ -235,16 +228,6 @@ def _report_plan(session: Session, plan: Apply[Step]) -> None:
     actions = first_of([step.describe().action for step in history.planned], ", ", shown=1)
     command = CommandName.RUN if history.command == CommandName.PLAN else history.command
     raise Incomplete(f"Changes needed: {actions}. Run `couchdiscover {command}`.")
-
-
-def _seems_outside(session: Session) -> bool:
-    """Whether no pod answers, and this process runs outside of Kubernetes."""
-    observation, settings = session.history.observation, session.settings
-    if observation is None or observation.nodes or settings.via is not Via.DIRECT:
-        return False
-    causes = {node.kind for node in observation.unavailable.values()}
-    in_kubernetes = "KUBERNETES_SERVICE_HOST" in settings.environment
-    return causes == {Unavailability.NO_ANSWER} and not in_kubernetes
 
 
 # --- converge ---

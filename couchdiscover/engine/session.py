@@ -13,7 +13,8 @@ from couchdiscover.cluster.observe import Observer
 from couchdiscover.cluster.suspects import CopyWatch, Depth
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
-from couchdiscover.engine.connect import connect
+from couchdiscover.couch.wire import CouchAccess
+from couchdiscover.engine.connect import ChosenRoute
 from couchdiscover.engine.history import History
 from couchdiscover.engine.lock import KEEP_SECONDS, Lock
 from couchdiscover.errors import NotReadyYet
@@ -48,6 +49,7 @@ class Session:
         self.failures = FailureLog(self.deadline)
         self.lock = Lock()
         self.progress = ProgressDisplay(runtime.clock.now)
+        self._route = ChosenRoute()
         self._redactor = redactor
         self._started = runtime.clock.now()
         self._topology_read_at = -math.inf
@@ -60,6 +62,11 @@ class Session:
     def elapsed(self) -> float:
         """Seconds since the start of the run."""
         return self.runtime.clock.now() - self._started
+
+    def close(self) -> None:
+        """Ends the progress display and all child processes."""
+        self._route.close()
+        self.progress.close()
 
     def warn(self, warnings: Iterable[str]) -> None:
         """Logs and reports warnings, each once."""
@@ -123,8 +130,8 @@ class Session:
         if self.deadline.cuts_short and observation.unavailable and previous is not None:
             raise NotReadyYet("The deadline passed before all nodes had answered.")
         _log_changes(observation, previous)
-        if (tally := observation.copies.tally) and tally.verified > self._most_verified:
-            self._most_verified, self.copies_verified_at = tally.verified, self.elapsed
+        if (verified := observation.copies.tally.verified) > self._most_verified:
+            self._most_verified, self.copies_verified_at = verified, self.elapsed
         self.history.observation = observation
         return observation
 
@@ -139,6 +146,8 @@ class Session:
         )
         if not blank.topology.expected:
             return replace(blank, own_pod=None)
+        context = self.discovery.kube.context
+        self._route.choose(self.settings, context, blank.topology, self.observer.pool)
         if blank.topology.rollout and self.observer.refused_logins != self._refused_logins:
             self._refused_logins = self.observer.refused_logins
             self.observer.use(self._connect(reread=True))  # the password could have been changed
@@ -147,10 +156,11 @@ class Session:
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
         self._redactor.hide(credentials.password, f"{credentials.user}:{credentials.password}")
-        pool = connect(
-            self.discovery, credentials, self.settings, self.deadline, self.runtime, self.failures
+        settings = self.settings
+        access = CouchAccess(
+            credentials, settings.scheme, settings.verify, settings.request_timeout, self._route
         )
-        return replace(pool, before_request=self._stay_alive)
+        return ReaderPool(access, self.deadline, self.runtime, self.failures, self._stay_alive)
 
     def _stay_alive(self) -> None:
         """Shows other runs and the user that this run is still working."""

@@ -37,6 +37,7 @@ class Access(Confidential, Struct, frozen=True):
     """How to reach the API server.
 
     ``tls_name`` is the name in the server's certificate if it differs from the URL's.
+    ``context`` is that of the kubeconfig, None for the pod's service account.
     """
 
     server: str
@@ -45,6 +46,7 @@ class Access(Confidential, Struct, frozen=True):
     tls: ssl.SSLContext
     tls_name: str = ""
     proxy: Proxy | None = None
+    context: str | None = None
 
 
 class _Context(Struct):
@@ -181,7 +183,8 @@ def _with_contents(entry: Json) -> Json:
 
 def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
     files = _Kubeconfigs(paths)
-    context_entry = files.entry("context", settings.context or files.current_context)
+    name = settings.context or files.current_context
+    context_entry = files.entry("context", name)
     context = msgspec.convert(context_entry.values, _Context)
     cluster_entry = files.entry("cluster", context.cluster)
     cluster = msgspec.convert(cluster_entry.values, _Cluster)
@@ -191,7 +194,9 @@ def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
     if login.client_certificate_data:
         _load_client_certificate(tls, login)
     token = login.token.strip()
-    return Access(cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy)
+    return Access(
+        cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy, name
+    )
 
 
 def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> Login:

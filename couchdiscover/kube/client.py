@@ -11,6 +11,7 @@ import msgspec
 import pykube
 import requests
 from msgspec import Struct
+from msgspec.structs import replace
 from pykube.objects import NamespacedAPIObject
 
 from couchdiscover.errors import ApiUnavailable, CouchdiscoverError, Denied, NotReadyYet
@@ -19,7 +20,7 @@ from couchdiscover.kube.access import read_access
 from couchdiscover.kube.objects import DataKind, Json, parse
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.net.deadline import Deadline
-from couchdiscover.net.http import BoundedAdapter, Gateway, explain, new_session
+from couchdiscover.net.http import BoundedAdapter, explain, new_session
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Settings
@@ -113,6 +114,8 @@ class Kube:
         self._settings = settings
         self._denied_since: dict[_Request, float] = {}
         self.access = read_access(settings)
+        self.context = self.access.context
+        """The kubeconfig's context at the start of the run, None for the service account."""
         self._client = pykube.HTTPClient(pykube.KubeConfig.from_url(self.access.server))
         self._client.session = self._session()
         self._client.session.hooks["response"].append(_require_object)
@@ -143,15 +146,6 @@ class Kube:
         subject = f"endpointslices of Service {service} in namespace {namespace}"
         request = _Request("list", subject, "EndpointSliceList", patient=False)
         return parse(self._read(request, lambda: query.response), objects.EndpointSliceList).items
-
-    def pod_gateway(self, namespace: str, scheme: str, pod: str, port: int) -> Gateway:
-        """Returns the gateway to a pod's port through the API server's proxy. It needs permission
-        for ``pods/proxy``, and has a session with its own connection and cookies."""
-        target = f"{'https:' if scheme == 'https' else ''}{pod}:{port}"
-        server = self.access.server.rstrip("/")
-        return Gateway(
-            f"{server}/api/v1/namespaces/{namespace}/pods/{target}/proxy", self._session()
-        )
 
     def _session(self) -> requests.Session:
         """Returns a session in place of that of pykube, which has no limit on the time or the size
@@ -211,7 +205,7 @@ class Kube:
     def _unauthorized(self, request: _Request) -> CouchdiscoverError:
         """Reads the credentials again for the next request. pykube reads a token only once."""
         with suppress(CouchdiscoverError):  # the file may be half-written
-            self.access = read_access(self._settings)
+            self.access = read_access(replace(self._settings, context=self.context))
         return self._denial(
             request,
             f"Unauthorized: cannot {request}, because the Kubernetes API rejects the token. "

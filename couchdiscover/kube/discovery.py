@@ -83,7 +83,7 @@ class Discovery(Confidential, Struct):
         self._check_settings_source(names)
         service = self._read_service(names)
         obstacle = statefulset.obstacle(container, self._sets)
-        secret_intended = self.sets_secret() is not False
+        secret_intended = self._sets_secret() is not False
         if len(names) > 1:
             self._warn_of_connections(service)
         if names:
@@ -297,17 +297,13 @@ class Discovery(Confidential, Struct):
             raise InvalidConfig(placeholder_message(administrator.placeholder))
         return administrator
 
-    def sets_secret(self) -> bool | None:
+    def _sets_secret(self) -> bool | None:
         """Whether the container's environment has COUCHDB_SECRET, None if couchdiscover may not
         read it."""
         if self._environment.certainly_sets(SECRET_VARIABLE):
             return True
         value = self._look_up(SECRET_VARIABLE)
         return None if SECRET_VARIABLE in self._hidden else bool(value and value.text)
-
-    def has_older_pods(self) -> bool:
-        """Whether some pods may still run an older template than the one that was read."""
-        return self._statefulset.outdated
 
     @property
     def _environment(self) -> ContainerEnvironment:

@@ -1,4 +1,4 @@
-"""Where a node listens, and how to log in there."""
+"""Where a node listens, how to get there, and how to log in."""
 
 from msgspec import Struct
 
@@ -14,6 +14,23 @@ class Address(Struct, frozen=True):
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
+
+
+class Route:
+    """How requests get to a pod. These go directly to its address. Any thread may use it."""
+
+    def entrance(self, pod: str, address: Address) -> Address:
+        """Returns where to connect to reach this address of a pod.
+
+        Raises OSError if there is no way now, and the errors in ``errors`` if waiting cannot help.
+        """
+        return address
+
+    def note(self, pod: str, *, has_answered: bool) -> None:
+        """Learns whether a request to a pod has got an answer."""
+
+    def close(self) -> None:
+        """Ends everything that the route has started."""
 
 
 class Credentials(Confidential, Struct, frozen=True):

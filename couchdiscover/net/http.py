@@ -54,20 +54,6 @@ class Proxy(Confidential, Struct, frozen=True):
     description: str
 
 
-class Gateway(Struct, frozen=True):
-    """How to reach a server through the Kubernetes API server's pod proxy.
-
-    ``url`` is the prefix of each path. ``session`` authenticates to the API server, which does not
-    forward the Authorization header.
-    """
-
-    url: str
-    session: requests.Session
-
-
-OpenProxy = Callable[[str, int], Gateway]
-"""Takes a pod's name and a port number, and returns the gateway to the port."""
-
 Transport = Callable[[requests.PreparedRequest, float], requests.Response]
 """Answers a request within a number of seconds, instead of a server. Tests pass in simulated nodes,
 which need no sockets."""

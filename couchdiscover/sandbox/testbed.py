@@ -296,6 +296,7 @@ class Sandbox:
             "KUBECONFIG": str(self.kubeconfig),
             "COUCHDISCOVER_STATEFULSET": names.statefulset,
             "COUCHDISCOVER_NAMESPACE": names.namespace,
+            "COUCHDISCOVER_VIA": "direct",  # also while no node runs
         }
         if names.domain != "cluster.local":
             variables["COUCHDISCOVER_CLUSTER_DOMAIN"] = names.domain

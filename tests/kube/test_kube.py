@@ -95,15 +95,12 @@ def test_errors_and_invalid_answers(
 
 def test_after_a_401_the_token_is_read_again(api: Api, connect: Connect) -> None:
     kube = connect(config(api.url, "old\n"))
-    gateway = kube.pod_gateway("db", "http", "couchdb-0", 5984)
     connect(config(api.url, "new"))
     api.answers = [status("401-badtoken"), SECRET]
     failure(kube)
     kube.data(DataKind.SECRET, "db", "s")
-    gateway.session.get(gateway.url, timeout=30)  # opened with the old token
     tokens = [request.headers["authorization"] for request in api.requests]
-    assert tokens == ["Bearer old", "Bearer new", "Bearer new"]
-    assert api.requests[-1].path == "/api/v1/namespaces/db/pods/couchdb-0:5984/proxy"
+    assert tokens == ["Bearer old", "Bearer new"]
 
 
 # --- credentials ---
@@ -303,11 +300,9 @@ def test_through_a_proxy(secured: Secured, connect: Connect, proxy: ConnectProxy
     url = f"http://me:p%40ss@{proxy.address}"
     kube = connect(behind_proxy(secured, **{"proxy-url": url}), environment={"NO_PROXY": "*"})
     kube.data(DataKind.SECRET, "db", "s")
-    gateway = kube.pod_gateway("db", "http", "couchdb-0", 5984)
-    gateway.session.get(gateway.url, timeout=30)
     kube = connect(behind_proxy(secured), environment={"https_proxy": url})
     kube.data(DataKind.SECRET, "db", "s")
-    assert len(proxy.requests) == 3
+    assert len(proxy.requests) == 2
     for head in proxy.requests:
         assert head.startswith(f"CONNECT api.example:{secured.api.server.port} ")
         assert base64.b64encode(b"me:p@ss").decode() in head

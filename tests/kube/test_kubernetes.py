@@ -1,9 +1,9 @@
-"""Missing objects and permissions in Kubernetes, and access to CouchDB through the API server."""
+"""Missing objects and permissions in Kubernetes."""
 
 import pytest
 
 from tests.support.nodes import Make
-from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.runs import call_after_requests, run
 
 
 @pytest.mark.parametrize(
@@ -74,54 +74,8 @@ def test_a_statefulset_without_pods(make_sandbox: Make) -> None:
     assert run(make_sandbox(0)).code == 0
 
 
-# --- through the API server ---
-
-PROXY = ("--via", "api-proxy")
-
-
-def test_from_outside_the_cluster(make_sandbox: Make) -> None:
-    sandbox = make_sandbox(3, token="a token of the test")
-    ended = run(sandbox, "plan", *PROXY)
-    assert (ended.code, ended.step_kinds) == (3, ["add_node", "add_node", "finish_cluster"])
-    assert ended.written == set()
-    form_cluster(sandbox)
-    for words in (("plan",), ("check",)):
-        ended = run(sandbox, *words, *PROXY)
-        assert ended.code == 0, ended.err
-        assert "a token of the test" not in ended.out + ended.err
-        assert {request.pod for request in ended.requests} == set(sandbox.pods)
-
-
-def test_a_hint_to_the_proxy_if_no_pod_answers(make_sandbox: Make) -> None:
-    sandbox = make_sandbox(1)
-    sandbox.stop("couchdb-0")
-    for options, has_hint in ((), True), (PROXY, False):
-        assert ("--via api-proxy" in run(sandbox, "check", *options).out) is has_hint
-    sandbox.start("couchdb-0")
-    refused = run(sandbox, "check", COUCHDB_USER="admin", COUCHDB_PASSWORD="wrong")
-    assert (refused.code, refused.json["warnings"]) == (5, []), refused.err
-
-
-def test_errors_of_the_proxy(make_sandbox: Make) -> None:
-    sandbox = form_cluster(make_sandbox(2))
-    sandbox.stop("couchdb-1")
-    ended = run(sandbox, "check", *PROXY)
-    assert (ended.code, ended.conditions["Reachable"]) == (3, "False")
-    sandbox.api.forbid("*", "pods/proxy")
-    ended = run(sandbox, "check", *PROXY)
-    assert (ended.code, ended.json["result"]) == (5, "denied")
-    assert "pods/proxy" in ended.json["message"]
-
-
 def test_each_node_hashes_the_password_once(make_sandbox: Make) -> None:
     """Also a new node, whose hash and secret change when the cluster is finished."""
     ended = run(make_sandbox(3))
     assert ended.code == 0
     assert [request.path for request in ended.requests].count("/_session") == 3
-
-
-def test_no_session_is_opened_on_a_node_without_a_secret(make_sandbox: Make) -> None:
-    """The proxy does not forward passwords, and the first session would create a secret."""
-    ended = run(make_sandbox(2, secret=False), "check", *PROXY)
-    assert ended.code != 0
-    assert "/_session" not in {request.path for request in ended.requests}

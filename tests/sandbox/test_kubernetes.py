@@ -5,10 +5,9 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response
+from couchdiscover.sandbox.http import Request
 from tests.support.kubernetes import KubernetesApi
 from tests.support.recorded import recorded
-from tests.support.sandbox import Sandbox
 
 SETUP = "system:serviceaccount:couch:setup"
 STATEFULSETS = "/apis/apps/v1/namespaces/couch/statefulsets"
@@ -88,28 +87,3 @@ def test_the_last_matching_rule_counts(api: KubernetesApi) -> None:
     assert status("/api/v1/namespaces/default/secrets/x") == 403
     api.tokens.clear()
     assert status("/api/v1/namespaces/default/secrets/x") == 404, "as behind kubectl proxy"
-
-
-def test_the_proxy_to_a_pods_port() -> None:
-    """Like a real proxy, it removes the Authorization header and decodes slashes."""
-    with Sandbox(1) as sandbox:
-        prefix = (
-            f"/api/v1/namespaces/default/pods/couchdb-0:{sandbox.address('couchdb-0')[1]}/proxy"
-        )
-
-        def proxied(
-            path: str, cookie: str = "", method: str = "GET", body: bytes = b""
-        ) -> Response:
-            headers = {"authorization": "Basic x", "cookie": cookie}
-            headers["content-type"] = "application/json"
-            return sandbox.api.handle(Request.of(method, prefix + path, headers, body))
-
-        assert (proxied("/").status, proxied("/_membership").status) == (200, 401)
-        login = {"name": "admin", "password": "sandbox password"}
-        session = proxied("/_session", "", "POST", json.dumps(login).encode())
-        cookie = session.headers["set-cookie"].partition(";")[0]
-        assert proxied("/_membership", cookie).status == 200
-        assert proxied("/a%2Fb?x=%2F", cookie).status == 404
-        assert sandbox.requests()[-1].request.target == "/a/b?x=%2F"
-        sandbox.stop("couchdb-0")
-        assert proxied("/").status == 503

@@ -1,23 +1,14 @@
-"""The sandbox's Kubernetes API with authentication, authorization and ``pods/proxy``."""
-
-import re
-from urllib.parse import quote
+"""The sandbox's Kubernetes API with authentication and authorization."""
 
 from couchdiscover.sandbox import kubernetes
 from couchdiscover.sandbox.couchdb.clock import Clock
-from couchdiscover.sandbox.http import SERVERS, Request, Response, forward
-from couchdiscover.sandbox.kubernetes import VERBS, StatusError, Target
+from couchdiscover.sandbox.http import Request, Response
+from couchdiscover.sandbox.kubernetes import StatusError, Target
 
 SETUP_USER = "system:serviceaccount:default:couchdiscover"
 """The user of all requests if there are no tokens. By default, it may do everything."""
 
 ANONYMOUS = "system:anonymous"
-
-_PROXIED = re.compile(
-    r"/api/v1/namespaces/([^/]+)/pods/(https:)?([^/:]+):([0-9]+)/proxy(/.*)", re.DOTALL
-)
-_NOT_FORWARDED = ("authorization", "connection", "content-length", "host")
-"""Request headers that are not forwarded to the pod."""
 
 
 class KubernetesApi(kubernetes.KubernetesApi):
@@ -84,34 +75,6 @@ class KubernetesApi(kubernetes.KubernetesApi):
         return self.tokens[token.strip()]
 
     def respond(self, request: Request) -> Response:
-        """Returns the requested object, or the answer of a pod's port. Raises StatusError."""
+        """Returns the requested object. Raises StatusError."""
         self._user(request)
-        proxied = _PROXIED.fullmatch(request.path)
-        return super().respond(request) if proxied is None else self._proxy(request, proxied)
-
-    def _proxy(self, request: Request, match: "re.Match[str]") -> Response:
-        """Forwards a request to a pod's port, as ``pods/proxy`` does."""
-        namespace, tls, name, port, path = match.groups()
-        verb = VERBS[request.method]
-        self.check(request, Target(verb, "", namespace, "pods/proxy", f"{name}:{port}"))
-        target = Target(verb, "", namespace, "pods", name)
-        try:
-            host = self.get("Pod", namespace, name)["status"].get("podIP", "")
-        except KeyError:
-            raise target.status(404, "NotFound", f'pods "{name}" not found') from None
-        query = request.target.partition("?")[2]
-        # The real proxy decodes the path and encodes it again, which loses encoded slashes.
-        target_path = quote(path, safe="/:@!$&'()*+,;=~") + (f"?{query}" if query else "")
-        headers = {
-            key: value for key, value in request.headers.items() if key not in _NOT_FORWARDED
-        }
-        forwarded = Request.of(request.method, target_path, headers, request.body)
-        server = SERVERS.get((host, int(port)))
-        if server is not None:
-            answer = server.handler(forwarded)
-        else:
-            answer = forward(forwarded, host, int(port))
-        if isinstance(answer, Response) and (server is None or server.is_tls == bool(tls)):
-            return answer
-        message = f"error trying to reach service: dial tcp {host}:{port}: connection refused"
-        raise StatusError(503, "ServiceUnavailable", message, None)
+        return super().respond(request)

@@ -156,12 +156,6 @@ def test_check_says_that_it_has_read_a_sample(
     assert "`couchdiscover run --all-copies`" in complete.last_line
 
 
-def test_the_proxy_reads_no_copies_and_says_so(make_sandbox: Make) -> None:
-    ended = run(form_cluster(make_sandbox(3)), "check", "--via=api-proxy")
-    assert (ended.code, ended.json["verified"]) == (0, ["3 nodes"])
-    assert "Not checked: the shard copies" in ended.last_line
-
-
 # --- lost volumes ---
 
 
