@@ -28,6 +28,7 @@ class CommandName(StrEnum):
     ADOPT = "adopt"
     REBALANCE = "rebalance"
     DRAIN = "drain"
+    SCALE = "scale"
 
 
 class Scope(StrEnum):
@@ -67,6 +68,13 @@ class Via(StrEnum):
     AUTO = "auto"
     DIRECT = "direct"
     PORT_FORWARD = "port-forward"
+
+
+class ScalePhase(StrEnum):
+    """The part of ``scale`` that a hook runs, before or after another tool sets the replicas."""
+
+    BEFORE = "before"
+    AFTER = "after"
 
 
 class ReplicationChoice(StrEnum):
@@ -130,6 +138,11 @@ class Settings(Confidential, Policy, frozen=True):
     replicas: int | None = None
     pods: tuple[str, ...] = ()
     cancel: bool = False
+    rebalance: bool = True
+    force_replicas: bool = False
+    reuse_claims: bool = False
+    phase: ScalePhase | None = None
+    couchdb_version: str | None = None
     environment: Mapping[str, str] = {}
 
     @property

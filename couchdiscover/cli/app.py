@@ -19,6 +19,7 @@ from couchdiscover.settings import (
     CommandName,
     Purpose,
     ReplicationChoice,
+    ScalePhase,
     Scope,
     Settings,
 )
@@ -39,6 +40,7 @@ app = typer.Typer(
 
 
 FORMING, SHARED, COPIES = "Forming the cluster", "Shared settings", "Shard copies"
+HOOKS = "Hooks of Helm and other tools"
 """Panels of the help."""
 
 # --- options of several commands ---
@@ -127,6 +129,17 @@ AllCopies = Annotated[
         envvar="COUCHDISCOVER_ALL_COPIES",
         rich_help_panel=COPIES,
         help="Compare all shard copies. Otherwise, with many databases, only a sample is read",
+    ),
+]
+Tolerance = Annotated[
+    float | None,
+    Option(
+        "--tolerance",
+        envvar="COUCHDISCOVER_TOLERANCE",
+        parser=parsers.percentage,
+        metavar="PERCENT",
+        show_default="10%",
+        help="Accepted difference between a node's amount of data and the average",
     ),
 ]
 StartAlone = Annotated[
@@ -362,17 +375,7 @@ def rebalance(
     common: Common,
     timeout: Timeout = TIMEOUT,
     dry_run: DryRun = False,
-    tolerance: Annotated[
-        float | None,
-        Option(
-            "--tolerance",
-            envvar="COUCHDISCOVER_TOLERANCE",
-            parser=parsers.percentage,
-            metavar="PERCENT",
-            show_default="10%",
-            help="Accepted difference between a node's amount of data and the average",
-        ),
-    ] = None,
+    tolerance: Tolerance = None,
 ) -> int:
     """Move data until all nodes have about the same amount.
 
@@ -422,7 +425,7 @@ def drain(
     """Move all data off pods before you scale down the StatefulSet.
 
     It restarts CouchDB on these pods. Requests can fail then: repeat them. After success, scale
-    down, and use `couchdiscover run` to remove the old members.
+    down, and use `couchdiscover run` to remove the old members. Or use `scale` instead.
     """
     pods = tuple(parsers.comma_separated(pod))
     if not (replicas or pods or cancel):
@@ -438,6 +441,96 @@ def drain(
         dry_run=dry_run,
     )
     return _execute(CommandName.DRAIN, common, settings)
+
+
+@_command
+def scale(
+    common: Common,
+    replicas: Annotated[
+        int | None,
+        Option("--replicas", min=0, max=MAX_SIZE, metavar="N", help="The new number of nodes"),
+    ] = None,
+    rebalance: Annotated[
+        bool,
+        Option(
+            "--rebalance/--no-rebalance",
+            envvar="COUCHDISCOVER_REBALANCE",
+            help="Move data to new nodes",
+        ),
+    ] = True,
+    tolerance: Tolerance = None,
+    force_replicas: Annotated[
+        bool,
+        Option(
+            "--force-replicas",
+            help="Set the replicas although Helm, Argo CD, Flux or an autoscaler manages them",
+        ),
+    ] = False,
+    reuse_claims: Annotated[
+        bool,
+        Option(
+            "--reuse-claims",
+            help="Let new pods start with old volumes. Keep clients away until they have joined",
+        ),
+    ] = False,
+    timeout: Timeout = TIMEOUT,
+    dry_run: DryRun = False,
+    ensure_db: EnsureDb = None,
+    cluster_state: State = ClusterState.AUTO,
+    allow_one_copy: AllowOneCopy = False,
+    sync_settings: SyncSettingsFlag = True,
+    phase: Annotated[
+        ScalePhase | None,
+        Option(
+            "--phase",
+            case_sensitive=False,
+            metavar="PHASE",
+            rich_help_panel=HOOKS,
+            help="Leave the replicas to another tool, and do only what is needed `before` or "
+            "`after` it sets them",
+        ),
+    ] = None,
+    couchdb_version: Annotated[
+        str | None,
+        Option(
+            "--couchdb-version",
+            metavar="TAG",
+            rich_help_panel=HOOKS,
+            help="With --phase before: the coming version. Refuse it if it would hide documents",
+        ),
+    ] = None,
+) -> int:
+    """Change the number of nodes, and have the data follow.
+
+    Up: set the replicas, join the new nodes, and rebalance. Down: drain, set the replicas, and
+    remove the old members. You can stop it at any time and run it again.
+    """
+    if phase is ScalePhase.AFTER and replicas is not None:
+        raise typer.BadParameter("--phase after reads the replicas. Remove --replicas.")
+    if phase is not ScalePhase.AFTER and replicas is None:
+        raise typer.BadParameter("No number of nodes. Set --replicas.")
+    if phase is None and replicas == 0:
+        raise typer.BadParameter("Invalid --replicas 0: no node would keep the data.")
+    if couchdb_version and phase is not ScalePhase.BEFORE:
+        raise typer.BadParameter("--couchdb-version needs --phase before.")
+    settings = replace(
+        common.settings,
+        scope=Scope.STATEFULSET,
+        replicas=replicas,
+        rebalance=rebalance,
+        tolerance=tolerance or TOLERANCE,
+        force_replicas=force_replicas,
+        reuse_claims=reuse_claims,
+        timeout=timeout,
+        dry_run=dry_run,
+        extra_databases=tuple(ensure_db or ()),
+        cluster_state=cluster_state,
+        allow_one_copy=allow_one_copy,
+        sync_settings=sync_settings,
+        phase=phase,
+        couchdb_version=couchdb_version,
+    )
+    return _execute(CommandName.SCALE, common, settings)
 
 
 app.command()(demo)

@@ -78,3 +78,7 @@ def _load(name: CommandName) -> "Callable[[Session], str]":
             from couchdiscover.move.command import drain, rebalance
 
             return drain if name is CommandName.DRAIN else rebalance
+        case CommandName.SCALE:
+            from couchdiscover.scale.command import scale
+
+            return scale

@@ -223,7 +223,7 @@ def members_stale(observation: Observation) -> Subjects:
 
 def members_scaled_away(observation: Observation) -> Subjects:
     """Those of these members that a scale-down has removed."""
-    return without_details(_former_ordinals(observation, members_stale(observation)))
+    return without_details(former_ordinals(observation, members_stale(observation)))
 
 
 def members_scaled_away_with_data(observation: Observation) -> Subjects:
@@ -264,10 +264,10 @@ def way_back(observation: Observation) -> str:
 def _missing_ordinals(observation: Observation) -> set[int]:
     """Returns the ordinals of stale members, and of former members that shard maps still name."""
     names = {*members_stale(observation), *observation.dead_names}
-    return set(_former_ordinals(observation, names).values())
+    return set(former_ordinals(observation, names).values())
 
 
-def _former_ordinals(observation: Observation, names: Iterable[str]) -> Mapping[str, int]:
+def former_ordinals(observation: Observation, names: Iterable[str]) -> Mapping[str, int]:
     """Returns the ordinals of those of these nodes that were pods of this StatefulSet."""
     topology = observation.topology
     statefulset, namespace = re.escape(topology.statefulset), re.escape(topology.namespace)

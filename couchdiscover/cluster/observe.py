@@ -202,7 +202,7 @@ class Observer(Struct):
             node = replace(node, unreadable=tuple(unreadable))
         could_be_drained = not members <= connected
         if config.placement or could_be_drained or depth is Depth.THOROUGH:
-            node = replace(node, member_settings=_read_member_settings(reader))
+            node = replace(node, member_settings=read_member_settings(reader))
         return node
 
     # --- what several nodes show together ---
@@ -333,7 +333,8 @@ def _with_uuid(reader: NodeReader, node: Node, known: Node | None) -> Node:
     return replace(node, lacked_uuid=True)
 
 
-def _read_member_settings(reader: NodeReader) -> MemberSettings:
+def read_member_settings(reader: NodeReader) -> MemberSettings:
+    """Returns what a node knows of the members. Raises CouchFailure."""
     documents = reader.node_documents().items()
     return MemberSettings(
         {name: str(document["zone"]) for name, document in documents if document.get("zone")},

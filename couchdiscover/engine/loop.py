@@ -12,7 +12,7 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import Generic
+from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
@@ -39,6 +39,8 @@ from couchdiscover.output.listing import LONGEST, counted, first_of
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.progress import Progress
 from couchdiscover.settings import CommandName
+
+Answer = TypeVar("Answer")
 
 OBSERVATION_PAUSE = (0.25, 0.45)
 """The shortest and longest pause between two observations, in seconds: short enough to see a new
@@ -120,6 +122,25 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
                 message = _end(session, verdict)
                 steps.close(verdict.closing if isinstance(verdict, Done) else ())
                 return message
+
+
+def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
+    """Repeats a question while it raises NotReadyYet, without asking any node.
+
+    Raises TimedOut, and the other errors of the question.
+    """
+    patience = _Patience(session)
+    while True:
+        try:
+            return question()
+        except NotReadyYet as missing:
+            wait = Wait(reason=str(missing), pause=missing.retry_after)
+            if not patience.is_over(wait):
+                patience.wait(wait)
+            elif isinstance(missing, DeniedForNow):
+                raise missing.denial from None
+            else:
+                raise TimedOut(f"Timed out: {missing}") from None
 
 
 # --- what both ways share ---

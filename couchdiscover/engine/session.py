@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.nodes import Node
-from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.observation import Memory, Observation
 from couchdiscover.cluster.observe import Observer
 from couchdiscover.cluster.suspects import CopyWatch, Depth
 from couchdiscover.couch.failures import FailureLog
@@ -50,6 +50,7 @@ class Session:
         self.lock = Lock()
         self.progress = ProgressDisplay(runtime.clock.now)
         self._route = ChosenRoute()
+        self._ignored_pods = frozenset[str]()
         self._redactor = redactor
         self._started = runtime.clock.now()
         self._topology_read_at = -math.inf
@@ -62,6 +63,17 @@ class Session:
     def elapsed(self) -> float:
         """Seconds since the start of the run."""
         return self.runtime.clock.now() - self._started
+
+    def begin(self, settings: Settings) -> None:
+        """Begins the next part of a command that combines several. Like a run of its own, this part
+        relies on nothing that was observed before. Steps and warnings stay for the report."""
+        self.settings = settings
+        self.history.topology = self.history.observation = None
+        self.history.memory = Memory()
+        self._ignored_pods = frozenset()
+        self._most_verified, self.copies_verified_at = 0, self.elapsed
+        vars(self).pop("observer", None)
+        self.progress.close()
 
     def close(self) -> None:
         """Ends the progress display and all child processes."""
@@ -104,8 +116,17 @@ class Session:
         """Whether the StatefulSet has other pods now than at the time of the observation."""
         return self._read_topology().pod_names != observation.topology.pod_names
 
+    def ignore_pods(self, pods: Iterable[str]) -> None:
+        """Neither asks these pods from now on, nor waits for them."""
+        self._ignored_pods = self._ignored_pods.union(pods)
+        self.forget_topology()
+
+    def forget_topology(self) -> None:
+        """Has the next observation read the StatefulSet again."""
+        self._topology_read_at = -math.inf
+
     def _read_topology(self) -> Topology:
-        topology = self.history.topology = self.discovery.topology()
+        topology = self.history.topology = self.discovery.topology().without(self._ignored_pods)
         self._topology_read_at = self.runtime.clock.now()
         self.warn(topology.warnings)
         return topology

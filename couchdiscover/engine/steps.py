@@ -21,6 +21,7 @@ class Verb(Enum):
     REMOVE = "removed"
     RESTART = "restarted"
     RESUME = "resumed"
+    SCALE = "scaled"
     SET = "set"
     START = "started"
     STOP = "stopped"

@@ -51,6 +51,10 @@ class InvalidAnswer(ApiUnavailable):
     retry_after = 1.0
 
 
+class Conflict(NotReadyYet):
+    """An object was changed between a read and a write. It must be read again."""
+
+
 class Forbidden(Denied):
     """The API server refuses a verb on an object."""
 
@@ -102,7 +106,7 @@ def _require_object(answer: requests.Response, **_options: object) -> None:
 
 
 class Kube:
-    """Reads objects from the Kubernetes API.
+    """Reads objects from the Kubernetes API. Only ``set_replicas`` changes one.
 
     Its methods raise NotReadyYet if an object or the API is unavailable, Forbidden if access stays
     denied. The constructor raises InvalidConfig or Denied if there are no usable credentials.
@@ -147,6 +151,45 @@ class Kube:
         request = _Request("list", subject, "EndpointSliceList", patient=False)
         return parse(self._read(request, lambda: query.response), objects.EndpointSliceList).items
 
+    def claims(self, namespace: str) -> list[objects.Claim]:
+        """Returns all PersistentVolumeClaims. The first denial is final."""
+        return parse(self._list(pykube.PersistentVolumeClaim, namespace), objects.ClaimList).items
+
+    def autoscalers(self, namespace: str) -> list[objects.Autoscaler]:
+        """Returns all HorizontalPodAutoscalers. The first denial is final."""
+        content = self._list(pykube.HorizontalPodAutoscaler, namespace)
+        return parse(content, objects.AutoscalerList).items
+
+    def set_replicas(
+        self, namespace: str, statefulset: StatefulSet, replicas: int, *, dry_run: bool = False
+    ) -> None:
+        """Scales a StatefulSet. Raises Conflict if anything in it has changed since it was read.
+
+        With ``dry_run``, the API server only tests the request, and the permission for it.
+        """
+        name, version = statefulset.metadata.name, statefulset.metadata.resource_version
+        patch = {"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}}
+
+        def send() -> Json:  # pykube's own `scale` replaces the whole object, and waits for ever
+            answer = self._client.patch(
+                version=pykube.StatefulSet.version,
+                namespace=namespace,
+                url=f"statefulsets/{name}/scale",
+                params={"fieldManager": "couchdiscover", "dryRun": "All" if dry_run else None},
+                headers={"Content-Type": "application/merge-patch+json"},
+                data=msgspec.json.encode(patch),
+            )
+            return msgspec.json.decode(answer.content, type=Json)
+
+        subject = f"statefulsets/scale of {name} in namespace {namespace}"
+        self._read(_Request("patch", subject, "Scale", patient=False), send)
+
+    def _list(self, resource: type[NamespacedAPIObject], namespace: str) -> Json:
+        query = resource.objects(self._client, namespace=namespace)
+        subject = f"{resource.endpoint} in namespace {namespace}"
+        request = _Request("list", subject, f"{resource.kind}List", patient=False)
+        return self._read(request, lambda: query.response)
+
     def _session(self) -> requests.Session:
         """Returns a session in place of that of pykube, which has no limit on the time or the size
         of an answer, and reads ``~/.netrc``."""
@@ -187,10 +230,13 @@ class Kube:
         match error:
             case _Unexpected(status=404):
                 return Missing(f"Cannot find {request.subject}. Create it, or correct its name.")
+            case _Unexpected(status=409) if request.verb == "patch":
+                return Conflict(f"Cannot {request}: it has just been changed.")
             case _Unexpected(status=401):
                 return self._unauthorized(request)
             case _Unexpected(status=403):
-                text = f"Forbidden: cannot {request}. Grant this permission to the service account."
+                user = "service account" if self.context is None else "kubeconfig's user"
+                text = f"Forbidden: cannot {request}. Grant this permission to the {user}."
                 return self._denial(request, text) if request.patient else Forbidden(text)
             case _Unexpected(status=status):
                 answer = "no Kubernetes object" if status == 200 else f"status {status}"

@@ -75,8 +75,7 @@ class Discovery(Confidential, Struct):
 
     def topology(self) -> Topology:
         """Returns the present StatefulSet. Raises InvalidConfig, NotReadyYet or Denied."""
-        self._last_read = None
-        statefulset, container = self._statefulset, self._container
+        statefulset, container = self.read_statefulset(), self._container
         self._check_start_order()
         ordinals = self._ordinals()
         names, excess_pods = self._pod_names(ordinals.expected), self._pod_names(ordinals.excess)
@@ -127,6 +126,11 @@ class Discovery(Confidential, Struct):
 
     # --- the StatefulSet ---
 
+    def read_statefulset(self) -> StatefulSet:
+        """Returns the present StatefulSet, without judging it. Raises NotReadyYet or Denied."""
+        self._last_read = None
+        return self._statefulset
+
     @property
     def _statefulset(self) -> StatefulSet:
         """The StatefulSet as it was last read."""
@@ -171,7 +175,7 @@ class Discovery(Confidential, Struct):
             raise InvalidConfig(
                 f"StatefulSet {name} has {replicas} replicas. Use 1 to {MAX_SIZE} replicas."
             )
-        size = (self._size() or replicas) if replicas else 0
+        size = (self.fixed_size() or replicas) if replicas else 0
         ordinals = set(range(start, start + size))
         if own_pod:
             ordinals.add(own_pod.ordinal)
@@ -184,7 +188,7 @@ class Discovery(Confidential, Struct):
             )
         return _Ordinals(sorted(ordinals), excess)
 
-    def _size(self) -> int | None:
+    def fixed_size(self) -> int | None:
         """Returns the number of nodes from the option or the container, None if neither has it."""
         if self.settings.size is not None:
             return self.settings.size

@@ -42,13 +42,33 @@ class Object(Struct, frozen=True, rename="camel"):
     """Base class of all Kubernetes objects and their parts. None of them can be changed."""
 
 
+class FieldManager(Object):
+    """A program that has set fields of an object. ``subresource`` is the way it has used."""
+
+    manager: str = ""
+    subresource: str = ""
+
+
+class Owner(Object):
+    """An object with which another one is deleted. A ``controller`` also manages the other one."""
+
+    kind: str = ""
+    name: str = ""
+    controller: bool = False
+
+
 class Metadata(Object):
     """The metadata of any object."""
 
     name: str = ""
     labels: dict[str, str] = {}
+    annotations: dict[str, str] = {}
     generation: int = 0
+    resource_version: str = ""
     creation_timestamp: datetime | None = None
+    deletion_timestamp: datetime | None = None
+    managed_fields: list[FieldManager] = []
+    owner_references: list[Owner] = []
 
 
 class Reference(Object):
@@ -209,6 +229,49 @@ class Service(Object):
     spec: ServiceSpec = ServiceSpec()
 
 
+class Claim(Object):
+    """A PersistentVolumeClaim."""
+
+    metadata: Metadata = Metadata()
+
+    @property
+    def is_being_deleted(self) -> bool:
+        """Whether it is terminating, or goes with its pod because of ``whenScaled: Delete``."""
+        owners = {owner.kind for owner in self.metadata.owner_references}
+        return self.metadata.deletion_timestamp is not None or "Pod" in owners
+
+
+class ClaimList(Object):
+    """A list of PersistentVolumeClaims."""
+
+    items: list[Claim] = []
+
+
+class AutoscalerSpec(Object):
+    """The specification of a HorizontalPodAutoscaler."""
+
+    scale_target_ref: Reference = Reference()
+
+
+class Autoscaler(Object):
+    """A HorizontalPodAutoscaler."""
+
+    metadata: Metadata = Metadata()
+    spec: AutoscalerSpec = AutoscalerSpec()
+
+
+class AutoscalerList(Object):
+    """A list of HorizontalPodAutoscalers."""
+
+    items: list[Autoscaler] = []
+
+
+class RetentionPolicy(Object):
+    """What happens to the claims of pods that are removed."""
+
+    when_scaled: str = "Retain"
+
+
 class Ordinals(Object):
     """The numbering of the pods."""
 
@@ -231,6 +294,7 @@ class Spec(Object):
     template: Template = Template()
     update_strategy: UpdateStrategy = UpdateStrategy()
     volume_claim_templates: list[Template] = []
+    persistent_volume_claim_retention_policy: RetentionPolicy = RetentionPolicy()
 
 
 class Status(Object):

@@ -1,9 +1,10 @@
 """The data from Kubernetes: the StatefulSet, its pods and their addresses."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.net.address import Address
 
@@ -87,6 +88,14 @@ class Topology(Struct, frozen=True):
     def first(self) -> str | None:
         """The expected pod with the lowest ordinal, None if the StatefulSet is scaled to 0."""
         return next(iter(self.pod_names), None)
+
+    def without(self, names: Collection[str]) -> "Topology":
+        """Returns the topology in which these pods are not expected, like those above a size."""
+        if not names:
+            return self
+        expected = tuple(pod for pod in self.expected if pod.name not in names)
+        excess = (*self.excess_pods, *(name for name in self.pod_names if name in names))
+        return replace(self, expected=expected, excess_pods=excess)
 
     def absent_because(self, name: str) -> str:
         """Returns why a pod has no published address, "" if not known."""

@@ -59,17 +59,18 @@ from couchdiscover.output.listing import counted, join_names
 
 def rebalance(session: Session) -> str:
     """Moves shard copies until all nodes have about the same amount of data."""
-    return _move(session, Rebalance(session.settings.tolerance))
+    return move_data(session, Rebalance(session.settings.tolerance))
 
 
 def drain(session: Session) -> str:
     """Moves all shard copies off some pods, or takes an earlier drain back."""
     settings = session.settings
     kind = CancelDrain if settings.cancel else Drain
-    return _move(session, kind(settings.pods, settings.replicas))
+    return move_data(session, kind(settings.pods, settings.replicas))
 
 
-def _move(session: Session, goal: Goal) -> str:
+def move_data(session: Session, goal: Goal) -> str:
+    """Moves shard copies until the goal is reached. Returns the result in a sentence."""
     journal = Journal(maps_changed_at=session.runtime.clock.now())
     planner = Mover(session, goal, journal)
     if session.settings.dry_run:

@@ -91,9 +91,10 @@ def needed_moves(
     leaving: Collection[str],
     blocked: Collection[Copy] = (),
     cordoned: Collection[str] = (),
+    joining: Collection[str] = (),
 ) -> Sequence[Move]:
     """Returns the moves that a cluster needs (see ``plan_moves``). Only ``rebalance`` evens out the
-    nodes, and creates missing copies."""
+    nodes, and creates missing copies. A dry run can add ``joining`` nodes that do not exist."""
     if isinstance(goal, CancelDrain):
         return []
     node = observation.nodes[0]
@@ -107,7 +108,7 @@ def needed_moves(
             if database not in immovable_databases(observation)
         ),
         sizes,
-        observation.names,
+        observation.names.union(joining),
         leaving,
         zones=node.member_settings.zones if node.member_settings and node.config.placement else {},
         copies=node.config.copies

@@ -79,7 +79,9 @@ def find_leaving(observation: Observation, goal: Goal) -> Leaving:
     """
     pods = chosen_pods(observation.topology, goal)
     chosen = frozenset(node.name for node in observation.nodes if node.pod in pods)
-    _refuse_unsupported(observation)
+    if not isinstance(goal, CancelDrain) or has_moves(observation):
+        _refuse_old_releases(observation)
+    _refuse_other_members(observation)
     editor = min(observation.nodes, key=lambda node: node.name)
     cordoned = frozenset(filter(editor.knows_as_leaving, observation.names))
     if isinstance(goal, CancelDrain):
@@ -87,17 +89,29 @@ def find_leaving(observation: Observation, goal: Goal) -> Leaving:
     return Leaving(cordoned | chosen, emptied=chosen)
 
 
-def _refuse_unsupported(observation: Observation) -> None:
-    old = {
+def has_moves(observation: Observation) -> bool:
+    """Whether a shard map stores a move that has begun."""
+    return bool(observation.maps.where(lambda layout: layout.moving is not None))
+
+
+def too_old_for_moves(observation: Observation) -> set[str]:
+    """Returns the pods whose release cannot move data, each with its version."""
+    return {
         f"{node.pod} ({node.version or 'hidden version'})"
         for node in observation.nodes
         if node.release < OLDEST_FOR_MOVES
     }
-    if old:
+
+
+def _refuse_old_releases(observation: Observation) -> None:
+    if old := too_old_for_moves(observation):
         raise InvalidConfig(
             "Cannot move data: all nodes must report CouchDB 3.5.1 or newer. These do not: "
             f"{join_names(old)}. Upgrade them, or stop hiding the version."
         )
+
+
+def _refuse_other_members(observation: Observation) -> None:
     others = observation.listed - observation.names
     if others:
         fix = way_back(observation) if members_scaled_away(observation) else "Start their pods"

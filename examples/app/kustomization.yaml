@@ -4,3 +4,5 @@ kind: Kustomization
 resources:
   - rbac.yaml
   - app.yaml
+components:
+  - ../image

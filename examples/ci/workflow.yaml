@@ -1,6 +1,6 @@
 # A GitHub Actions workflow that starts a CouchDB cluster in kind and runs a smoke test. Copy this file
-# to .github/workflows/, examples/job/ to deploy/couchdb/, examples/credentials/ to deploy/credentials/,
-# and examples/ci/check.yaml to deploy/check.yaml. Add your own tests at the end.
+# to .github/workflows/, examples/job/ to deploy/couchdb/, and the folders credentials/, image/ and ci/
+# to deploy/. Add your own tests at the end.
 name: couchdb
 on: [push]
 permissions:
@@ -34,7 +34,7 @@ jobs:
           ended couchdiscover 8m
       - name: The smoke test
         run: |
-          kubectl apply -f deploy/check.yaml
+          kubectl apply -k deploy/ci
           ended couchdiscover-check 7m
       - name: What happened
         if: always()

@@ -1,6 +1,7 @@
-# The other folders include this one. For the official Helm chart, run `kubectl apply -k .` before you
-# install the release.
+# The folders with a StatefulSet include this one.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - credentials.yaml
+components:
+  - ../image

@@ -1,55 +1,76 @@
-# Values for the official chart, version 4.6.2 (https://apache.github.io/couchdb-helm):
-#
-#   helm upgrade --install couchdb couchdb --repo https://apache.github.io/couchdb-helm \
-#     --version 4.6.2 --values values.yaml --set couchdbConfig.couchdb.uuid=UUID
-#   kubectl apply -f couchdiscover.yaml
-#
-# Replace UUID with the output of `openssl rand -hex 16`, and keep this value. Create the Secret
-# couchdb-admin: see "Passwords and secrets" in ../README.md.
-clusterSize: 3
+# The README of the repository has the commands to install and to scale. ../../charts/couchdiscover/README.md says what
+# the hooks do.
 
-# If `_users` does not exist by then, CouchDB disables databases for each user.
-couchdbConfig:
-  couch_peruser:
-    cluster_start_period: 60
+couchdiscover:
+  rebalance: true # gives new nodes their share of the data
 
-# couchdiscover replaces this.
-autoSetup:
-  enabled: false
+# Values of the official chart, version 4.6.2.
+couchdb:
+  # Change only this number to scale up or down.
+  clusterSize: 3
 
-# The chart's own Secret gets new random values at every upgrade, so its password would no longer match
-# the nodes.
-createAdminSecret: false
-extraSecretName: couchdb-admin
-adminUsernameKey: COUCHDB_USER
-adminPasswordKey: COUCHDB_PASSWORD
-cookieAuthSecretKey: COUCHDB_SECRET
-erlangCookieKey: COUCHDB_ERLANG_COOKIE
+  # A scale-down DELETES THE VOLUMES of the pods that it removes, after the hook has drained them. So never use
+  # `kubectl scale`, and never lower clusterSize with --no-hooks. With Retain, a drained pod would return with its old
+  # volume. This chart's probe would give it clients before it is a member, and their writes would be lost.
+  persistentVolumeClaimRetentionPolicy:
+    enabled: true
+    whenScaled: Delete
+    whenDeleted: Retain
+  persistentVolume: # without this, the data is lost with the pod
+    enabled: true
+    size: 10Gi
 
-image:
-  tag: 3.5.2.1
-initImage:
-  tag: 1.37.0 # the chart's default tag can change
+  couchdbConfig:
+    # couchdb:
+    #   uuid: required. Use the output of `openssl rand -hex 16`, and never change it.
+    couch_peruser:
+      cluster_start_period: 60 # if `_users` does not exist by then, CouchDB disables databases for each user
 
-persistentVolume: # without this, the data is lost with the pod
-  enabled: true
-  size: 10Gi
+  # The chart's own Secret gets a new password at every upgrade. templates/secret.yaml replaces it.
+  createAdminSecret: false
 
-podDisruptionBudget:
-  enabled: true
-  maxUnavailable: 1
+  image:
+    tag: 3.5.2.1
+  initImage:
+    tag: 1.37.0 # the chart's default tag can change
+    pullPolicy: IfNotPresent
 
-# These settings meet the pod security standard "restricted". The root file system must be writable,
-# because the official image writes below /opt/couchdb when it starts.
-podSecurityContext:
-  runAsNonRoot: true
-  runAsUser: 5984
-  runAsGroup: 5984
-  fsGroup: 5984
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile:
-    type: RuntimeDefault
-containerSecurityContext:
-  allowPrivilegeEscalation: false
-  capabilities:
-    drop: [ALL]
+  erlangFlags:
+    # Adds `+Q 65536` to ERL_FLAGS. Otherwise Erlang's memory at the start grows with the container runtime's limit of
+    # open files. The chart writes each entry as `-KEY VALUE`, and -noshell changes nothing.
+    noshell: +Q 65536
+
+  resources: # for a small cluster; adjust them
+    requests:
+      cpu: 250m
+      memory: 256Mi
+    limits:
+      memory: 1Gi
+
+  # On a busy machine, the defaults kill CouchDB before it has started, and while a drain restarts it.
+  livenessProbe:
+    initialDelaySeconds: 60
+    timeoutSeconds: 5
+    failureThreshold: 12
+  readinessProbe:
+    periodSeconds: 5
+    timeoutSeconds: 5
+
+  podDisruptionBudget:
+    enabled: true
+    maxUnavailable: 1
+
+  # These settings meet the pod security standard "restricted". The root file system must be writable, because the
+  # official image writes below /opt/couchdb when it starts.
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 5984
+    runAsGroup: 5984
+    fsGroup: 5984
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile:
+      type: RuntimeDefault
+  containerSecurityContext:
+    allowPrivilegeEscalation: false
+    capabilities:
+      drop: [ALL]

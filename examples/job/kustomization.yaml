@@ -1,12 +1,10 @@
 # Run `kubectl apply -k .` in the namespace of the cluster.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-sortOptions:
-  order: fifo # creates the Secret first, so that pods start sooner
 resources:
   # Creates the Secret and the ConfigMap unless they exist. Remove this line if a controller creates
   # them.
   - ../credentials
-  - couchdb.yaml # if you already have a StatefulSet, apply only the next file
-  - couchdiscover.yaml
+  - couchdb.yaml
+  - couchdiscover # if you already have a StatefulSet, apply only this folder
   - networkpolicy.yaml

@@ -55,6 +55,9 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: couchdb
+  annotations:
+    # These pods are not Ready before they are members, so `couchdiscover scale` may reuse old claims.
+    couchdiscover/ready-only-as-member: "true"
   labels:
     app.kubernetes.io/name: couchdb
 spec:
@@ -153,6 +156,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # Otherwise Erlang's memory at the start grows with the container runtime's limit of open files.
+            - name: ERL_FLAGS
+              value: +Q 65536
             # The node name is couchdb@NODENAME. Databases contain this name, so it must never change,
             # and all nodes must be able to resolve it. If your cluster domain is not cluster.local,
             # replace it.

@@ -1,8 +1,6 @@
 # Run `kubectl apply -k .` in the namespace of the cluster.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-sortOptions:
-  order: fifo # creates the Secret first, so that pods start sooner
 resources:
   # Creates the Secret and the ConfigMap unless they exist. Remove this line if a controller creates
   # them.
@@ -10,3 +8,5 @@ resources:
   - rbac.yaml
   - couchdb.yaml
   - networkpolicy.yaml
+components:
+  - ../image

@@ -2,8 +2,6 @@
 # snapshots.yaml is not listed here, because it belongs in the original's namespace.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-sortOptions:
-  order: fifo # creates the Secret first, so that pods start sooner
 resources:
   - networkpolicy.yaml
   # Creates the Secret and the ConfigMap unless they exist. If this cluster replaces the original, create
@@ -13,3 +11,5 @@ resources:
   - volumes.yaml
   - couchdb.yaml
   - couchdiscover.yaml
+components:
+  - ../image

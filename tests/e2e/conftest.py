@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.helm import Release, example_chart
 from tests.support.kubectl import IMAGES, Namespace
 
 
@@ -48,3 +49,11 @@ def _create_namespace(images: dict[str, str], tmp_path: Path) -> Iterator[Namesp
 
 namespace = pytest.fixture(_create_namespace, name="namespace")
 other_namespace = pytest.fixture(_create_namespace, name="other_namespace")
+
+
+@pytest.fixture
+def release(namespace: Namespace, tmp_path: Path) -> Release:
+    """``examples/helm`` in the namespace. It is not installed yet."""
+    ours = namespace.images["ghcr.io/couchdiscover/couchdiscover"]
+    couchdb = namespace.images["docker.io/library/couchdb"]
+    return Release(namespace.name, example_chart(tmp_path), ours, couchdb)

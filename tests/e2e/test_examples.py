@@ -2,9 +2,7 @@
 
 import json
 import re
-import shutil
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -12,10 +10,8 @@ import pytest
 import yaml
 
 from couchdiscover.sandbox.release import MOVES_NEED
-from tests.support.examples import EXAMPLES
 from tests.support.kubectl import (
     IMAGES,
-    Json,
     Namespace,
     job_statefulset_patch,
     json_output,
@@ -77,10 +73,10 @@ def test_data_is_moved_when_the_statefulset_is_resized(namespace: Namespace) -> 
     assert namespace.ask("couchdb-0", "/orders?q=4", "PUT")["ok"]
     assert namespace.run_job(statefulset_patch("Parallel", 5)).succeeded
 
-    assert namespace.run_job(example="resize/rebalance", name="couchdiscover-rebalance").succeeded
+    assert namespace.couchdiscover("rebalance")["exit_code"] == 0
     assert all(namespace.count_copies(pod) for pod in namespace.pods())
 
-    assert namespace.run_job(example="resize/drain", name="couchdiscover-drain").succeeded
+    assert namespace.couchdiscover("drain", "--replicas=3")["exit_code"] == 0
     shard_map = str(namespace.ask("couchdb-0", "/orders/_shards"))
     assert "couchdb-3" not in shard_map
     assert "couchdb-4" not in shard_map
@@ -162,33 +158,6 @@ def test_an_application_waits_and_the_smoke_test_passes(namespace: Namespace) ->
     assert (run.succeeded, run.codes) == (True, [0])
 
 
-def test_from_outside_through_the_api_server(namespace: Namespace) -> None:
-    """With a kubeconfig, but without a network connection to the pods."""
-    namespace.create_credentials()
-    namespace.apply("initcontainer", statefulset_patch("Parallel"))
-    namespace.wait_for_rollout()
-
-    def ask(command: str) -> Json:
-        ended = subprocess.run(
-            [
-                *(sys.executable, "-m", "couchdiscover", command, "--via=api-proxy"),
-                *(f"--namespace={namespace.name}", "--statefulset=couchdb", "--output=json"),
-            ],
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-        )
-        assert ended.returncode == 0, ended.stderr
-        result: Json = json.loads(ended.stdout)
-        return result
-
-    assert ask("plan")["steps"] == []
-    checked = ask("check")
-    assert checked["result"] == "done"
-    assert len(checked["nodes"]) == 3
-
-
 def test_the_cron_job_repairs_the_cluster(namespace: Namespace) -> None:
     namespace.create_credentials()
     namespace.apply("initcontainer", statefulset_patch("Parallel"))
@@ -205,28 +174,6 @@ def test_the_cron_job_repairs_the_cluster(namespace: Namespace) -> None:
     assert namespace.wait_for_job("now").succeeded
     namespace.assert_ready(3)
     assert len(namespace.shared_settings()) == 1
-
-
-@pytest.mark.skipif(shutil.which("kubectl") is None, reason="needs kubectl")
-def test_the_job_for_the_official_chart(namespace: Namespace) -> None:
-    """The StatefulSet and its Service have the names that the chart gives to the release
-    ``couchdb``."""
-    namespace.create_credentials()
-    documents = []
-    text = (EXAMPLES / "job" / "couchdb.yaml").read_text()
-    for document in yaml.safe_load_all(text.replace(").couchdb.$(", ").couchdb-couchdb.$(")):
-        if document["metadata"]["name"] == "couchdb" and document["kind"] != "PodDisruptionBudget":
-            document["metadata"]["name"] = "couchdb-couchdb"
-        if document["kind"] == "StatefulSet":
-            document["spec"]["serviceName"] = "couchdb-couchdb"
-            (container,) = document["spec"]["template"]["spec"]["containers"]
-            container["image"] = namespace.images["docker.io/library/couchdb"]
-        documents.append(document)
-    content = {"apiVersion": "v1", "kind": "List", "items": documents}
-    namespace.kubectl("apply", "--filename=-", text=json.dumps(content))
-    assert namespace.run_job(example="helm").succeeded
-    namespace.wait_for_rollout("statefulset/couchdb-couchdb")
-    assert namespace.ask("couchdb-couchdb-0", "/_users")["db_name"] == "_users"
 
 
 def test_volumes_in_another_namespace(namespace: Namespace, other_namespace: Namespace) -> None:

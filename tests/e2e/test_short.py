@@ -1,11 +1,12 @@
-"""The short selection that CI runs on every change: each way to run couchdiscover, with a scale-up.
+"""The short selection that CI runs on every change: each way to run couchdiscover, with scaling.
 
 ``test_examples.py`` has the long tests.
 """
 
 import pytest
 
-from tests.support.kubectl import Namespace, patch, statefulset_patch
+from tests.support.helm import Release
+from tests.support.kubectl import Namespace, json_output, patch, statefulset_patch
 
 
 def assert_one_cluster(namespace: Namespace, size: int) -> None:
@@ -27,11 +28,63 @@ def test_the_job(namespace: Namespace) -> None:
     namespace.wait_for_rollout()
     assert_one_cluster(namespace, 3)
 
-    larger = namespace.run_job(statefulset_patch("Parallel", 4))
+    namespace.kubectl("scale", "statefulset/couchdb", "--replicas=4")
+    larger = namespace.run_job_again()
     assert (larger.succeeded, larger.codes) == (True, [0]), larger.message
     assert "add_node couchdb-3" in larger.steps
     namespace.wait_for_rollout()
     assert_one_cluster(namespace, 4)
+
+    assert namespace.run_job_again().steps == []
+    namespace.apply("job", json_output("couchdiscover"), statefulset_patch("Parallel", 4))
+
+
+def test_from_outside_the_cluster(namespace: Namespace) -> None:
+    """Without the Job. The new pod gets no data, so CouchDB 3.3 can also scale down."""
+    namespace.create_credentials()
+    namespace.apply(
+        "job",
+        statefulset_patch("Parallel"),
+        patch("Job", ("add", "/spec/suspend", True), name="couchdiscover"),
+    )
+    for words in (
+        "run",
+        "plan",
+        "check --write-test",
+        "adopt",
+        "scale --replicas=4 --no-rebalance",
+    ):
+        result = namespace.couchdiscover(*words.split())
+        assert result["exit_code"] == 0, result["message"]
+    namespace.assert_ready(4)
+
+    result = namespace.couchdiscover("scale", "--replicas=3")
+    assert "unused claims: data-couchdb-3." in result["message"]
+    assert_one_cluster(namespace, 3)
+
+
+def test_the_chart(namespace: Namespace, release: Release) -> None:
+    """All that works without moving data. ``test_scaling.py`` has the rest."""
+    installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
+    assert installed.returncode == 0, installed.stdout
+    assert namespace.ask("db-couchdb-2", "/_users/_design/_auth")["_rev"]
+    secret = namespace.get("secret", "db-couchdb")["data"]
+
+    release.resize(4)
+    assert len(namespace.ask("db-couchdb-3", "/_membership")["all_nodes"]) == 4
+    refused = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=3")
+    assert (refused["exit_code"], refused["message"].split()[0]) == (2, "Helm")
+
+    rolled_back = release.helm("rollback", "db", "1")
+    assert rolled_back.returncode == 0, rolled_back.stdout
+    assert len(namespace.ask("db-couchdb-0", "/_membership")["cluster_nodes"]) == 3
+    namespace.kubectl("wait", "--for=delete", "pvc/database-storage-db-couchdb-3", "--timeout=60s")
+
+    failed = release.upgrade("--set=couchdb.clusterSize=2")  # too few nodes for three copies
+    assert failed.returncode != 0
+    assert "Cannot move" in failed.stdout
+    assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 3
+    assert namespace.get("secret", "db-couchdb")["data"] == secret
 
 
 @pytest.mark.parametrize("example", ["initcontainer", "poststart"])

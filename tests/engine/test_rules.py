@@ -42,6 +42,11 @@ def test_only_reader_and_writer_use_a_connection() -> None:
     assert users == {"couch/reader.py", "couch/writer.py"}
 
 
+def test_only_apply_sets_the_replicas() -> None:
+    users = modules_with(lambda node: getattr(node, "attr", "") == "set_replicas")
+    assert users == {"scale/apply.py"}
+
+
 def with_data(make: Make, nodes: int = 3) -> Sandbox:
     sandbox = form_cluster(make(nodes))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -82,6 +87,8 @@ READING = [
     "rebalance --dry-run",
     "drain --replicas=3 --dry-run",
     "drain --cancel --dry-run",
+    "scale --replicas=3 --dry-run",
+    "scale --replicas=5 --dry-run",
 ]
 
 

@@ -1,9 +1,11 @@
 """Applies the examples to a real cluster with kubectl, with patches, and reads the results."""
 
 import json
+import os
 import secrets
 import shutil
 import subprocess
+import sys
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -35,28 +37,14 @@ Json = dict[str, Any]
 
 
 def overlay(folder: Path, example: str, patches: list[Json], images: dict[str, str]) -> Path:
-    """Creates a kustomization of an example with other images and patches. Returns its folder.
-
-    ``resize/drain`` is the example ``resize`` with the Job ``drain.yaml``, which its own
-    kustomization does not include.
-    """
-    example, _, job = example.partition("/")
-    top = folder / f"{example}-{secrets.token_hex(4)}"
-    for name in {example, "credentials"}:  # examples with a StatefulSet include credentials
+    """Creates a kustomization of an example with other images and patches. Returns its folder."""
+    top = folder / f"overlay-{secrets.token_hex(4)}"
+    for name in {example.partition("/")[0], "credentials", "image"}:
         shutil.copytree(EXAMPLES / name, top / name)
-    kustomization = top / example / "kustomization.yaml"
-    if not kustomization.exists():  # ci and helm have none
-        files = sorted(path.name for path in (top / example).glob("*.yaml"))
-        files = [name for name in files if name not in ("workflow.yaml", "values.yaml")]
-        kustomization.write_text(yaml.safe_dump({"resources": files}))
     replaced = [
         {"name": name, "newName": image.rpartition(":")[0], "newTag": image.rpartition(":")[2]}
         for name, image in images.items()
     ]
-    if job:
-        original = yaml.safe_load(kustomization.read_text())
-        original["resources"].append(f"{job}.yaml")
-        kustomization.write_text(yaml.safe_dump(original))
     content = {
         "resources": [f"./{example}"],
         "images": replaced,
@@ -149,7 +137,23 @@ class Namespace:
             check=False,
         )
         assert ended.returncode == 0, f"kubectl {' '.join(arguments)}: {ended.stderr}"
+        assert "kustomization" not in ended.stderr, "a warning of kustomize"
         return ended.stdout
+
+    def couchdiscover(self, *words: str) -> Json:
+        """Runs the command on this machine, and returns its result as JSON. Where the pods'
+        addresses can be reached from here, only the option makes it forward the ports."""
+        options = [f"--namespace={self.name}", "--via=port-forward", "--output=json"]
+        ended = subprocess.run(
+            [sys.executable, "-m", "couchdiscover", *words, *options],
+            env={"COUCHDISCOVER_STATEFULSET": "couchdb", **os.environ},
+            stdout=subprocess.PIPE,
+            timeout=1800,
+            check=False,
+        )
+        result: Json = json.loads(ended.stdout)
+        assert result["exit_code"] == ended.returncode
+        return result
 
     def get(self, resource: str, *arguments: str) -> Json:
         obj: Json = json.loads(self.kubectl("get", resource, *arguments, "--output=json"))
@@ -228,6 +232,12 @@ class Namespace:
             states[-1].get("message", ""),
             json.loads(results[-1]) if results else {},
         )
+
+    def run_job_again(self) -> JobResult:
+        """Runs the Job of the example ``job`` again, with the command that its comment has."""
+        top = overlay(self.folder, "job/again", [json_output("couchdiscover-again")], self.images)
+        self.kubectl("replace", "--force", "--kustomize", str(top))
+        return self.wait_for_job("couchdiscover-again")
 
     # --- CouchDB ---
 

@@ -1,4 +1,7 @@
-"""The sandbox's Kubernetes API with authentication and authorization."""
+"""The sandbox's Kubernetes API with authentication, authorization and ``statefulsets/scale``."""
+
+import re
+from collections.abc import Callable
 
 from couchdiscover.sandbox import kubernetes
 from couchdiscover.sandbox.couchdb.clock import Clock
@@ -9,6 +12,8 @@ SETUP_USER = "system:serviceaccount:default:couchdiscover"
 """The user of all requests if there are no tokens. By default, it may do everything."""
 
 ANONYMOUS = "system:anonymous"
+
+_SCALE = re.compile(r"/apis/apps/v1/namespaces/([^/]+)/statefulsets/([^/]+)/scale")
 
 
 class KubernetesApi(kubernetes.KubernetesApi):
@@ -24,6 +29,8 @@ class KubernetesApi(kubernetes.KubernetesApi):
         self.tokens: dict[str, str] = {}
         self._rules: list[tuple[str, bool, Target]] = []
         self.allow("*", "*")
+        self.controllers: dict[tuple[str, str], Callable[[int], None]] = {}
+        """What scales a StatefulSet, by its namespace and name."""
 
     def allow(
         self,
@@ -77,4 +84,17 @@ class KubernetesApi(kubernetes.KubernetesApi):
     def respond(self, request: Request) -> Response:
         """Returns the requested object. Raises StatusError."""
         self._user(request)
+        if request.method == "PATCH" and (path := _SCALE.fullmatch(request.path)):
+            return self._scale(request, *path.groups())
         return super().respond(request)
+
+    def _scale(self, request: Request, namespace: str, name: str) -> Response:
+        """Applies a merge patch. ``tests/e2e`` shows the same answers of a real API server."""
+        target = Target("patch", "apps", namespace, "statefulsets/scale", name)
+        self.check(request, target)
+        patch, metadata = request.json(), self.get("StatefulSet", namespace, name)["metadata"]
+        if patch["metadata"]["resourceVersion"] != metadata["resourceVersion"]:
+            raise target.status(409, "Conflict", "the object has been modified")
+        if request.query.get("dryRun") != "All":
+            self.controllers[namespace, name](patch["spec"]["replicas"])
+        return Response(200, {"kind": "Scale", "apiVersion": "autoscaling/v1", **patch})

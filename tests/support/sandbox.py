@@ -1,5 +1,6 @@
 """The sandbox with more events, which only tests need."""
 
+import threading
 import uuid
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -26,6 +27,39 @@ class Sandbox(sandbox.Sandbox):
         if token is not None:
             self.user = {"token": token}
             self.api.tokens[token] = SETUP_USER
+        names = self.deployment
+        self.api.controllers[names.namespace, names.statefulset] = self._scale_through_api
+
+    def _scale_through_api(self, replicas: int) -> None:
+        """Real nodes take longer to start than a client waits for the answer."""
+        if self.is_real:
+            threading.Thread(target=self.scale_with_claims, args=[replicas]).start()
+        else:
+            self.scale_with_claims(replicas)
+
+    def scale_with_claims(self, replicas: int) -> None:
+        """Scales like Kubernetes: a removed pod leaves a claim, and returns with its volume unless
+        this claim was deleted."""
+        namespace = self.deployment.namespace
+        with self._lock:
+            for pod in self.pods[replicas:]:
+                self._stop(pod)
+                self._volumes[pod] = self.volume(pod)
+                metadata = {"name": f"data-{pod}", "namespace": namespace}
+                self.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})
+            self.scale(replicas)
+
+    def delete_claim(self, pod: str) -> None:
+        """Deletes the claim and the volume of a pod that ``scale_with_claims`` has removed."""
+        self.api.remove("PersistentVolumeClaim", self.deployment.namespace, f"data-{pod}")
+        del self._volumes[pod]
+
+    def edit_statefulset(self, part: str, **fields: object) -> None:
+        """Sets fields in the ``metadata`` or the ``spec`` that the API returns."""
+        names = self.deployment
+        statefulset = self.api.get("StatefulSet", names.namespace, names.statefulset)
+        statefulset[part].update(fields)
+        self.api.put(statefulset)
 
     @property
     def needs_sockets(self) -> bool:

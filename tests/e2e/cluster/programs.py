@@ -11,6 +11,18 @@ KUBECTL = Package(
     "1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e",
 )
 
+HELM = PackageSet(
+    "Helm",
+    "4.2.0",
+    (
+        Package(
+            "linux-64/kubernetes-helm-4.2.0-h519d9b9_0.conda",
+            14_583_884,
+            "3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b",
+        ),
+    ),
+)
+
 KIND = PackageSet(
     "kind",
     "0.31.0",

@@ -2,16 +2,10 @@
 #
 # Apply it together with the StatefulSet, or later. It waits for objects that do not exist yet.
 #
-# Run it again after a scale-up, and after a CouchDB pod or container has restarted. Until then, the
-# administrator's sessions can fail on other nodes. ../cronjob/ does this automatically. Use the commands
-# below. Do not apply the whole folder again, because this would reset the StatefulSet's `replicas`. With
-# --cluster-state=existing, couchdiscover never forms a new cluster: if all volumes are lost, it stops
-# with exit code 6.
+# Run it again after a CouchDB pod or container has restarted: ../again/ has the command. Until then, the
+# administrator's sessions can fail on other nodes. ../../cronjob/ does this automatically.
 #
-#   kubectl delete job couchdiscover --ignore-not-found
-#   sed 's/args: \[run,/& --cluster-state=existing,/' couchdiscover.yaml | kubectl apply -f -
-#
-# If your StatefulSet has another name, see "Another name" in ../README.md.
+# If your StatefulSet has another name, see "Another name" in ../../README.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -59,14 +53,9 @@ metadata:
   labels:
     app.kubernetes.io/name: couchdiscover
   # annotations:
-  #   # For your own Helm chart. With `helm install --wait`, this hook starts when everything else is
-  #   # Ready. If a pod of the chart waits for the cluster (like ../app/), this is a deadlock. Then remove
-  #   # the hook. The Job waits for the nodes anyway.
-  #   helm.sh/hook: post-install,post-upgrade
-  #   helm.sh/hook-delete-policy: before-hook-creation
-  #   # For Argo CD. Do not use PostSync, which can cause the same deadlock. If you use waves, give the
-  #   # Job the wave of the StatefulSet, and everything that waits for the cluster this wave or a later
-  #   # one.
+  #   # For Argo CD. Do not use PostSync: it waits for Ready pods, and the pods wait for this Job. If you
+  #   # use waves, give the Job the wave of the StatefulSet, and everything that waits for the cluster
+  #   # this wave or a later one.
   #   argocd.argoproj.io/hook: Sync
   #   argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
 spec:

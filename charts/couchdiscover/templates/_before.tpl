@@ -1,0 +1,30 @@
+{{/*
+The hook that drains pods before Helm removes them, and refuses a rollback of CouchDB that would hide documents.
+
+A chart cannot see the values of its siblings, so the parent chart includes this template. It takes:
+
+  chart           .Subcharts.couchdiscover
+  replicas        the replicas that the StatefulSet gets with this revision
+  couchdbVersion  the tag of CouchDB's image in this revision
+
+The hook has permissions of its own, which are hooks, too. It also runs in the upgrade that first adds this chart, before
+Helm creates the chart's other objects. They are not deleted after the hook, because its Job goes on if Helm stops waiting.
+*/}}
+{{- define "couchdiscover.before" -}}
+{{- $name := printf "%s-before" (include "couchdiscover.name" .chart) }}
+{{- $events := "pre-upgrade,pre-rollback" }}
+{{- if not (regexMatch "^[0-9]+$" (toString .replicas)) }}
+{{- fail "Invalid `replicas` for the template couchdiscover.before. Pass the number of CouchDB's pods." }}
+{{- end }}
+{{- $args := list "scale" "--phase=before" (printf "--replicas=%v" .replicas) }}
+{{- $version := required "Pass `couchdbVersion` to the template couchdiscover.before." .couchdbVersion }}
+{{- $args = append $args (printf "--couchdb-version=%v" $version) }}
+{{- $annotations := dict
+  "helm.sh/hook" $events
+  "helm.sh/hook-weight" "-1"
+  "helm.sh/hook-delete-policy" "before-hook-creation"
+-}}
+{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations) }}
+---
+{{ include "couchdiscover.hook" (dict "chart" .chart "name" $name "account" $name "events" $events "args" $args) }}
+{{- end }}

@@ -1,0 +1,15 @@
+{{/* Helm does not show the notes of a dependency, so a parent chart includes them. Takes this chart's context. */}}
+{{- define "couchdiscover.notes" -}}
+{{- $kubectl := printf "kubectl --namespace %s" .Release.Namespace -}}
+To see what couchdiscover has verified:
+
+  {{ $kubectl }} logs job/{{ include "couchdiscover.name" . }}-after
+
+To get the administrator's password:
+
+  {{ $kubectl }} get secret {{ include "couchdiscover.secret" . }} -o jsonpath='{.data.{{ .Values.passwordKey }}}' | base64 -d
+
+To reach the database at http://localhost:5984/:
+
+  {{ $kubectl }} port-forward statefulset/{{ include "couchdiscover.statefulset" . }} 5984
+{{- end }}

@@ -1,0 +1,1 @@
+{{ include "couchdiscover.rbac" (dict "chart" . "name" (include "couchdiscover.name" .)) }}

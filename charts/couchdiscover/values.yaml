@@ -1,0 +1,57 @@
+# The defaults fit the official CouchDB chart in the same release. README.md says what the hooks do.
+
+image: ghcr.io/couchdiscover/couchdiscover:1.0.0
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The StatefulSet that runs CouchDB. Default: RELEASE-couchdb.
+statefulset: ""
+# Its headless Service. Default: the name of the StatefulSet.
+service: ""
+# The Secret with CouchDB's administrator. couchdiscover finds the keys in CouchDB's container. Default: the name of the
+# StatefulSet.
+secret: ""
+# The key of the password in this Secret. Only the notes use it.
+passwordKey: adminPassword
+# More objects that couchdiscover may read, if CouchDB's container takes its variables from them.
+otherSecrets: []
+configMaps: []
+
+# Whether to even out the data after each upgrade, and so to give new nodes their share. It needs CouchDB 3.5.1 or newer.
+rebalance: false
+# `existing` never forms a new cluster, which would hide the loss of all volumes. Set it after the first installation.
+clusterState: auto
+# A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.
+timeout: 5m
+# More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. docs/options.md lists them.
+env: []
+
+# Makes the shared settings the same again after a CouchDB container has restarted between two upgrades.
+cronJob:
+  enabled: false
+  schedule: "*/10 * * * *"
+
+# Enough for moves with 20,000 databases. Add 4 MiB for each further 1,000.
+resources:
+  requests:
+    cpu: 50m
+    memory: 48Mi
+  limits:
+    memory: 128Mi
+
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+
+# These meet the pod security standard "restricted". The image has the user 65532.
+podSecurityContext:
+  runAsNonRoot: true
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]

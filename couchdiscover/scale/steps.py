@@ -1,0 +1,60 @@
+"""The only step that ``scale`` adds to those of the commands that it combines."""
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from couchdiscover.engine.steps import Description, Step, Verb
+from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.move.steps import MoveStep
+
+
+class Change(Struct, frozen=True):
+    """A StatefulSet goes from ``old`` to ``new`` replicas. ``start`` is its first ordinal."""
+
+    statefulset: str
+    start: int
+    old: int
+    new: int
+
+    @classmethod
+    def of(cls, statefulset: StatefulSet, replicas: int) -> "Change":
+        """Returns the change from the StatefulSet's present replicas."""
+        spec = statefulset.spec
+        return cls(statefulset.metadata.name, spec.ordinals.start, spec.replicas, replicas)
+
+    @property
+    def ordinals(self) -> range:
+        """The ordinals of the pods that are added or removed."""
+        return range(self.start + min(self.old, self.new), self.start + max(self.old, self.new))
+
+    @property
+    def pods(self) -> list[str]:
+        """The names of these pods."""
+        return [f"{self.statefulset}-{ordinal}" for ordinal in self.ordinals]
+
+
+class SetReplicas(Step, frozen=True):
+    """Scales the StatefulSet. ``pod`` is the first pod that is added or removed."""
+
+    key = "set_replicas"
+    is_progress = True
+
+    change: Change
+
+    @classmethod
+    def of(cls, change: Change) -> "SetReplicas":
+        """Returns the step for a change that adds or removes pods."""
+        return cls(change.pods[0], change)
+
+    def describe(self) -> Description:
+        name, old, new = self.change.statefulset, self.change.old, self.change.new
+        return Description(Verb.SCALE, f"StatefulSet {name} from {old} to {new} replicas")
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return self.change.pods
+
+
+ScaleStep = SetReplicas | MoveStep
+"""The steps until the replicas are set."""

@@ -1,0 +1,49 @@
+{{- $name := printf "%s-couchdb" .Release.Name }}
+{{- $labels := dict "app" "couchdb" "release" .Release.Name | toJson }}
+apiVersion: v1
+kind: Service
+metadata: {name: {{ $name }}}
+spec: {clusterIP: None, publishNotReadyAddresses: true, selector: {{ $labels }}, ports: [{name: couchdb, port: 5984}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: {{ .Release.Name }}-svc-couchdb}
+spec: {selector: {{ $labels }}, ports: [{port: 5984}]}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: {{ $name }}}
+data:
+  uuid.ini: "[couchdb]\nuuid = {{ .Values.couchdbConfig.couchdb.uuid }}\n"
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: {{ $name }}}
+spec:
+  replicas: {{ .Values.clusterSize }}
+  serviceName: {{ $name }}
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {{ $labels }}}
+  persistentVolumeClaimRetentionPolicy: {{ omit .Values.persistentVolumeClaimRetentionPolicy "enabled" | toJson }}
+  template:
+    metadata: {labels: {{ $labels }}}
+    spec:
+      securityContext: {{ toJson .Values.podSecurityContext }}
+      containers:
+        - name: couchdb
+          image: "{{ .Values.image.repository | default "couchdb" }}:{{ .Values.image.tag }}"
+          env:
+            {{- range $variable, $key := dict "USER" "adminUsername" "PASSWORD" "adminPassword" "SECRET" "cookieAuthSecret" "ERLANG_COOKIE" "erlangCookie" }}
+            - {name: COUCHDB_{{ $variable }}, valueFrom: {secretKeyRef: {name: {{ $name }}, key: {{ $key }}}}}
+            {{- end }}
+            - {name: ERL_FLAGS, value: "-name couchdb -noshell {{ .Values.erlangFlags.noshell }}"}
+          readinessProbe: {httpGet: {path: /_up, port: 5984}, periodSeconds: 2, timeoutSeconds: 5}
+          securityContext: {{ toJson .Values.containerSecurityContext }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: database-storage, mountPath: /opt/couchdb/data}
+            - {name: uuid, mountPath: /opt/couchdb/etc/default.d/20-uuid.ini, subPath: uuid.ini}
+      volumes: [{name: uuid, configMap: {name: {{ $name }}}}]
+  volumeClaimTemplates:
+    - metadata: {name: database-storage}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}

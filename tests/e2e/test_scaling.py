@@ -1,0 +1,86 @@
+"""Scaling with data, while a client writes: with Helm, and with ``couchdiscover scale``."""
+
+from couchdiscover.sandbox.release import MOVES_NEED
+from tests.support.clients import writing_client
+from tests.support.helm import Release
+from tests.support.kubectl import Namespace, statefulset_patch
+from tests.support.releases import skip_if_older
+
+FIRST = "db-couchdb-0"
+
+
+def assert_data_on(namespace: Namespace, first: str, size: int) -> None:
+    """Asserts that exactly so many pods are connected members, and that each has shard copies."""
+    membership = namespace.ask(first, "/_membership")
+    assert (len(membership["all_nodes"]), len(membership["cluster_nodes"])) == (size, size)
+    rows = namespace.ask(first, "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
+    owners = {name for row in rows for name in row["doc"].get("by_node", ())}
+    assert owners == set(membership["all_nodes"])
+
+
+def install(namespace: Namespace, release: Release) -> None:
+    """Installs three nodes. Skips the test if they cannot move data."""
+    installed = release.install("--set=couchdiscover.rebalance=false")
+    assert installed.returncode == 0, installed.stdout
+    skip_if_older(namespace.ask(FIRST, "/")["version"], MOVES_NEED)
+
+
+def replicas(namespace: Namespace) -> int:
+    return int(namespace.get("statefulset", "db-couchdb")["spec"]["replicas"])
+
+
+def test_up_down_and_up_with_helm(namespace: Namespace, release: Release) -> None:
+    install(namespace, release)
+    assert release.install().returncode == 0
+    with writing_client(namespace, FIRST, "db-svc-couchdb"):
+        for size in (5, 3, 5):
+            release.resize(size)
+            assert_data_on(namespace, FIRST, size)
+
+
+def test_up_down_and_up_from_outside(namespace: Namespace) -> None:
+    """The pods return with their old volumes."""
+    namespace.create_credentials()
+    assert namespace.run_job(statefulset_patch("Parallel")).succeeded
+    skip_if_older(namespace.ask("couchdb-0", "/")["version"], MOVES_NEED)
+    namespace.wait_for_rollout()
+    with writing_client(namespace, "couchdb-0", "couchdb-http"):
+        for size in (5, 3, 5):
+            result = namespace.couchdiscover("scale", f"--replicas={size}")
+            assert result["exit_code"] == 0, result["message"]
+            assert_data_on(namespace, "couchdb-0", size)
+
+
+def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
+    namespace: Namespace, release: Release
+) -> None:
+    install(namespace, release)
+    release.resize(4)
+    with writing_client(namespace, FIRST, "db-svc-couchdb"):
+        assert namespace.ask(FIRST, "/everywhere?q=8", "PUT")["ok"]
+        impatient = release.upgrade("--set=couchdb.clusterSize=3", "--timeout=30s")
+        assert impatient.returncode != 0
+        assert "repeat the Helm command with a longer --timeout" in impatient.stdout
+        assert replicas(namespace) == 4
+
+        rolled_back = release.helm("rollback", "db", "1", "--timeout=30m")
+        assert rolled_back.returncode == 0, rolled_back.stdout
+        assert_data_on(namespace, FIRST, 3)
+
+
+def test_a_release_of_couchdb_that_would_hide_data(namespace: Namespace, release: Release) -> None:
+    install(namespace, release)
+    refused = release.upgrade("--set=couchdb.image.tag=3.3.3")
+    assert refused.returncode != 0
+    assert "Going back would hide documents" in refused.stdout
+    assert ":3.3.3" not in namespace.kubectl("get", "statefulset", "db-couchdb", "--output=yaml")
+
+
+def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Release) -> None:
+    """The failed installation also makes the next try an upgrade, which must form the cluster."""
+    namespace.kubectl("create", "quota", "three", "--hard=persistentvolumeclaims=3")
+    values = ["--set=couchdiscover.rebalance=false"]
+    assert release.install(*values, "--set=couchdb.clusterSize=5", "--timeout=40s").returncode != 0
+    repaired = release.install(*values, "--timeout=10m")
+    assert repaired.returncode == 0, repaired.stdout
+    assert_data_on(namespace, FIRST, 3)

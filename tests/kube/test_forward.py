@@ -1,0 +1,170 @@
+"""From outside the cluster: the choice of the route, and the processes of ``kubectl port-forward``.
+
+``tests/e2e`` has the same with the real kubectl.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from couchdiscover.kube import forward
+from couchdiscover.net.address import Address
+from couchdiscover.sandbox.http import Loop, Response
+from tests.support import fake_kubectl
+from tests.support.api import Api
+from tests.support.nodes import Make, assert_ready, publish_address
+from tests.support.processes import Running
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+
+@dataclass
+class Laptop:
+    """A machine with kubectl."""
+
+    folder: Path
+
+    @property
+    def environment(self) -> dict[str, str]:
+        return {"PATH": str(self.folder), "FAKE_KUBECTL": str(self.folder)}
+
+    def start(self, sandbox: Sandbox, *words: str, via: str = "auto") -> Running:
+        pods = {pod: sandbox.address(pod) for pod in sandbox.pods}
+        (self.folder / "pods.json").write_text(json.dumps(pods))
+        return start(sandbox, *words, f"--via={via}", **self.environment)
+
+    @property
+    def calls(self) -> list[list[Any]]:
+        """The process ID and the arguments of each kubectl."""
+        path = self.folder / "calls"
+        return [*map(json.loads, path.read_text().splitlines())] if path.exists() else []
+
+    @property
+    def children(self) -> list[str]:
+        """The states of those that still run."""
+        pids = ",".join(str(pid) for pid, *_ in self.calls)
+        ended = subprocess.run(["ps", "-o", "stat=", "-p", pids], capture_output=True, check=False)
+        return [state for state in ended.stdout.decode().split() if not state.startswith("Z")]
+
+
+@pytest.fixture
+def laptop(tmp_path: Path) -> Laptop:
+    kubectl = tmp_path / "kubectl"
+    kubectl.write_text(f'#!/bin/sh\nexec "{sys.executable}" -S "{fake_kubectl.__file__}" "$@"\n')
+    kubectl.chmod(0o700)
+    return Laptop(tmp_path)
+
+
+def hide_pods(sandbox: Sandbox) -> None:
+    """Publishes addresses at which nothing listens."""
+    for pod in sandbox.pods:
+        publish_address(sandbox, pod, "127.0.0.9")
+
+
+def test_it_forwards_if_no_address_answers(make_sandbox: Make, laptop: Laptop) -> None:
+    sandbox = make_sandbox(2, secret=False)
+    hide_pods(sandbox)
+    assert laptop.start(sandbox, "run").wait().code == 0
+    assert_ready(sandbox)
+    checked = laptop.start(sandbox, "check", "--write-test").wait()
+    assert (checked.code, checked.json["verified"]) == (0, ["2 nodes", "8 shard copies"])
+    assert len(laptop.calls) == 4
+    assert {"--namespace=default", "--context=sandbox", "--address=127.0.0.1"} < {*laptop.calls[0]}
+    assert laptop.children == []
+
+
+def test_it_does_not_forward_if_one_address_answers(make_sandbox: Make, laptop: Laptop) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.stop("couchdb-0")
+    assert run(sandbox, "check", "--via=auto", **laptop.environment).code == 3
+    assert laptop.calls == []
+
+
+def test_another_server_at_the_address_gets_no_password(
+    make_sandbox: Make, laptop: Laptop, loop: Loop
+) -> None:
+    sandbox, stranger = form_cluster(make_sandbox(1)), Api(loop)
+    stranger.answers = [Response(200, "<html>A printer</html>")]
+    publish_address(sandbox, "couchdb-0", "127.0.0.1")
+    assert laptop.start(sandbox, "check", f"--port={stranger.server.port}").wait().code == 0
+    assert [request.headers.get("authorization") for request in stranger.requests] == [None]
+
+
+def test_a_missing_kubectl(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1)
+    hide_pods(sandbox)
+    ended = run(sandbox, "check", "--via=auto", PATH="")
+    assert ended.code == 2
+    assert "Install kubectl" in ended.last_line
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "message"),
+    [
+        (
+            'error: error upgrading connection: pods "couchdb-0" is forbidden: User "ann" cannot '
+            'create resource "pods/portforward" in API group "" in the namespace "default"',
+            5,
+            "Grant `create` on pods/portforward",
+        ),
+        (
+            "error: unable to forward port because pod is not running. Current status=Pending",
+            3,
+            "pod is not running",
+        ),
+    ],
+)
+def test_errors_of_kubectl(
+    make_sandbox: Make, laptop: Laptop, error: str, code: int, message: str
+) -> None:
+    (laptop.folder / "error").write_text(error)
+    ended = laptop.start(make_sandbox(1), "check", via="port-forward").wait()
+    assert ended.code == code
+    assert message in ended.last_line
+
+
+def test_a_forward_that_ends_is_started_again(make_sandbox: Make, laptop: Laptop) -> None:
+    sandbox = make_sandbox(1, running=False)
+    running = laptop.start(sandbox, "run")
+    wait_until(lambda: len(laptop.calls) > 1)
+    sandbox.start("couchdb-0")
+    assert running.wait().code == 0
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_no_child_outlives_the_command(make_sandbox: Make, laptop: Laptop, number: int) -> None:
+    running = laptop.start(make_sandbox(2), "check", "--wait", via="port-forward")
+    wait_until(lambda: "Waiting" in running.read("err"))
+    assert len(laptop.children) == 2
+    running.send_signal(number)
+    running.wait()
+    wait_until(lambda: not laptop.children)
+
+
+def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(
+    laptop: Laptop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forward, "RESTART_SECONDS", 0)
+    (laptop.folder / "pods.json").write_text('{"a": ["127.0.0.1", 1]}')
+    route = forward.PortForwards("db", None, None, os.environ | laptop.environment)
+    old, new = Address("10.0.0.1", 5984), Address("10.0.0.2", 5984)
+    try:
+        assert route.entrance("a", old) == route.entrance("a", old)
+        route.entrance("a", new)
+        for _ in range(forward.SILENCES):
+            assert len(laptop.calls) == 2
+            route.note("a", has_answered=False)
+            route.entrance("a", new)
+        assert (len(laptop.calls), len(laptop.children)) == (3, 1)
+    finally:
+        route.close()
+    with pytest.raises(OSError, match="has ended"):
+        route.entrance("a", new)

@@ -1,0 +1,278 @@
+"""``scale``. It could remove a pod with data, fight another tool, or let old volumes get writes."""
+
+import pytest
+
+from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover.sandbox.testbed import API, Proceed
+from tests.support.nodes import Make, ask, assert_ready, intercept
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import assert_data_on, with_data
+
+SAFE_PROBE = {"couchdiscover/ready-only-as-member": "true"}
+
+
+def patches(sandbox: Sandbox) -> list[int]:
+    """Returns the statuses of all tries to set the replicas."""
+    requests = sandbox.api.requests
+    return [r.status for r in requests if r.method == "PATCH" and "dryRun" not in r.query]
+
+
+def is_patch(request: Request) -> bool:
+    return request.method == "PATCH" and "dryRun" not in request.query
+
+
+def test_up_down_and_up(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    grown = run(sandbox, "scale", "--replicas=5")
+    assert (grown.code, grown.json["warnings"]) == (0, [])
+    assert grown.json["verified"][0] == "5 nodes"
+    assert_data_on(sandbox, 5)
+
+    shrunk = run(sandbox, "scale", "--replicas=3")
+    assert shrunk.code == 0
+    assert "delete these unused claims: data-couchdb-3, data-couchdb-4." in shrunk.last_line
+    kinds = [*dict.fromkeys(shrunk.step_kinds)]
+    assert kinds[-2:] == ["set_replicas", "remove_old_name"]
+    assert_data_on(sandbox, 3)
+
+    refused = run(sandbox, "scale", "--replicas=5")
+    assert (refused.code, sandbox.replicas) == (6, 3)
+    assert "old volumes: data-couchdb-3, data-couchdb-4" in refused.last_line
+    sandbox.edit_statefulset("metadata", annotations=SAFE_PROBE)
+    assert run(sandbox, "scale", "--replicas=5").code == 0
+    assert_data_on(sandbox, 5)
+
+    again = run(sandbox, "scale", "--replicas=5")
+    assert (again.code, again.steps, patches(sandbox)) == (0, [], [200] * 3)
+
+
+def test_without_moving_data_on_any_release(any_sandbox: Make) -> None:
+    """A pod that has got no data needs no drain."""
+    sandbox = with_data(any_sandbox, 3)
+    grown = run(sandbox, "scale", "--replicas=4", "--no-rebalance")
+    assert grown.code == 0
+    assert "Nodes have no data: couchdb-3" in str(grown.json["warnings"])
+    assert_ready(sandbox)
+    assert run(sandbox, "scale", "--phase=before", "--replicas=3").steps == [
+        "cordon_node couchdb-3"
+    ]
+    kept = run(sandbox, "scale", "--phase=after", "--no-rebalance")
+    assert (kept.code, kept.steps_except_syncs) == (0, ["uncordon_node couchdb-3"])
+    assert run(sandbox, "scale", "--replicas=3").code == 0
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.proof
+@pytest.mark.moves
+def test_with_real_nodes(real_sandbox: Make) -> None:
+    sandbox = with_data(real_sandbox, 3)
+    for size in (4, 3):
+        assert run(sandbox, "scale", f"--replicas={size}").code == 0
+        assert_data_on(sandbox, size)
+
+
+@pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
+def test_a_dry_run_shows_the_whole_plan(make_sandbox: Make, old: int, new: int) -> None:
+    sandbox = with_data(make_sandbox, old)
+    ended = run(sandbox, "scale", f"--replicas={new}", "--dry-run")
+    assert (ended.code, ended.written) == (3, set())
+    assert "PATCH" not in {request.method for request in sandbox.api.requests}
+    up = ["set_replicas", "add_node", "copy_shards"]
+    down = ["cordon_node", "copy_shards", "restart_node", "set_replicas", "remove_old_name"]
+    assert [*dict.fromkeys(ended.step_kinds)] == (up if new > old else down)
+    copies = ended.step_kinds.count("copy_shards")
+    assert f"from {old} to {new} replicas, and move {copies} shard copies (" in ended.last_line
+
+
+# --- refusals ---
+
+
+@pytest.mark.parametrize(
+    ("metadata", "manager"),
+    [
+        ({"annotations": {"meta.helm.sh/release-name": "db"}}, "Helm"),
+        ({"managedFields": [{"manager": "argocd-controller"}]}, "Argo CD"),
+        (
+            {
+                "labels": {"helm.toolkit.fluxcd.io/name": "db"},
+                "annotations": {"meta.helm.sh/release-name": "db"},
+            },
+            "Flux",
+        ),
+        ({"ownerReferences": [{"kind": "Peer", "name": "a", "controller": True}]}, "Peer a"),
+    ],
+)
+def test_replicas_that_another_tool_manages(
+    make_sandbox: Make, metadata: dict[str, object], manager: str
+) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    sandbox.edit_statefulset("metadata", **metadata)
+    refused = run(sandbox, "scale", "--replicas=2")
+    assert (refused.code, refused.requests, sandbox.replicas) == (2, [], 1)
+    assert refused.last_line.startswith(f"{manager} manages the replicas")
+    forced = run(sandbox, "scale", "--replicas=2", "--force-replicas", "--no-rebalance")
+    assert (forced.code, sandbox.replicas) == (0, 2)
+    assert forced.json["warnings"][0].startswith(f"{manager} could undo")
+
+
+def test_an_autoscaler(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1)
+    spec = {"scaleTargetRef": {"kind": "StatefulSet", "name": "couchdb"}}
+    sandbox.api.put({"kind": "HorizontalPodAutoscaler", "metadata": {"name": "cpu"}, "spec": spec})
+    assert "HorizontalPodAutoscaler cpu manages" in run(sandbox, "scale", "--replicas=2").last_line
+    sandbox.api.forbid("list", "horizontalpodautoscalers")
+    entry = {"manager": "kube-controller-manager", "subresource": "scale"}
+    sandbox.edit_statefulset("metadata", managedFields=[entry])
+    assert "An autoscaler manages" in run(sandbox, "scale", "--replicas=2").last_line
+    assert patches(sandbox) == []
+
+
+def test_a_manifest_that_would_undo_the_change(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1)
+    annotations = {"kubectl.kubernetes.io/last-applied-configuration": "{}"}
+    sandbox.edit_statefulset("metadata", annotations=annotations)
+    ended = run(sandbox, "scale", "--replicas=2", "--no-rebalance")
+    assert "Set `replicas: 2` in the StatefulSet's manifest" in ended.json["warnings"][0]
+
+
+def test_a_missing_permission_is_found_before_the_drain(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4)
+    sandbox.api.forbid("patch", "statefulsets/scale")
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, ended.requests) == (5, [])
+    assert "patch statefulsets/scale" in ended.last_line
+
+
+def test_claims_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.api.forbid("list", "persistentvolumeclaims")
+    assert (run(sandbox, "scale", "--replicas=4").code, sandbox.replicas) == (5, 3)
+    assert run(sandbox, "scale", "--replicas=4", "--reuse-claims", "--no-rebalance").code == 0
+    assert "claims: data-couchdb-3." in run(sandbox, "scale", "--replicas=3").last_line
+
+
+def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    metadata = {"name": "data-couchdb-3", "ownerReferences": [{"kind": "Pod", "name": "couchdb-3"}]}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})
+    ended = run(sandbox, "scale", "--replicas=4", "--timeout=3s")
+    assert (ended.code, sandbox.replicas) == (4, 3)
+    assert "has not deleted these claims yet" in ended.last_line
+
+
+def test_pods_that_were_removed_without_a_drain_may_return(make_sandbox: Make) -> None:
+    """Their claims have data, so nothing may suggest deleting them."""
+    sandbox = with_data(make_sandbox, 5)
+    sandbox.scale_with_claims(3)
+    stale = run(sandbox, "scale", "--replicas=3")
+    assert (stale.code, stale.reason) == (3, "members_stale")
+    assert "claims" not in stale.last_line
+    assert run(sandbox, "scale", "--replicas=5", "--no-rebalance").code == 0
+    assert_data_on(sandbox, 5)
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        ("", 2, "Set --replicas"),
+        ("--replicas=0", 2, "no node would keep the data"),
+        ("--replicas=4 --size=3", 2, "COUCHDB_CLUSTER_SIZE"),
+        ("--replicas=2", 6, "too few nodes would remain"),
+        ("--replicas=4 --timeout=0", 4, "No time is left"),
+        ("--replicas=4 --phase=after", 2, "Remove --replicas"),
+        ("--replicas=4 --couchdb-version=3.3", 2, "needs --phase before"),
+    ],
+)
+def test_bad_input_changes_nothing(make_sandbox: Make, words: str, code: int, message: str) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    ended = run(sandbox, "scale", *words.split())
+    assert (ended.code, ended.changed, patches(sandbox)) == (code, set(), [])
+    assert message in ended.last_line
+
+
+def test_no_pod_is_added_if_the_rebalance_is_impossible(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3, version="3.4.3"))
+    ended = run(sandbox, "scale", "--replicas=4")
+    assert (ended.code, sandbox.replicas) == (2, 3)
+    assert "--no-rebalance" in ended.last_line
+
+
+# --- the moment at which the replicas are lowered ---
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("other", [3, 4, 6])
+def test_somebody_else_scales_during_the_drain(make_sandbox: Make, other: int) -> None:
+    sandbox = with_data(make_sandbox, 5)
+    call_after_requests(sandbox, "/_nodes/", lambda: sandbox.scale_with_claims(other), times=8)
+    ended = run(sandbox, "scale", "--replicas=4", "--timeout=20s")
+    assert (ended.code, patches(sandbox), sandbox.replicas) == (3, [], other)
+    assert "somebody else has scaled" in ended.last_line
+
+
+@pytest.mark.proof
+def test_somebody_else_scales_right_before_the_patch(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    intercept(sandbox, lambda _, request: sandbox.scale(5) if is_patch(request) else None)
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, patches(sandbox), sandbox.replicas) == (3, [409], 5)
+
+
+@pytest.mark.proof
+def test_the_patch_is_sent_under_the_lease_and_its_answer_may_be_lost(make_sandbox: Make) -> None:
+    sandbox, leases = with_data(make_sandbox, 4), []
+
+    def lose_answer(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if pod == API and is_patch(request):
+            leases.append(sandbox.ask("couchdb-0", "GET", "/_node/_local/_config/couchdiscover"))
+            proceed()
+            return Wire([])
+        return proceed()
+
+    sandbox.intercept = lose_answer
+    assert run(sandbox, "scale", "--replicas=3").code == 0
+    (lease,) = leases
+    assert not lease["moving"].startswith("0 "), "it was released"
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.proof
+def test_a_pod_that_goes_does_not_answer(make_sandbox: Make) -> None:
+    """Also if no shard map names it any more: its old files could have the last writes."""
+    sandbox = with_data(make_sandbox, 4)
+    for _ in ("before the drain", "after it"):
+        sandbox.stop("couchdb-3")
+        ended = run(sandbox, "scale", "--replicas=3", "--timeout=5s")
+        assert (ended.code, sandbox.replicas) == (4, 4)
+        sandbox.start("couchdb-3")
+        assert run(sandbox).code == 0
+        assert run(sandbox, "drain", "--replicas=3").code == 0
+
+
+# --- interruptions ---
+
+
+def cut_off(sandbox: Sandbox, requests: int) -> None:
+    """Lets only so many more requests through, as if the command was killed then."""
+    left = iter(range(requests))
+    intercept(sandbox, lambda *_: Wire([]) if next(left, None) is None else None)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("share", [0.1, 0.3, 0.5, 0.7, 0.8, 0.9, 0.97])
+@pytest.mark.parametrize(("old", "new", "then"), [(3, 4, 4), (4, 3, 3), (4, 3, 4)])
+def test_a_stopped_run_is_repeated_or_taken_back(
+    make_sandbox: Make, old: int, new: int, then: int, share: float
+) -> None:
+    whole = len(run(with_data(make_sandbox, old), "scale", f"--replicas={new}").requests)
+    sandbox = with_data(make_sandbox, old)
+    sandbox.edit_statefulset("metadata", annotations=SAFE_PROBE)
+    cut_off(sandbox, int(share * whole))
+    run(sandbox, "scale", f"--replicas={new}", "--timeout=5s")
+    sandbox.intercept = None
+    ended = run(sandbox, "scale", f"--replicas={then}")
+    assert ended.code == 0, ended.last_line
+    assert_data_on(sandbox, then)
+    assert run(sandbox, "check").problems == {}
+    assert len(ask(sandbox, "couchdb-0", "/_membership")["cluster_nodes"]) == then

@@ -1,0 +1,63 @@
+"""A client in a pod that keeps writing through a Service, to show that nothing is lost."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.support.kubectl import Namespace
+
+DATABASES = ("orders", "users", "events")
+
+WRITER = """
+import itertools, os, sys, time, requests
+url, databases = sys.argv[1], sys.argv[2:]
+for number, database in enumerate(itertools.cycle(databases)):
+    try:
+        login = os.environ["USER"], os.environ["PASSWORD"]
+        answer = requests.put(f"{url}/{database}/d{number}", json={}, auth=login, timeout=20)
+        print(answer.status_code, database, f"d{number}", flush=True)
+    except requests.RequestException:
+        print(0, database, f"d{number}", flush=True)
+    time.sleep(0.2)
+"""
+
+
+@contextmanager
+def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[None]:
+    """Writes during the block. Then asserts that ``pod`` can read each acknowledged document."""
+    for database in DATABASES:
+        assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
+    spec = namespace.get("pod", pod)["spec"]
+    (couchdb,) = (
+        container
+        for container in [*spec.get("initContainers", []), *spec["containers"]]
+        if container["name"] == "couchdb"
+    )
+    variables = {variable["name"]: variable for variable in couchdb["env"]}
+    container = {
+        "name": "client",
+        "image": namespace.images["ghcr.io/couchdiscover/couchdiscover"],
+        "command": ["/opt/couchdiscover/bin/python3", "-c", WRITER, f"http://{service}:5984"],
+        "args": DATABASES,
+        "env": [{**variables[f"COUCHDB_{name}"], "name": name} for name in ("USER", "PASSWORD")],
+        "securityContext": couchdb["securityContext"],
+    }
+    client = {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "client", "labels": {"couchdb-client": "true"}},
+        "spec": {"containers": [container], "securityContext": spec["securityContext"]},
+    }
+    namespace.kubectl("create", "--filename=-", text=json.dumps(client))
+    namespace.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
+    yield
+    writes = [line.split() for line in namespace.kubectl("logs", "client").splitlines()]
+    acknowledged = {(database, name) for status, database, name in writes if status[0] == "2"}
+    print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
+    assert len(acknowledged) > 0.8 * len(writes)
+    listed = {
+        (database, row["id"])
+        for database in DATABASES
+        for row in namespace.ask(pod, f"/{database}/_all_docs")["rows"]
+    }
+    assert acknowledged - listed == set()

@@ -1,0 +1,92 @@
+"""Runs Helm on the chart and on ``examples/helm``."""
+
+import functools
+import os
+import shutil
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from couchdiscover.sandbox.conda import has_builds, install
+from tests.e2e.cluster.programs import HELM
+from tests.support.examples import EXAMPLES, ROOT
+
+CHART = ROOT / "charts" / "couchdiscover"
+
+UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
+"""The only value that ``examples/helm`` requires."""
+
+
+@functools.cache
+def program() -> str:
+    """Returns the pinned release of Helm, or this machine's if there is no build. Else it skips."""
+    if has_builds():
+        return str(install(HELM, print) / "bin" / "helm")
+    return shutil.which("helm") or pytest.skip("needs helm")
+
+
+def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Runs Helm. Its stdout includes its stderr if it has failed."""
+    command = [program(), *arguments]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=2400, check=False)
+    ended.stdout += ended.stderr if ended.returncode else ""
+    return ended
+
+
+def example_chart(folder: Path) -> Path:
+    """Copies ``examples/helm`` with its dependencies into a folder, and returns the copy.
+
+    CouchDB's chart is a stand-in, unless E2E_COUCHDB_CHART names the folder of the official one.
+    """
+    chart = folder / "example"
+    shutil.copytree(EXAMPLES / "helm", chart, ignore=shutil.ignore_patterns("charts", "Chart.lock"))
+    couchdb = os.getenv("E2E_COUCHDB_CHART") or ROOT / "tests" / "e2e" / "couchdb"
+    shutil.copytree(couchdb, chart / "charts" / "couchdb")
+    shutil.copytree(CHART, chart / "charts" / "couchdiscover")
+    return chart
+
+
+def render(chart: Path, *values: str) -> dict[str, Any]:
+    """Returns the objects of the release ``db`` by ``KIND/NAME``. Values are as for --set."""
+    ended = helm("template", "db", str(chart), *(f"--set={value}" for value in values))
+    assert ended.returncode == 0, ended.stdout
+    objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
+    named = {f"{obj['kind']}/{obj['metadata']['name']}": obj for obj in objects}
+    assert len(named) == len(objects), "two objects have the same name"
+    return named
+
+
+@dataclass(frozen=True)
+class Release:
+    """The release ``db`` of ``examples/helm``, with the images to test."""
+
+    namespace: str
+    chart: Path
+    image: str
+    couchdb_image: str
+
+    def helm(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return helm(f"--namespace={self.namespace}", *arguments)
+
+    def install(self, *options: str) -> subprocess.CompletedProcess[str]:
+        """Installs or upgrades it, without the values of the last revision."""
+        repository, _, tag = self.couchdb_image.rpartition(":")
+        values = [UUID, f"couchdiscover.image={self.image}", "couchdb.resources.requests.cpu=50m"]
+        for image in ("couchdb.image", "couchdb.initImage"):
+            values += [f"{image}.repository={repository}", f"{image}.tag={tag}"]
+        values_and_options = [*(f"--set-string={value}" for value in values), *options]
+        return self.helm("upgrade", "--install", "db", str(self.chart), *values_and_options)
+
+    def upgrade(self, *options: str) -> subprocess.CompletedProcess[str]:
+        """Upgrades it as the README says."""
+        chart = str(self.chart)
+        return self.helm("upgrade", "db", chart, "--reuse-values", "--timeout=30m", *options)
+
+    def resize(self, size: int) -> None:
+        """Changes the number of nodes. Raises AssertionError."""
+        ended = self.upgrade(f"--set=couchdb.clusterSize={size}")
+        assert ended.returncode == 0, ended.stdout

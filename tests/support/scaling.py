@@ -1,0 +1,39 @@
+"""A cluster with data on all nodes, for the tests of ``scale``."""
+
+from tests.support.nodes import (
+    DOCUMENTS,
+    MANY_DOCUMENTS,
+    Make,
+    ask,
+    assert_ready,
+    count_documents,
+    put,
+)
+from tests.support.runs import form_cluster
+from tests.support.sandbox import Sandbox
+
+
+def _documents(sandbox: Sandbox) -> int:
+    return MANY_DOCUMENTS if sandbox.is_real else DOCUMENTS
+
+
+def with_data(make: Make, nodes: int, **options: object) -> Sandbox:
+    """Returns a cluster with the database ``orders``, which has copies on all nodes."""
+    sandbox = form_cluster(make(nodes, **options))
+    put(sandbox, "couchdb-0", "/orders?q=4")
+    documents = [{"_id": f"d{number}"} for number in range(_documents(sandbox))]
+    ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
+    return sandbox
+
+
+def assert_data_on(sandbox: Sandbox, size: int) -> None:
+    """Asserts that there are so many members, that each has data, and that all is there thrice."""
+    assert len(sandbox.existing) == size
+    assert_ready(sandbox)
+    pods = {node.name: pod for pod, node in sandbox.nodes.items()}
+    rows = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
+    assert {name for row in rows for name in row["doc"].get("by_node", ())} == pods.keys()
+    counts = count_documents(sandbox, "orders")
+    shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]
+    total = sum(counts[range_][pods[name]] for range_, names in shards.items() for name in names)
+    assert total == 3 * _documents(sandbox)
