@@ -141,6 +141,7 @@ class Settings(Confidential, Policy, frozen=True):
     rebalance: bool = True
     force_replicas: bool = False
     reuse_claims: bool = False
+    keep_drains: bool = False
     phase: ScalePhase | None = None
     couchdb_version: str | None = None
     environment: Mapping[str, str] = {}

@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 publishes the wheel and the images if all tests pass, with provenance, a bill of
+# A tag such as v1.2.3 publishes the wheel, the images and the chart if all tests pass, with provenance, a bill of
 # materials and signatures. The release notes come from CHANGELOG.md. A fork publishes under its own owner.
 name: Release
 on:
@@ -167,9 +167,38 @@ jobs:
           cosign sign --yes --recursive "ghcr.io/$OWNER/couchdiscover@$COUCHDISCOVER"
           cosign sign --yes --recursive "ghcr.io/$OWNER/couchdb@$COUCHDB"
 
+  chart:
+    name: Publish the chart
+    needs: [image]
+    runs-on: ubuntu-24.04 # it has Helm
+    timeout-minutes: 10
+    environment: ghcr
+    permissions:
+      contents: read
+      packages: write
+      id-token: write
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
+        with: # Helm and cosign use Docker's login
+          registry: ghcr.io
+          username: ${{ github.actor }}
+          password: ${{ github.token }}
+      - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
+      - name: Package, push and sign
+        env:
+          OWNER: ${{ github.repository_owner }}
+        run: |
+          sed -i "s|ghcr.io/couchdiscover/|ghcr.io/$OWNER/|" charts/couchdiscover/values.yaml
+          helm package charts/couchdiscover
+          helm push "couchdiscover-${GITHUB_REF_NAME#v}.tgz" "oci://ghcr.io/$OWNER/charts" >pushed 2>&1 || { cat pushed; exit 1; }
+          cosign sign --yes "ghcr.io/$OWNER/charts/couchdiscover@$(sed -n 's/^Digest: //p' pushed)"
+
   release:
     name: Create the release
-    needs: [pypi, image]
+    needs: [pypi, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

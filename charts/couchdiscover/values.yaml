@@ -19,6 +19,9 @@ configMaps: []
 
 # Whether to even out the data after each upgrade, and so to give new nodes their share. It needs CouchDB 3.5.1 or newer.
 rebalance: false
+# Whether a drained pod that an upgrade keeps stays drained. Set it to false if the parent chart has the hook that drains:
+# then keeping the old size takes back a scale-down that has failed halfway.
+keepDrains: true
 # `existing` never forms a new cluster, which would hide the loss of all volumes. Set it after the first installation.
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.

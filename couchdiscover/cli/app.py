@@ -473,6 +473,10 @@ def scale(
             help="Let new pods start with old volumes. Keep clients away until they have joined",
         ),
     ] = False,
+    keep_drains: Annotated[
+        bool,
+        Option("--keep-drains", help="Do not cancel earlier drains of the pods that stay"),
+    ] = False,
     timeout: Timeout = TIMEOUT,
     dry_run: DryRun = False,
     ensure_db: EnsureDb = None,
@@ -521,6 +525,7 @@ def scale(
         tolerance=tolerance or TOLERANCE,
         force_replicas=force_replicas,
         reuse_claims=reuse_claims,
+        keep_drains=keep_drains,
         timeout=timeout,
         dry_run=dry_run,
         extra_databases=tuple(ensure_db or ()),

@@ -3,6 +3,7 @@
 import json as jsonlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from urllib.parse import quote, urlencode
 
@@ -167,13 +168,11 @@ class NodeReader:
             self.welcome()
 
     def is_reachable(self) -> bool:
-        """Whether a server answers in JSON, as CouchDB does. It gets no password: outside the
+        """Whether a server answers that calls itself CouchDB. It gets no password: outside the
         Kubernetes cluster, a pod's address could belong to any machine."""
-        try:
+        with suppress(CouchFailure):  # an error has the header, too
             self._connection.send(Request("GET", "/_up", anonymous=True))
-        except CouchFailure as failure:
-            return isinstance(failure, ErrorAnswer)
-        return True
+        return self.version is not None
 
     def welcome(self) -> None:
         """Reads the welcome message. A node without a UUID generates one for it.

@@ -37,6 +37,7 @@ GUARD = 'exec 3<&0; (read -r _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" </dev
 couchdiscover is killed, and cannot clean up."""
 
 _LISTENING = re.compile(rf"Forwarding from {re.escape(LOOPBACK)}:([0-9]+) ")
+_LOST = "lost connection to pod"
 _FORBIDDEN = re.compile(r"is forbidden: |\(Forbidden\)")
 
 
@@ -95,6 +96,8 @@ class _Forward:
                 "Forbidden: cannot forward the ports of the pods. Grant `create` on "
                 "pods/portforward and `get` on pods, or run this command in a Job."
             )
+        if self._last_line == _LOST:  # as for the request that ended it, so that it is logged once
+            raise OSError(errno.ENOTCONN, "connection closed without an answer")
         raise OSError(errno.ENOTCONN, f"kubectl port-forward failed: {self._last_line[-160:]}")
 
     def stop(self) -> None:

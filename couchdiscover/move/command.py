@@ -126,9 +126,12 @@ class Mover(Planner[MoveStep]):
         begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
         self._show_begun_moves(observation)
         cordon = cordon_nodes(observation, cordoned)
+        stages = [*cordon, *begun]
+        if observation.policy.dry_run and any(stages):  # it also shows what would move afterwards
+            stages.append(copy_shards(observation, moves))
         return (
             (None if any(cordon) else refuse_other_drain(observation, emptied, sources))
-            or next_stage([*cordon, *begun], problems)
+            or next_stage(stages, problems)
             or next_stage([self._begin(readers, emptied, moves)], problems)
             or judge_problems(
                 observation,

@@ -20,7 +20,7 @@ KINDS = {
     "Deployment": ("apps/v1", "deployments"),
     "Endpoints": ("v1", "endpoints"),
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
-    "HorizontalPodAutoscaler": ("autoscaling/v1", "horizontalpodautoscalers"),
+    "HorizontalPodAutoscaler": ("autoscaling/v2", "horizontalpodautoscalers"),
     "Job": ("batch/v1", "jobs"),
     "PersistentVolumeClaim": ("v1", "persistentvolumeclaims"),
     "Pod": ("v1", "pods"),
@@ -30,7 +30,7 @@ KINDS = {
 }
 """The ``apiVersion`` and the name in paths, by kind of object."""
 
-_PATH = re.compile(r"/(?:api|apis/([^/]+))/v1/namespaces/([^/]+)/([^/]+)(?:/([^/]+))?/?")
+_PATH = re.compile(r"/(?:api|apis/([^/]+))/(v[12])/namespaces/([^/]+)/([^/]+)(?:/([^/]+))?/?")
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "DELETE": "delete"}
 
 
@@ -180,11 +180,11 @@ class KubernetesApi:
         )
         if path is None:
             raise unknown
-        group, namespace, plural, name = path.groups()
+        group, number, namespace, plural, name = path.groups()
         verb = VERBS[request.method] if name or request.method != "GET" else "list"
         target = Target(verb, group or "", namespace, plural, name)
         self.check(request, target)
-        version = f"{group}/v1" if group else "v1"
+        version = f"{group}/{number}" if group else number
         kind = next((kind for kind, names in KINDS.items() if names == (version, plural)), "")
         if not kind:
             raise unknown

@@ -1,18 +1,20 @@
 """Runs the parts of ``scale`` one after the other. Each begins like a run of its own."""
 
 import contextlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap.apply import apply_steps
+from couchdiscover.bootstrap.steps import RemoveOldName
+from couchdiscover.cluster.finders import former_ordinals
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.engine.loop import ask_kubernetes, converge, inspect
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
-from couchdiscover.errors import CouchdiscoverError, Incomplete, InvalidConfig, Unsafe
+from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.client import Forbidden, Missing
 from couchdiscover.kube.discovery import SIZE_VARIABLE
 from couchdiscover.kube.statefulset import StatefulSet
@@ -29,8 +31,8 @@ from couchdiscover.scale.plan import (
     changed_meanwhile,
     has_replicas,
     is_rollback,
+    refuse_orphans,
     refuse_rebalance,
-    unused_claims,
 )
 from couchdiscover.scale.planners import Grow, Join, Rollback, Shrink
 from couchdiscover.scale.preview import summarize
@@ -67,8 +69,7 @@ class Scaler:
         self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
 
     def run_all(self, replicas: int) -> str:
-        """If the StatefulSet has these replicas already, an earlier run was stopped, or none is
-        needed. Then it does what follows a scale-up, which includes the end of a scale-down."""
+        """If the StatefulSet has these replicas already, it does what a stopped run has left."""
         session = self._session
         change = ask_kubernetes(session, partial(self._prepare, replicas))
         if change.new > change.old:
@@ -86,7 +87,7 @@ class Scaler:
         session = self._session
         statefulset = ask_kubernetes(session, self._find_statefulset)
         if statefulset is None:
-            return f"StatefulSet {session.history.statefulset} does not exist yet: no pod can go."
+            return ask_kubernetes(session, partial(self._allow_creation, replicas))
         version = self._settings.couchdb_version
         if version and is_rollback(self._image_of(statefulset), version):
             session.begin(self._settings)
@@ -95,9 +96,14 @@ class Scaler:
         if replicas >= change.old:
             return f"No drain is needed: StatefulSet {change.statefulset} keeps all of its pods."
         if replicas == 0:
-            return _allow_stop(statefulset)
+            raise Unsafe(
+                "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
+                "sure that its claims stay (`whenScaled: Retain`), and use Helm's --no-hooks."
+            )
         LOGGER.info(IF_HELM_GIVES_UP.format(state="no pod is removed"))
         self._shrink(change)
+        if self._settings.dry_run:
+            return "No data has to move. Run the command without --dry-run before you scale down."
         return f"It is safe to remove these pods: {join_names(change.pods)}."
 
     def run_after(self) -> str:
@@ -113,6 +119,16 @@ class Scaler:
             return self._session.discovery.read_statefulset()
         except Missing:
             return None
+
+    def _allow_creation(self, replicas: int) -> str:
+        discovery = self._session.discovery
+        name, claims = (
+            discovery.target.statefulset,
+            discovery.kube.claims(discovery.target.namespace),
+        )
+        if error := refuse_orphans(name, replicas, claims):
+            raise error
+        return f"No drain is needed: StatefulSet {name} does not exist yet."
 
     def _image_of(self, statefulset: StatefulSet) -> str:
         """Returns "" if the template is so wrong that it has no CouchDB. The upgrade can fix it."""
@@ -185,18 +201,31 @@ class Scaler:
 
     def _settle(self, *, rebalance: bool) -> None:
         """Joins and removes nodes. All pods that stay get data, also after an earlier drain."""
+        session = self._session
         join = self._join(before_rebalance=rebalance)
-        observation = self._session.history.observation
+        observation = session.history.observation
         if observation is None or not observation.nodes:
             return
+        cordoned = () if self._settings.keep_drains else join.cordoned
+        if self._removed_ordinals(observation) and not cordoned:
+            rebalance = False  # this is the end of a scale-down
         if rebalance and (refused := refuse_rebalance(observation)):
-            raise refused.error
-        if join.cordoned:
-            self._move(CancelDrain(join.cordoned, None))
+            session.warn([str(refused.error)])
+            rebalance = False
+        if cordoned:
+            self._move(CancelDrain(cordoned, None))
+            pods = join_names(cordoned)
+            session.warn([f"Cancelled the drain of {pods}. Drain again before you remove pods."])
         if rebalance:
             self._move(Rebalance(self._settings.tolerance))
-        if join.cordoned or rebalance:
+        if cordoned or rebalance:
             self._join(before_rebalance=False)
+
+    def _removed_ordinals(self, observation: Observation) -> set[int]:
+        """Returns the ordinals of the drained members that this run has removed."""
+        steps = self._session.history.completed
+        names = [step.name for step in steps if isinstance(step, RemoveOldName)]
+        return set(former_ordinals(observation, names).values())
 
     def _join(self, *, before_rebalance: bool) -> Join:
         session = self._session
@@ -217,33 +246,19 @@ class Scaler:
         if observation is None or not observation.nodes:
             return f"StatefulSet {self._session.history.statefulset} is scaled to 0."
         result = f"The cluster is ready with {counted(len(observation.nodes), 'node')}."
-        # If a shard map names a former member, its volume could have what other volumes lack.
-        claims = [] if observation.dead_names else self._find_unused_claims(change)
-        if not claims:
+        ordinals = self._removed_ordinals(observation)
+        ordinals.update(change.ordinals if change and change.new < change.old else ())
+        ordinals -= {pod.ordinal for pod in observation.topology.expected}
+        if not (claims := self._claims_of(ordinals)):
             return result
         return f"{result} You can delete these unused claims: {join_names(claims)}."
 
-    def _find_unused_claims(self, change: Change | None) -> Sequence[str]:
-        """Without the permission to list claims, it knows only those of this run's change."""
-        discovery = self._session.discovery
-        try:
-            statefulset = discovery.read_statefulset()
-            with contextlib.suppress(Forbidden):
-                return unused_claims(statefulset, discovery.kube.claims(discovery.target.namespace))
-        except CouchdiscoverError as error:
-            self._session.warn([f"Cannot tell which claims are unused. {error}"])
+    def _claims_of(self, ordinals: Collection[int]) -> list[str]:
+        """Returns the claims of drained pods, unless Kubernetes deletes them. Other claims that no
+        pod uses are never named: they could have the only copies of lost data."""
+        if not ordinals:
             return []
-        if change is None or change.new > change.old or statefulset.deletes_claims:
+        statefulset = ask_kubernetes(self._session, self._session.discovery.read_statefulset)
+        if statefulset.deletes_claims:
             return []
-        return [name for ordinal in change.ordinals for name in statefulset.claims_of(ordinal)]
-
-
-def _allow_stop(statefulset: StatefulSet) -> str:
-    """Allows 0 replicas if the volumes stay: no data can be moved, and none has to be."""
-    name = statefulset.metadata.name
-    if statefulset.deletes_claims:
-        raise Unsafe(
-            f"Scaling StatefulSet {name} to 0 would delete all volumes, because of `whenScaled: "
-            "Delete`. Set it to Retain first, in an upgrade of its own."
-        )
-    return f"No drain is needed: StatefulSet {name} keeps its claims while it is scaled to 0."
+        return [name for ordinal in ordinals for name in statefulset.claims_of(ordinal)]

@@ -4,6 +4,8 @@ import re
 from collections.abc import Sequence
 from typing import Never
 
+from msgspec.structs import replace
+
 from couchdiscover.cluster.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.cluster.finders import former_ordinals, release_rolled_back
 from couchdiscover.cluster.nodes import release_of
@@ -29,6 +31,7 @@ from couchdiscover.move.plan import has_moves, too_old_for_moves
 from couchdiscover.move.steps import CordonNode, MoveStep
 from couchdiscover.output.listing import join_names
 from couchdiscover.scale.steps import Change
+from couchdiscover.settings import ClusterState
 
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
 """An annotation of the StatefulSet. With "true", its pods are not Ready before they are members."""
@@ -125,11 +128,17 @@ def judge_old_claims(
     }
     old = [claim for claim in claims if claim.metadata.name in names]
     if staying := [claim.metadata.name for claim in old if not claim.is_being_deleted]:
+        # Without a node, nothing is known about the members: these claims could be all there is.
+        fix = (
+            "If these pods were drained, delete the claims. Otherwise keep"
+            if change.old
+            else "Keep"
+        )
         return Refuse(
             Unsafe(
                 f"New pods would start with old volumes: {join_names(staying, shown=3)}. Writes "
-                "to them could be lost until they have joined. If these pods were drained, delete "
-                "the claims. Otherwise keep clients away, and use --reuse-claims."
+                f"to them could be lost until they have joined. {fix} clients away, and use "
+                "--reuse-claims."
             )
         )
     if going := [claim.metadata.name for claim in old]:
@@ -141,8 +150,16 @@ def judge_old_claims(
 
 
 def _knows_all_members(observation: Observation, change: Change) -> bool:
-    """Whether all nodes that stay have answered, so that no member or shard map is unknown."""
-    return observation.unavailable.keys() <= set(change.pods)
+    """Whether the nodes that stay have answered, and would know of a pod that has ever joined.
+
+    Nodes without a cluster could have lost their volumes, unless the StatefulSet is new.
+    """
+    if not observation.unavailable:
+        return True
+    is_new = observation.policy.cluster_state is ClusterState.AUTO
+    is_new &= not observation.volumes_may_be_lost
+    has_cluster = any(node.finished for node in observation.nodes)
+    return observation.unavailable.keys() <= set(change.pods) and (has_cluster or is_new)
 
 
 def find_strangers(observation: Observation, change: Change) -> list[str]:
@@ -190,16 +207,24 @@ def _has_no_files(observation: Observation, name: str, pod: str) -> bool:
     return pod in observation.unavailable and name not in observation.connected and not was_seen
 
 
-def unused_claims(statefulset: StatefulSet, claims: Sequence[Claim]) -> list[str]:
-    """Returns the claims that a scale-down has left behind."""
-    end = statefulset.spec.ordinals.start + statefulset.spec.replicas
-    return [
-        name
-        for claim in claims
-        if (ordinal := (name := claim.metadata.name).rpartition("-")[2]).isdecimal()
-        if int(ordinal) >= end and name in statefulset.claims_of(int(ordinal))
-        if not claim.is_being_deleted
-    ]
+def with_advice(verdict: Verdict[MoveStep], change: Change) -> Verdict[MoveStep]:
+    """Says why a pod that is about to go must run first. Repeating the command does not help."""
+    if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= set(change.pods):
+        return replace(verdict, advice="Make sure that these pods run: they could have data.")
+    return verdict
+
+
+def refuse_orphans(statefulset: str, replicas: int, claims: Sequence[Claim]) -> Unsafe | None:
+    """Refuses to create a StatefulSet again with fewer pods than have claims. After `kubectl delete
+    --cascade=orphan`, it would adopt the other pods, and remove them without a drain."""
+    pattern = re.compile(rf".+-{re.escape(statefulset)}-([0-9]+)")
+    pods = {match[1] for claim in claims if (match := pattern.fullmatch(claim.metadata.name))}
+    if len(pods) <= replicas:
+        return None
+    return Unsafe(
+        f"StatefulSet {statefulset} does not exist, but {len(pods)} of its pods have claims. With "
+        f"{replicas} replicas, their data could be lost. Use {len(pods)} replicas first."
+    )
 
 
 # --- another release of CouchDB ---

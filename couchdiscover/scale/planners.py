@@ -38,6 +38,7 @@ from couchdiscover.scale.plan import (
     refuse_rebalance,
     wait_for_a_node,
     wait_for_departures,
+    with_advice,
 )
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 
@@ -136,7 +137,7 @@ class Shrink(_Resize):
                 return verdict
         verdict = self._mover.plan(observation)
         self._is_draining |= isinstance(verdict, Apply)
-        return verdict
+        return with_advice(verdict, self._change)
 
     def _ignore(self, pods: Sequence[str]) -> Wait:
         LOGGER.info(f"These pods are not members, and need no drain: {join_names(pods)}.")

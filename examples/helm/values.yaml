@@ -3,6 +3,7 @@
 
 couchdiscover:
   rebalance: true # gives new nodes their share of the data
+  keepDrains: false # all pods that an upgrade keeps get data, also after a scale-down has failed
 
 # Values of the official chart, version 4.6.2.
 couchdb:

@@ -15,7 +15,8 @@ from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume
 from couchdiscover.cli.app import app
 from couchdiscover.cluster.problems import PROBLEMS, Effect
-from couchdiscover.move.steps import MoveStep
+from couchdiscover.scale.plan import SAFE_PROBE
+from couchdiscover.scale.steps import ScaleStep
 from tests.bad_days.situations import SITUATIONS
 from tests.support.examples import ROOT, find_matches, texts
 from tests.support.markdown import anchors, code, rows
@@ -27,6 +28,8 @@ assert isinstance(PROGRAM, TyperGroup)
 COMMANDS = PROGRAM.commands
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
 DOCUMENTS += [ROOT / "tests" / "README.md", ROOT / "examples" / "README.md"]
+DOCUMENTS += [ROOT / "charts" / "couchdiscover" / "README.md"]
+OF_HELM = {"--set", "--no-hooks", "--reuse-values", "--atomic", "--rollback-on-failure"}
 README = (ROOT / "README.md").read_text()
 
 
@@ -64,7 +67,7 @@ def test_mentioned_options_and_variables_exist() -> None:
     for path in (path for path in texts() if path.suffix == ".md"):
         spans = re.findall(r"`((?:couchdiscover |--)[^`]*)`", path.read_text())
         mentioned = {name for span in spans for name in re.findall(r"(?<!\S)--?[a-z][a-z-]*", span)}
-        assert mentioned <= options | {"--help", "--set", "--target"}, path
+        assert mentioned <= options | {"--help", "--target", *OF_HELM}, path
     variables = {str(option.envvar) for option in parameters}
     assert find_matches(r"\bCOUCHDISCOVER_[A-Z_]+\b", texts()) <= variables
 
@@ -113,7 +116,7 @@ def test_problems_and_their_effects() -> None:
 
 
 def test_steps() -> None:
-    steps = {step for union in (AdoptStep, MoveStep) for step in get_args(union)}
+    steps = {step for union in (AdoptStep, ScaleStep) for step in get_args(union)}
     steps -= {MarkChecksums, MarkVolume}
     assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
@@ -137,9 +140,9 @@ def test_links_and_files(path: Path) -> None:
         target = path.parent / name if name else path
         assert target.exists(), link
         assert not anchor or anchor in anchors(target.read_text()), link
-    folders = r"(?:examples|couchdiscover|tests|docs|\.ci|\.github)"
+    folders = r"(?:examples|charts|couchdiscover|tests|docs|\.ci|\.github)"
     for name in re.findall(rf"(?<![\w/.-]){folders}/[\w./-]+", " ".join(code(text))):
-        assert (ROOT / name).exists(), name
+        assert (ROOT / name).exists() or name == SAFE_PROBE, name
 
 
 @pytest.mark.proof

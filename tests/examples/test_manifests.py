@@ -1,12 +1,8 @@
 """Whether the manifests in ``examples/`` are valid, secure, and name the same releases."""
 
-import functools
-import importlib
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
-from types import ModuleType
 
 import pytest
 import yaml
@@ -17,39 +13,30 @@ from tests.support.examples import (
     FOLDERS,
     STATEFULSETS,
     Document,
-    Object,
-    containers,
+    container,
     documents,
     find,
     find_matches,
 )
+from tests.support.validation import validate, violations
 
-(OLDEST,) = re.findall(r"Kubernetes 1\.(\d+) or newer", (EXAMPLES / "README.md").read_text())
 PODS = [document for document in documents() if document.pod]
-
-
-@functools.cache
-def validator() -> ModuleType:
-    """Imports kubernetes_validate, which only the extra ``dev`` has."""
-    module = importlib.import_module("kubernetes_validate")
-    # Without a cache, the package reads megabytes of schemas for each object.
-    for name in ("all_versions", "schema_contents"):
-        setattr(module.utils, name, functools.cache(getattr(module.utils, name)))
-    return module
 
 
 @pytest.mark.proof
 @pytest.mark.parametrize("document", documents(), ids=str)
 def test_manifests_are_valid_for_all_supported_versions(document: Document) -> None:
-    minors = sorted({int(version.split(".")[1]) for version in validator().utils.all_versions()})
     if "snapshot.storage" not in document.content["apiVersion"]:  # not part of Kubernetes
-        for minor in minors[minors.index(int(OLDEST)) :]:
-            validator().validate(document.content, f"1.{minor}", strict=True)
+        validate(document.content)
 
 
 def test_names_are_valid() -> None:
     """Placeholders must be valid, too, because tools check them before they are replaced."""
-    text = "\n".join(path.read_text() for path in EXAMPLES.rglob("*.yaml"))
+    text = "\n".join(
+        path.read_text()
+        for path in EXAMPLES.rglob("*.yaml")
+        if "helm" not in path.relative_to(EXAMPLES).parts
+    )
     names = re.findall(r"^ +(?:name|namespace): ([^\s#]+)$", text, re.MULTILINE)
     invalid = {name for name in names if not re.fullmatch(r"[a-z0-9]([-.a-z0-9]*[a-z0-9])?", name)}
     variables = {name for name in invalid if re.fullmatch("[A-Z][A-Z_]+", name)}
@@ -57,32 +44,13 @@ def test_names_are_valid() -> None:
 
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="needs kubectl")
-@pytest.mark.parametrize("folder", sorted(set(FOLDERS) - {"helm", "ci"}))
+@pytest.mark.parametrize("folder", FOLDERS)
 def test_kubectl_accepts_the_kustomization(folder: str) -> None:
     subprocess.run(["kubectl", "kustomize", EXAMPLES / folder], check=True)
 
 
-def violations(pod: Object) -> Iterator[str]:
-    """Yields the violations of the pod security standard "restricted" (Kubernetes
-    documentation)."""
-    for container in containers(pod):
-        context = {**pod["spec"].get("securityContext", {}), **container.get("securityContext", {})}
-        required = {
-            "allowPrivilegeEscalation": False,
-            "capabilities": {"drop": ["ALL"]},
-            "runAsNonRoot": True,
-            "seccompProfile": {"type": "RuntimeDefault"},
-        }
-        for key, value in required.items():
-            if context.get(key) != value:
-                yield f"{container['name']}: {key}"
-
-
 def test_pods_meet_the_restricted_standard() -> None:
-    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())
-    couchdb = {"name": "helm", "securityContext": values["containerSecurityContext"]}
-    helm = {"spec": {"securityContext": values["podSecurityContext"], "containers": [couchdb]}}
-    pods = [helm, *(document.pod for document in PODS if document.pod)]
+    pods = [document.pod for document in PODS if document.pod]
     assert [violation for pod in pods for violation in violations(pod)] == []
 
 
@@ -125,9 +93,28 @@ def test_all_examples_use_the_same_images() -> None:
     assert find_matches(r"/couchdiscover:(\S+)", files) == {__version__}
     (couchdb,) = find_matches(r"library/couchdb:(\S+)", files)
     assert find_matches(r"/couchdb:(\S+-couchdb\S+)", files) == {f"{__version__}-couchdb{couchdb}"}
+    tags = find_matches(r"newTag: (\S+)", files)
+    assert tags == {__version__, f"{__version__}-couchdb{couchdb}"}
+    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())
+    assert values["couchdb"]["image"]["tag"] == couchdb
 
 
-@pytest.mark.parametrize("folder", ["job", "helm", "restore"])
+def test_the_image_is_set_in_one_place() -> None:
+    """Each kustomization whose own files name our image includes the folder ``image``."""
+    for folder in {document.path.parent for document in PODS}:
+        content = yaml.safe_load((folder / "kustomization.yaml").read_text())
+        components = [(folder / name).resolve() for name in content.get("components", ())]
+        files = [path for path in folder.glob("*.yaml") if "image: ghcr.io/" in path.read_text()]
+        assert components == ([EXAMPLES / "image"] if files else []), folder
+
+
+@pytest.mark.parametrize("folder", STATEFULSETS)
+def test_erlangs_memory_does_not_depend_on_the_container_runtime(folder: str) -> None:
+    couchdb = container(find(folder, "StatefulSet")["spec"]["template"], "couchdb")
+    assert {"name": "ERL_FLAGS", "value": "+Q 65536"} in couchdb["env"]
+
+
+@pytest.mark.parametrize("folder", ["job", "restore"])
 def test_a_job_is_repeated_only_if_that_can_help(folder: str) -> None:
     rules = find(folder, "Job")["spec"]["podFailurePolicy"]["rules"]
     assert [rule["onExitCodes"]["values"] for rule in rules if "onExitCodes" in rule] == [

@@ -44,9 +44,9 @@ def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
     return ended
 
 
-@pytest.mark.parametrize("folder", ["job", "helm", "initcontainer"])
+@pytest.mark.parametrize("folder", ["job", "initcontainer"])
 def test_examples_that_form_a_cluster(make_sandbox: Make, folder: str) -> None:
-    sandbox = make_sandbox(3, statefulset="couchdb-couchdb" if folder == "helm" else "couchdb")
+    sandbox = make_sandbox(3)
     for pod in sandbox.pods if folder == "initcontainer" else [None]:
         assert play(sandbox, folder, pod).code == 0
     assert_ready(sandbox)
@@ -86,6 +86,7 @@ def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
     file = tmp_path / "credentials.yaml"
     file.write_text(yaml.safe_dump_all([{"apiVersion": "v1", **obj} for obj in objects]))
     words = ["demo", "--manifest", str(file), str(EXAMPLES / folder)]
+    words += [str(EXAMPLES / "job" / "couchdiscover")] if folder == "job" else []
     ended = fork_server().start(*words, environment={}, verbose=False).wait()
     assert ended.code == 0, ended.out + ended.err
 

@@ -92,7 +92,7 @@ def test_another_server_at_the_address_gets_no_password(
     make_sandbox: Make, laptop: Laptop, loop: Loop
 ) -> None:
     sandbox, stranger = form_cluster(make_sandbox(1)), Api(loop)
-    stranger.answers = [Response(200, "<html>A printer</html>")]
+    stranger.answers = [Response(401, {"error": "not CouchDB"})]
     publish_address(sandbox, "couchdb-0", "127.0.0.1")
     assert laptop.start(sandbox, "check", f"--port={stranger.server.port}").wait().code == 0
     assert [request.headers.get("authorization") for request in stranger.requests] == [None]

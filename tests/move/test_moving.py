@@ -69,6 +69,7 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
     assert holders(sandbox) > {"couchdb-3"}
     again = run(sandbox, "rebalance")
     assert (again.code, again.json["steps"], again.changed) == (0, [], set())
+    assert "copy_shards" in run(sandbox, "drain", "--replicas", "3", "--dry-run").step_kinds
     ended = run(sandbox, "drain", "--replicas", "3")
     assert "safe to scale StatefulSet couchdb to 3" in ended.last_line
     assert holders(sandbox) == THREE

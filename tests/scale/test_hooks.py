@@ -3,7 +3,7 @@
 import pytest
 
 from couchdiscover.scale.plan import is_rollback
-from tests.support.nodes import Make, assert_ready, put, stop_pods
+from tests.support.nodes import Make, assert_ready, make_statefulset_old, put, stop_pods
 from tests.support.runs import form_cluster, run
 from tests.support.scaling import assert_data_on, with_data
 
@@ -23,7 +23,7 @@ def test_both_hooks_around_each_change(make_sandbox: Make) -> None:
         assert_data_on(sandbox, size)
 
 
-@pytest.mark.parametrize("replicas", [0, 3, 4])
+@pytest.mark.parametrize("replicas", [3, 4])
 def test_couchdb_is_not_asked_unless_data_has_to_move(make_sandbox: Make, replicas: int) -> None:
     """Here the nodes are down, and their Secret is missing."""
     sandbox = make_sandbox(3, running=False)
@@ -40,11 +40,30 @@ def test_a_statefulset_that_cannot_be_read_is_not_missing(make_sandbox: Make) ->
     assert run(sandbox, *BEFORE, "--replicas=1").code == 5
 
 
-def test_no_replicas_would_delete_all_volumes(make_sandbox: Make) -> None:
-    sandbox = make_sandbox(3)
-    sandbox.edit_statefulset("spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})
-    assert run(sandbox, *BEFORE, "--replicas=0").code == 6
+def test_no_replicas(make_sandbox: Make) -> None:
+    """The same upgrade could set ``whenScaled: Delete``."""
+    assert run(make_sandbox(3), *BEFORE, "--replicas=0").code == 6
     assert run(make_sandbox(0), *AFTER).code == 0
+
+
+def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4)
+    sandbox.api.remove("StatefulSet", "default", "couchdb")
+    for pod in sandbox.pods:
+        sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{pod}"}})
+    assert [run(sandbox, *BEFORE, f"--replicas={size}").code for size in (3, 4)] == [6, 0]
+
+
+def test_a_drain_is_cancelled_only_if_that_is_wanted(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    assert "safe" not in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").last_line
+    kept = run(sandbox, *AFTER, "--keep-drains")
+    assert (kept.code, kept.steps) == (0, [])
+    cancelled = run(sandbox, *AFTER, "--no-rebalance")
+    assert "Cancelled the drain of couchdb-3" in str(cancelled.json["warnings"])
 
 
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
@@ -98,6 +117,18 @@ def test_a_pod_that_never_joined_has_a_database_of_its_own(make_sandbox: Make) -
     sandbox.scale(4)
     put(sandbox, "couchdb-3", "/own")
     assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code != 0
+
+
+def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_joined(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    stop_pods(sandbox, "couchdb-1", "couchdb-2")
+    sandbox.lose_volume("couchdb-0")
+    shrink = (*BEFORE, "--replicas=1", "--timeout=3s")
+    assert run(sandbox, *shrink, "--cluster-state=existing").code == 4
+    make_statefulset_old(sandbox)
+    ended = run(sandbox, *shrink)
+    assert ended.code == 4
+    assert "they could have data" in ended.last_line
 
 
 def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> None:

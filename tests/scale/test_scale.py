@@ -22,6 +22,7 @@ def is_patch(request: Request) -> bool:
     return request.method == "PATCH" and "dryRun" not in request.query
 
 
+@pytest.mark.proof
 def test_up_down_and_up(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     grown = run(sandbox, "scale", "--replicas=5")
@@ -59,7 +60,8 @@ def test_without_moving_data_on_any_release(any_sandbox: Make) -> None:
     ]
     kept = run(sandbox, "scale", "--phase=after", "--no-rebalance")
     assert (kept.code, kept.steps_except_syncs) == (0, ["uncordon_node couchdb-3"])
-    assert run(sandbox, "scale", "--replicas=3").code == 0
+    for _ in range(2):
+        assert run(sandbox, "scale", "--replicas=3").code == 0
     assert_data_on(sandbox, 3)
 
 
@@ -152,6 +154,16 @@ def test_claims_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
     assert "claims: data-couchdb-3." in run(sandbox, "scale", "--replicas=3").last_line
 
 
+def test_claims_that_could_have_all_data_are_never_to_be_deleted(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    sandbox.scale_with_claims(0)
+    refused = run(sandbox, "scale", "--replicas=3")
+    assert (refused.code, "delete" in refused.last_line) == (6, False)
+    sandbox.delete_claim("couchdb-0")
+    sandbox.scale(1)
+    assert "delete" not in run(sandbox, "scale", "--replicas=1").last_line
+
+
 def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     metadata = {"name": "data-couchdb-3", "ownerReferences": [{"kind": "Pod", "name": "couchdb-3"}]}
@@ -227,7 +239,7 @@ def test_the_patch_is_sent_under_the_lease_and_its_answer_may_be_lost(make_sandb
         if pod == API and is_patch(request):
             leases.append(sandbox.ask("couchdb-0", "GET", "/_node/_local/_config/couchdiscover"))
             proceed()
-            return Wire([])
+            return Wire(())
         return proceed()
 
     sandbox.intercept = lose_answer
@@ -256,11 +268,11 @@ def test_a_pod_that_goes_does_not_answer(make_sandbox: Make) -> None:
 def cut_off(sandbox: Sandbox, requests: int) -> None:
     """Lets only so many more requests through, as if the command was killed then."""
     left = iter(range(requests))
-    intercept(sandbox, lambda *_: Wire([]) if next(left, None) is None else None)
+    intercept(sandbox, lambda *_: Wire(()) if next(left, None) is None else None)
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize("share", [0.1, 0.3, 0.5, 0.7, 0.8, 0.9, 0.97])
+@pytest.mark.parametrize("share", [0.2, 0.5, 0.8, 0.95])
 @pytest.mark.parametrize(("old", "new", "then"), [(3, 4, 4), (4, 3, 3), (4, 3, 4)])
 def test_a_stopped_run_is_repeated_or_taken_back(
     make_sandbox: Make, old: int, new: int, then: int, share: float

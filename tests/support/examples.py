@@ -12,11 +12,14 @@ import yaml
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples"
-FOLDERS = sorted(path.name for path in EXAMPLES.iterdir() if path.is_dir())
+FOLDERS = sorted(
+    str(path.parent.relative_to(EXAMPLES)) for path in EXAMPLES.rglob("kustomization.yaml")
+)
+"""The folders for kustomize. ``helm`` is a chart: ``test_chart.py`` renders it."""
 STATEFULSETS = ["job", "initcontainer", "poststart", "restore"]
 """The folders that contain a CouchDB StatefulSet."""
 
-NO_MANIFESTS = {"kustomization.yaml", "values.yaml", "workflow.yaml"}
+NO_MANIFESTS = {"kustomization.yaml", "workflow.yaml"}
 
 YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The fast loader, if there is one, since each test process reads the examples."""
@@ -49,7 +52,7 @@ def documents(folder: str = "") -> list[Document]:
     return [
         Document(path, content)
         for path in sorted((EXAMPLES / folder).rglob("*.yaml"))
-        if path.name not in NO_MANIFESTS
+        if path.name not in NO_MANIFESTS and not path.is_relative_to(EXAMPLES / "helm")
         for content in copy.deepcopy(_parse(path))
     ]
 
@@ -92,7 +95,9 @@ def texts() -> list[Path]:
         ROOT / "README.md",
         ROOT / "Containerfile",
         *sorted((ROOT / "docs").glob("*.md")),
-        *sorted(EXAMPLES.rglob("*.md")),
+        EXAMPLES / "README.md",
         *sorted(EXAMPLES.rglob("*.yaml")),
+        *sorted((ROOT / "charts").rglob("*.md")),
+        *sorted((ROOT / "charts").rglob("*.yaml")),
         *sorted((ROOT / ".github").rglob("*.yml")),
     ]

@@ -2,7 +2,6 @@
 
 from tests.support.nodes import (
     DOCUMENTS,
-    MANY_DOCUMENTS,
     Make,
     ask,
     assert_ready,
@@ -13,16 +12,12 @@ from tests.support.runs import form_cluster
 from tests.support.sandbox import Sandbox
 
 
-def _documents(sandbox: Sandbox) -> int:
-    return MANY_DOCUMENTS if sandbox.is_real else DOCUMENTS
-
-
 def with_data(make: Make, nodes: int, **options: object) -> Sandbox:
     """Returns a cluster with the database ``orders``, which has copies on all nodes."""
     sandbox = form_cluster(make(nodes, **options))
     put(sandbox, "couchdb-0", "/orders?q=4")
-    documents = [{"_id": f"d{number}"} for number in range(_documents(sandbox))]
-    ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
+    for number in range(DOCUMENTS):
+        put(sandbox, "couchdb-0", f"/orders/d{number}", {})
     return sandbox
 
 
@@ -36,4 +31,4 @@ def assert_data_on(sandbox: Sandbox, size: int) -> None:
     counts = count_documents(sandbox, "orders")
     shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]
     total = sum(counts[range_][pods[name]] for range_, names in shards.items() for name in names)
-    assert total == 3 * _documents(sandbox)
+    assert total == 3 * DOCUMENTS

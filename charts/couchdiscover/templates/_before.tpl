@@ -19,12 +19,13 @@ Helm creates the chart's other objects. They are not deleted after the hook, bec
 {{- $args := list "scale" "--phase=before" (printf "--replicas=%v" .replicas) }}
 {{- $version := required "Pass `couchdbVersion` to the template couchdiscover.before." .couchdbVersion }}
 {{- $args = append $args (printf "--couchdb-version=%v" $version) }}
+{{- $args = append $args (printf "--cluster-state=%s" .chart.Values.clusterState) }}
 {{- $annotations := dict
   "helm.sh/hook" $events
   "helm.sh/hook-weight" "-1"
   "helm.sh/hook-delete-policy" "before-hook-creation"
 -}}
-{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations) }}
+{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations "listsClaims" true) }}
 ---
 {{ include "couchdiscover.hook" (dict "chart" .chart "name" $name "account" $name "events" $events "args" $args) }}
 {{- end }}

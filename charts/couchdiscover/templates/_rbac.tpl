@@ -1,5 +1,6 @@
 {{/*
-A service account that can only read. Takes `chart` (this chart's context), `name`, and optionally `annotations`.
+A service account that can only read. Takes `chart` (this chart's context), `name`, and optionally `annotations` and
+`listsClaims`.
 */}}
 {{- define "couchdiscover.rbac" -}}
 {{- $values := .chart.Values }}
@@ -23,9 +24,11 @@ rules:
     resources: [services]
     resourceNames: [{{ $values.service | default $statefulset | quote }}]
     verbs: [get]
+  {{- if .listsClaims }}
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [list]
+  {{- end }}
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: {{ prepend ($values.otherSecrets | default list) (include "couchdiscover.secret" .chart) | toJson }}

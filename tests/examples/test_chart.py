@@ -1,0 +1,131 @@
+"""Renders the chart and ``examples/helm``, because ``helm lint`` misses much."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from couchdiscover import __version__
+from tests.support.examples import EXAMPLES
+from tests.support.helm import CHART, UUID, example_chart, helm, render
+from tests.support.nodes import Make, assert_ready
+from tests.support.processes import Result
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+from tests.support.validation import validate, violations
+
+pytestmark = pytest.mark.proof  # they download Helm
+
+BEFORE, AFTER = "db-couchdiscover-before", "db-couchdiscover-after"
+
+EVERYTHING = [
+    "cronJob.enabled=true",
+    "imagePullSecrets[0].name=registry",
+    "otherSecrets={cookie}",
+    "configMaps={settings}",
+    "env[0].name=COUCHDISCOVER_ENSURE_DB,env[0].value=orders",
+    "podLabels.team=data,podAnnotations.note=a,nodeSelector.disk=ssd,tolerations[0].operator=Exists",
+    "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight=1",
+    "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference"
+    ".matchExpressions[0].key=a",
+    "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference"
+    ".matchExpressions[0].operator=Exists",
+]
+
+
+@pytest.fixture(scope="module")
+def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return example_chart(tmp_path_factory.mktemp("helm"))
+
+
+def pod_of(obj: Any) -> Any:
+    spec = obj.get("spec", {})
+    return spec.get("jobTemplate", obj).get("spec", {}).get("template")
+
+
+@pytest.mark.parametrize("values", [[], EVERYTHING], ids=["defaults", "everything"])
+def test_all_objects_are_valid_and_restricted(example: Path, values: list[str]) -> None:
+    prefixed = [f"couchdiscover.{part}" for value in values for part in value.split(",")]
+    objects = render(example, UUID, *prefixed)
+    assert ("CronJob/db-couchdiscover" in objects) == bool(values)
+    for obj in objects.values():
+        validate(obj)
+        assert not (pod := pod_of(obj)) or [*violations(pod)] == []
+
+
+def test_when_the_hooks_run(example: Path) -> None:
+    """Helm drops a Job with an unknown event, and reuses the result of a Job that it keeps."""
+    objects = render(example, UUID)
+    hooks = {
+        name: annotations
+        for name, obj in objects.items()
+        if "helm.sh/hook" in (annotations := obj["metadata"].get("annotations", {}))
+    }
+    kinds = ("ServiceAccount", "Role", "RoleBinding", "Job")
+    assert {name: annotations["helm.sh/hook"] for name, annotations in hooks.items()} == {
+        **{f"{kind}/{BEFORE}": "pre-upgrade,pre-rollback" for kind in kinds},
+        f"Job/{AFTER}": "post-install,post-upgrade,post-rollback",
+    }
+    assert {hook["helm.sh/hook-delete-policy"] for hook in hooks.values()} == {
+        "before-hook-creation"
+    }
+
+
+def play(sandbox: Sandbox, objects: dict[str, Any], name: str) -> Result:
+    """Runs couchdiscover with the arguments and the permissions of a Job or a CronJob."""
+    spec = pod_of(objects[name])["spec"]
+    sandbox.api.forbid("*", "*")
+    for rule in objects[f"Role/{spec['serviceAccountName']}"]["rules"]:
+        for resource_name in rule.get("resourceNames", [None]):
+            sandbox.api.allow(rule["verbs"][0], rule["resources"][0], resource_name)
+    ended = run(sandbox, *spec["containers"][0]["args"], COUCHDISCOVER_STATEFULSET="")
+    assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
+    return ended
+
+
+def test_the_jobs_in_the_sandbox(example: Path, make_sandbox: Make) -> None:
+    values = [UUID, "couchdiscover.secret=db-couchdb-admin", "couchdiscover.cronJob.enabled=true"]
+    objects, sandbox = render(example, *values), make_sandbox(4, statefulset="db-couchdb")
+    assert play(sandbox, objects, "CronJob/db-couchdiscover").reason == "volumes_empty"
+    assert play(sandbox, objects, f"Job/{AFTER}").code == 0
+    drained = play(sandbox, objects, f"Job/{BEFORE}")
+    assert drained.last_line.startswith("It is safe to remove these pods: db-couchdb-3.")
+    sandbox.scale(3)
+    assert play(sandbox, objects, f"Job/{AFTER}").code == 0
+    assert_ready(sandbox)
+
+
+def test_an_upgrade_may_form_the_cluster() -> None:
+    """After a failed installation, the next try is an upgrade."""
+    assert "--cluster-state=auto" in helm("template", "db", str(CHART), "--is-upgrade").stdout
+
+
+@pytest.mark.parametrize("value", ["rebalanse=true", "clusterState=new", "statefulset=A_b"])
+def test_invalid_values(value: str) -> None:
+    ended = helm("template", "db", str(CHART), f"--set={value}")
+    assert ended.returncode != 0
+    assert value.partition("=")[0] in ended.stdout
+
+
+def test_the_schema_has_all_values() -> None:
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    values = yaml.safe_load((CHART / "values.yaml").read_text())
+    assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
+    assert helm("lint", "--strict", str(CHART)).returncode == 0
+
+
+def test_the_longest_name_of_a_release() -> None:
+    ended = helm("template", "a" * 53, str(CHART), "--set=cronJob.enabled=true")
+    names = {obj["kind"]: obj["metadata"]["name"] for obj in yaml.safe_load_all(ended.stdout)}
+    assert len(names["CronJob"]) <= 52
+    assert len(names["Job"]) <= 63
+
+
+def test_the_versions_are_those_of_the_program() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    image = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
+    _, dependency = yaml.safe_load((EXAMPLES / "helm" / "Chart.yaml").read_text())["dependencies"]
+    versions = {chart["version"], chart["appVersion"], image.split(":")[1], dependency["version"]}
+    assert versions == {__version__}
