@@ -229,10 +229,17 @@ class Service(Object):
     spec: ServiceSpec = ServiceSpec()
 
 
+class ClaimStatus(Object):
+    """The status of a PersistentVolumeClaim. It is Pending until it has a volume."""
+
+    phase: str = ""
+
+
 class Claim(Object):
     """A PersistentVolumeClaim."""
 
     metadata: Metadata = Metadata()
+    status: ClaimStatus = ClaimStatus()
 
     @property
     def is_being_deleted(self) -> bool:

@@ -31,6 +31,7 @@ from couchdiscover.scale.plan import (
     changed_meanwhile,
     has_replicas,
     is_rollback,
+    lacks_copies,
     refuse_orphans,
     refuse_rebalance,
 )
@@ -122,10 +123,8 @@ class Scaler:
 
     def _allow_creation(self, replicas: int) -> str:
         discovery = self._session.discovery
-        name, claims = (
-            discovery.target.statefulset,
-            discovery.kube.claims(discovery.target.namespace),
-        )
+        name = discovery.target.statefulset
+        claims = discovery.kube.claims(discovery.target.namespace)
         if error := refuse_orphans(name, replicas, claims):
             raise error
         return f"No drain is needed: StatefulSet {name} does not exist yet."
@@ -186,7 +185,9 @@ class Scaler:
             if isinstance(steps[0], SetReplicas):
                 return [set_replicas(session, steps[0])]
             moves = [step for step in steps if not isinstance(step, SetReplicas)]
-            return apply_moves(session, journal, lease, moves, observation, waiter)
+            return apply_moves(
+                session, journal, lease, moves, planner.for_moves(observation), waiter
+            )
 
         try:
             with holding_lease(session, goal) as lease:
@@ -207,18 +208,17 @@ class Scaler:
         if observation is None or not observation.nodes:
             return
         cordoned = () if self._settings.keep_drains else join.cordoned
-        if self._removed_ordinals(observation) and not cordoned:
-            rebalance = False  # this is the end of a scale-down
-        if rebalance and (refused := refuse_rebalance(observation)):
-            session.warn([str(refused.error)])
-            rebalance = False
         if cordoned:
             self._move(CancelDrain(cordoned, None))
             pods = join_names(cordoned)
             session.warn([f"Cancelled the drain of {pods}. Drain again before you remove pods."])
-        if rebalance:
-            self._move(Rebalance(self._settings.tolerance))
-        if cordoned or rebalance:
+        is_scale_down = self._removed_ordinals(observation) and not cordoned
+        if rebalance and (lacks_copies(observation) or not is_scale_down):
+            if refused := refuse_rebalance(observation):
+                session.warn([str(refused.error)])
+            else:
+                self._move(Rebalance(self._settings.tolerance))
+        if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 
     def _removed_ordinals(self, observation: Observation) -> set[int]:

@@ -1,7 +1,7 @@
 """What ``scale`` decides by itself. The rest is up to the commands that it combines. Pure."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Never
 
 from msgspec.structs import replace
@@ -190,13 +190,22 @@ def plan_without_drain(observation: Observation, change: Change) -> Verdict[Move
     )
     if not is_empty:
         return None
+    return (
+        cordon_members(observation, leaving)
+        # A database could just have been created on one of them.
+        or unconfirmed(observation, change.pods)
+        or Done("No data has to move.")
+    )
+
+
+def cordon_members(observation: Observation, pods: Mapping[str, str]) -> Verdict[MoveStep] | None:
+    """Keeps new databases off these members, which need not run. ``pods`` is by node name."""
     editor = min(observation.nodes, key=lambda node: node.name)
-    if names := sorted(name for name in leaving if not editor.knows_as_leaving(name)):
-        return Apply([CordonNode(leaving[name], name) for name in names])
-    if unsettled := [pod for name, pod in leaving.items() if name not in observation.leaving]:
+    if names := sorted(name for name in pods if not editor.knows_as_leaving(name)):
+        return Apply([CordonNode(pods[name], name) for name in names])
+    if unsettled := [pod for name, pod in pods.items() if name not in observation.leaving]:
         return Wait(dict.fromkeys(unsettled, "to have the same drain status on all nodes"))
-    # A database could just have been created on one of them.
-    return unconfirmed(observation, change.pods) or Done("No data has to move.")
+    return None
 
 
 def _has_no_files(observation: Observation, name: str, pod: str) -> bool:
@@ -205,6 +214,44 @@ def _has_no_files(observation: Observation, name: str, pod: str) -> bool:
         return not node.files.sharded
     was_seen = any(node.marker and name in node.marker.seen for node in observation.nodes)
     return pod in observation.unavailable and name not in observation.connected and not was_seen
+
+
+def silent_members(observation: Observation, change: Change) -> dict[str, str]:
+    """Returns the pods to remove whose nodes are members and do not run, by node name."""
+    if not _knows_all_members(observation, change):
+        return {}
+    return {
+        name: pod
+        for name, pod in observation.pods.items()
+        if pod in change.pods and pod in observation.unavailable
+        if name not in observation.connected
+    }
+
+
+def without_volume(change: Change, statefulset: StatefulSet, claims: Sequence[Claim]) -> set[str]:
+    """Returns the pods to remove that certainly have no data, because they have no volume."""
+    bound = {claim.metadata.name for claim in claims if claim.status.phase != "Pending"}
+    return {
+        pod
+        for pod, ordinal in zip(change.pods, change.ordinals, strict=True)
+        if (names := statefulset.claims_of(ordinal)) and bound.isdisjoint(names)
+    }
+
+
+def without_members(observation: Observation, names: Collection[str]) -> Observation:
+    """Returns the observation as if these members were removed, unless one runs by now. A drain
+    then takes them out of the shard maps, like any dead node whose ranges other nodes have."""
+    absent = frozenset(names) - observation.connected
+    if not absent:
+        return observation
+    nodes = tuple(replace(node, members=node.members - absent) for node in observation.nodes)
+    return replace(observation, nodes=nodes)
+
+
+def lacks_copies(observation: Observation) -> bool:
+    """Whether a range has fewer copies than a rebalance would give it."""
+    wanted = min(len(observation.nodes), observation.nodes[0].config.copies)
+    return bool(observation.maps.where(lambda layout: layout.count_copies(layout.names) < wanted))
 
 
 def with_advice(verdict: Verdict[MoveStep], change: Change) -> Verdict[MoveStep]:

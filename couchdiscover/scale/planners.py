@@ -28,6 +28,7 @@ from couchdiscover.scale.plan import (
     ABSENT_MEMBERS,
     ENDED_BY_REBALANCE,
     changed_meanwhile,
+    cordon_members,
     find_strangers,
     has_replicas,
     has_safe_probe,
@@ -36,11 +37,19 @@ from couchdiscover.scale.plan import (
     plan_without_drain,
     refuse_danger,
     refuse_rebalance,
+    silent_members,
     wait_for_a_node,
     wait_for_departures,
     with_advice,
+    without_members,
+    without_volume,
 )
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
+
+FEWER_COPIES = (
+    "Shard maps name pods without a volume. These databases keep fewer copies than intended until "
+    "`couchdiscover rebalance` creates more."
+)
 
 
 class _Resize(Planner[ScaleStep]):
@@ -114,6 +123,7 @@ class Shrink(_Resize):
         super().__init__(session, change)
         self._mover = mover
         self._is_draining = False
+        self._without_volume = set[str]()
 
     def plan(self, observation: Observation) -> Verdict[ScaleStep]:
         if ended := self._end_if_scaled(observation):
@@ -127,20 +137,46 @@ class Shrink(_Resize):
             return preview.with_scale_down(verdict, observation, self._change)
         return verdict
 
+    def for_moves(self, observation: Observation) -> Observation:
+        """Returns the observation with which the drain is planned and applied."""
+        return without_members(observation, self._without_volume)
+
     def _plan_drain(self, observation: Observation) -> Verdict[MoveStep]:
-        if not self._is_draining:
-            if refused := refuse_danger(observation, find_problems(observation, Role.WAIT)):
-                return refused
-            if strangers := find_strangers(observation, self._change):
-                return self._ignore(strangers)
-            if verdict := plan_without_drain(observation, self._change):
-                return verdict
-        verdict = self._mover.plan(observation)
+        if not self._is_draining and (
+            verdict := refuse_danger(observation, find_problems(observation, Role.WAIT))
+            or self._ignore(find_strangers(observation, self._change), "are not members")
+            or plan_without_drain(observation, self._change)
+            or self._skip_members_without_volume(observation)
+        ):
+            return verdict
+        verdict = self._mover.plan(self.for_moves(observation))
         self._is_draining |= isinstance(verdict, Apply)
         return with_advice(verdict, self._change)
 
-    def _ignore(self, pods: Sequence[str]) -> Wait:
-        LOGGER.info(f"These pods are not members, and need no drain: {join_names(pods)}.")
+    def _skip_members_without_volume(self, observation: Observation) -> Verdict[MoveStep] | None:
+        """A seed list makes a member of a pod that cannot be scheduled, and CouchDB names it in the
+        shard maps of new databases. A drain would wait for it for ever."""
+        if not (silent := silent_members(observation, self._change)):
+            return None
+        discovery = self.session.discovery
+        try:
+            claims = discovery.kube.claims(discovery.target.namespace)
+        except Forbidden:
+            return None
+        empty = without_volume(self._change, discovery.read_statefulset(), claims)
+        if not (members := {name: pod for name, pod in silent.items() if pod in empty}):
+            return None
+        if verdict := cordon_members(observation, members):
+            return verdict
+        self._without_volume.update(members)
+        if members.keys() & observation.named.keys():
+            self.session.warn([FEWER_COPIES])
+        return self._ignore([*members.values()], "have no volume")
+
+    def _ignore(self, pods: Sequence[str], reason: str) -> Wait | None:
+        if not pods:
+            return None
+        LOGGER.info(f"These pods {reason}, and need no drain: {join_names(pods)}.")
         self.session.ignore_pods(pods)
         return Wait(reason="The other pods must be observed again.", pause=0)
 

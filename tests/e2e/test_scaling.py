@@ -76,6 +76,20 @@ def test_a_release_of_couchdb_that_would_hide_data(namespace: Namespace, release
     assert ":3.3.3" not in namespace.kubectl("get", "statefulset", "db-couchdb", "--output=yaml")
 
 
+def test_a_scale_up_that_fails_halfway_is_rolled_back(
+    namespace: Namespace, release: Release
+) -> None:
+    """The fifth pod gets no volume. The seed list of the official chart still makes it a member."""
+    install(namespace, release)
+    assert release.install().returncode == 0
+    namespace.kubectl("create", "quota", "four", "--hard=persistentvolumeclaims=4")
+    assert release.upgrade("--set=couchdb.clusterSize=5", "--timeout=60s").returncode != 0
+    with writing_client(namespace, FIRST, "db-svc-couchdb"):
+        rolled_back = release.helm("rollback", "db", "2", "--timeout=30m")
+        assert rolled_back.returncode == 0, rolled_back.stdout
+        assert_data_on(namespace, FIRST, 3)
+
+
 def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Release) -> None:
     """The failed installation also makes the next try an upgrade, which must form the cluster."""
     namespace.kubectl("create", "quota", "three", "--hard=persistentvolumeclaims=3")

@@ -3,9 +3,9 @@
 import pytest
 
 from couchdiscover.scale.plan import is_rollback
-from tests.support.nodes import Make, assert_ready, make_statefulset_old, put, stop_pods
+from tests.support.nodes import Make, ask, assert_ready, make_statefulset_old, put, stop_pods
 from tests.support.runs import form_cluster, run
-from tests.support.scaling import assert_data_on, with_data
+from tests.support.scaling import add_data, assert_data_on, with_data
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 
@@ -110,6 +110,29 @@ def test_a_member_from_a_seed_list_that_never_started(make_sandbox: Make) -> Non
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
     assert_ready(sandbox)
+
+
+@pytest.mark.proof
+@pytest.mark.moves
+def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Make) -> None:
+    """couchdb-3 has started with a seed list, and then clients have created a database."""
+    sandbox = form_cluster(newest_or_real(4))
+    sandbox.scale(5, running=False)
+    name = sandbox.nodes["couchdb-4"].name
+    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
+    assert run(sandbox, "check").code == 3  # meanwhile, all nodes learn of it
+    add_data(sandbox)
+    assert name in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
+    claim = {"kind": "PersistentVolumeClaim", "metadata": {"name": "data-couchdb-4"}}
+
+    sandbox.api.put({**claim, "status": {"phase": "Bound"}})
+    assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code == 4
+
+    sandbox.api.put({**claim, "status": {"phase": "Pending"}})
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    sandbox.scale(3)
+    assert run(sandbox, *AFTER).code == 0
+    assert_data_on(sandbox, 3)
 
 
 def test_a_pod_that_never_joined_has_a_database_of_its_own(make_sandbox: Make) -> None:

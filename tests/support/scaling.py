@@ -13,12 +13,20 @@ from tests.support.sandbox import Sandbox
 
 
 def with_data(make: Make, nodes: int, **options: object) -> Sandbox:
-    """Returns a cluster with the database ``orders``, which has copies on all nodes."""
+    """Returns a cluster with the database ``orders``, which has copies on all nodes, and with a
+    claim for each pod."""
     sandbox = form_cluster(make(nodes, **options))
+    for pod in sandbox.pods:
+        sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{pod}"}})
+    add_data(sandbox)
+    return sandbox
+
+
+def add_data(sandbox: Sandbox) -> None:
+    """Creates this database."""
     put(sandbox, "couchdb-0", "/orders?q=4")
     for number in range(DOCUMENTS):
         put(sandbox, "couchdb-0", f"/orders/d{number}", {})
-    return sandbox
 
 
 def assert_data_on(sandbox: Sandbox, size: int) -> None:
