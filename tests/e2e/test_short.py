@@ -94,7 +94,9 @@ def test_pods_that_join_by_themselves(namespace: Namespace, example: str) -> Non
     namespace.wait_for_rollout()
     assert_one_cluster(namespace, 3)
 
-    namespace.scale(4)
+    result = namespace.couchdiscover("scale", "--replicas=4", "--no-rebalance")
+    assert result["exit_code"] == 0, result["message"]
+    namespace.wait_for_rollout()
     assert_one_cluster(namespace, 4)
 
 

@@ -99,6 +99,12 @@ def test_all_examples_use_the_same_images() -> None:
     assert values["couchdb"]["image"]["tag"] == couchdb
 
 
+def test_only_the_restore_has_sort_options() -> None:
+    """`kubectl apply` prints a warning for them. A restore must isolate the clone first."""
+    texts = {folder: (EXAMPLES / folder / "kustomization.yaml").read_text() for folder in FOLDERS}
+    assert [folder for folder, text in texts.items() if "sortOptions" in text] == ["restore"]
+
+
 def test_the_image_is_set_in_one_place() -> None:
     """Each kustomization whose own files name our image includes the folder ``image``."""
     for folder in {document.path.parent for document in PODS}:

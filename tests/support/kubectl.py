@@ -137,7 +137,6 @@ class Namespace:
             check=False,
         )
         assert ended.returncode == 0, f"kubectl {' '.join(arguments)}: {ended.stderr}"
-        assert "kustomization" not in ended.stderr, "a warning of kustomize"
         return ended.stdout
 
     def couchdiscover(self, *words: str) -> Json:
