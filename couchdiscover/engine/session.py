@@ -117,8 +117,8 @@ class Session:
         return self._read_topology().pod_names != observation.topology.pod_names
 
     def ignore_pods(self, pods: Iterable[str]) -> None:
-        """Neither asks these pods from now on, nor waits for them."""
-        self._ignored_pods = self._ignored_pods.union(pods)
+        """From now on, it neither asks exactly these pods, nor waits for them."""
+        self._ignored_pods = frozenset(pods)
         self.forget_topology()
 
     def forget_topology(self) -> None:

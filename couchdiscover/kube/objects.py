@@ -229,6 +229,15 @@ class Service(Object):
     spec: ServiceSpec = ServiceSpec()
 
 
+class ClaimSpec(Object):
+    """Where the volume of a PersistentVolumeClaim comes from, if it is not to be a new one."""
+
+    volume_name: str = ""
+    data_source: Reference | None = None
+    data_source_ref: Reference | None = None
+    selector: Json | None = None
+
+
 class ClaimStatus(Object):
     """The status of a PersistentVolumeClaim. It is Pending until it has a volume."""
 
@@ -239,7 +248,13 @@ class Claim(Object):
     """A PersistentVolumeClaim."""
 
     metadata: Metadata = Metadata()
+    spec: ClaimSpec = ClaimSpec()
     status: ClaimStatus = ClaimStatus()
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it has no volume, and waits for no particular one, and for no snapshot."""
+        return self.status.phase == "Pending" and self.spec == ClaimSpec()
 
     @property
     def is_being_deleted(self) -> bool:

@@ -165,7 +165,7 @@ def _knows_all_members(observation: Observation, change: Change) -> bool:
 def find_strangers(observation: Observation, change: Change) -> list[str]:
     """Returns the pods to remove that have never joined: no other node knows them."""
     known = observation.listed | observation.named.keys()
-    if not _knows_all_members(observation, change) or not known <= observation.names:
+    if not _knows_all_members(observation, change) or not known <= observation.pods.keys():
         return []
     alone = [
         node.pod
@@ -173,7 +173,8 @@ def find_strangers(observation: Observation, change: Change) -> list[str]:
         if observation.cluster_of(node).names == {node.name} and not node.files.sharded
         if node.name not in observation.named
     ]
-    return [pod for pod in change.pods if pod in alone or pod in observation.unavailable]
+    silent = observation.unavailable.keys() - {observation.pods[name] for name in known}
+    return [pod for pod in change.pods if pod in alone or pod in silent]
 
 
 def plan_without_drain(observation: Observation, change: Change) -> Verdict[MoveStep] | None:
@@ -230,21 +231,20 @@ def silent_members(observation: Observation, change: Change) -> dict[str, str]:
 
 def without_volume(change: Change, statefulset: StatefulSet, claims: Sequence[Claim]) -> set[str]:
     """Returns the pods to remove that certainly have no data, because they have no volume."""
-    bound = {claim.metadata.name for claim in claims if claim.status.phase != "Pending"}
+    in_use = {claim.metadata.name for claim in claims if not claim.is_empty}
     return {
         pod
         for pod, ordinal in zip(change.pods, change.ordinals, strict=True)
-        if (names := statefulset.claims_of(ordinal)) and bound.isdisjoint(names)
+        if (names := statefulset.claims_of(ordinal)) and in_use.isdisjoint(names)
     }
 
 
 def without_members(observation: Observation, names: Collection[str]) -> Observation:
-    """Returns the observation as if these members were removed, unless one runs by now. A drain
-    then takes them out of the shard maps, like any dead node whose ranges other nodes have."""
-    absent = frozenset(names) - observation.connected
-    if not absent:
+    """Returns the observation as if these members were removed. A drain then takes them out of the
+    shard maps, like any dead node whose ranges other nodes have."""
+    if not names:
         return observation
-    nodes = tuple(replace(node, members=node.members - absent) for node in observation.nodes)
+    nodes = tuple(replace(node, members=node.members - {*names}) for node in observation.nodes)
     return replace(observation, nodes=nodes)
 
 

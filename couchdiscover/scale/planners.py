@@ -123,7 +123,10 @@ class Shrink(_Resize):
         super().__init__(session, change)
         self._mover = mover
         self._is_draining = False
+        self._has_looked_again = False
+        self._ignored_pods = set[str]()
         self._without_volume = set[str]()
+        """The node names of those ignored pods that are members."""
 
     def plan(self, observation: Observation) -> Verdict[ScaleStep]:
         if ended := self._end_if_scaled(observation):
@@ -142,16 +145,39 @@ class Shrink(_Resize):
         return without_members(observation, self._without_volume)
 
     def _plan_drain(self, observation: Observation) -> Verdict[MoveStep]:
+        if self._without_volume & observation.connected:
+            return self._look_again()
         if not self._is_draining and (
             verdict := refuse_danger(observation, find_problems(observation, Role.WAIT))
-            or self._ignore(find_strangers(observation, self._change), "are not members")
+            or self._skip_strangers(observation)
             or plan_without_drain(observation, self._change)
             or self._skip_members_without_volume(observation)
         ):
             return verdict
         verdict = self._mover.plan(self.for_moves(observation))
         self._is_draining |= isinstance(verdict, Apply)
+        if isinstance(verdict, Done) and self._ignored_pods and not self._has_looked_again:
+            self._has_looked_again = True
+            return self._look_again()
         return with_advice(verdict, self._change)
+
+    def _look_again(self) -> Wait:
+        """Stops ignoring pods: one could have started during a long drain, and taken writes."""
+        self._is_draining = False
+        self._ignored_pods, self._without_volume = set(), set()
+        self.session.ignore_pods(())
+        return Wait(reason="The ignored pods must be observed again.", pause=0)
+
+    def _skip_strangers(self, observation: Observation) -> Wait | None:
+        strangers = find_strangers(observation, self._change)
+        if silent := observation.unavailable.keys() & strangers:
+            self.session.warn(
+                [
+                    f"These pods have never joined, and do not answer: {join_names(silent)}. If "
+                    "clients have written to them, this data is not moved."
+                ]
+            )
+        return self._ignore(strangers, "are not members")
 
     def _skip_members_without_volume(self, observation: Observation) -> Verdict[MoveStep] | None:
         """A seed list makes a member of a pod that cannot be scheduled, and CouchDB names it in the
@@ -166,7 +192,7 @@ class Shrink(_Resize):
         empty = without_volume(self._change, discovery.read_statefulset(), claims)
         if not (members := {name: pod for name, pod in silent.items() if pod in empty}):
             return None
-        if verdict := cordon_members(observation, members):
+        if not observation.policy.dry_run and (verdict := cordon_members(observation, members)):
             return verdict
         self._without_volume.update(members)
         if members.keys() & observation.named.keys():
@@ -177,8 +203,9 @@ class Shrink(_Resize):
         if not pods:
             return None
         LOGGER.info(f"These pods {reason}, and need no drain: {join_names(pods)}.")
-        self.session.ignore_pods(pods)
-        return Wait(reason="The other pods must be observed again.", pause=0)
+        self._ignored_pods.update(pods)
+        self.session.ignore_pods(self._ignored_pods)
+        return Wait(reason=f"The cluster must be observed without {join_names(pods)}.", pause=0)
 
 
 class Join(Bootstrap):

@@ -4,7 +4,7 @@ import pytest
 
 from couchdiscover.scale.plan import is_rollback
 from tests.support.nodes import Make, ask, assert_ready, make_statefulset_old, put, stop_pods
-from tests.support.runs import form_cluster, run
+from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.scaling import add_data, assert_data_on, with_data
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
@@ -88,6 +88,7 @@ def test_pods_that_never_joined(make_sandbox: Make, has_cluster: bool, running: 
     sandbox.scale(5, running=running)
     ended = run(sandbox, *BEFORE, "--replicas=3")
     assert (ended.code, ended.changed) == (0, set())
+    assert ("this data is not moved" in str(ended.json["warnings"])) is not running
 
 
 @pytest.mark.proof
@@ -98,6 +99,16 @@ def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
     assert_data_on(sandbox, 3)
+
+
+@pytest.mark.proof
+def test_an_ignored_pod_gets_a_database_during_the_drain(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    sandbox.scale(5)
+    call_after_requests(sandbox, "/_restart", lambda: sandbox.ask("couchdb-4", "PUT", "/own"), 0)
+    ended = run(sandbox, *BEFORE, "--replicas=3")
+    assert "restart_node" in ended.step_kinds
+    assert ended.code != 0
 
 
 def test_a_member_from_a_seed_list_that_never_started(make_sandbox: Make) -> None:
@@ -115,9 +126,10 @@ def test_a_member_from_a_seed_list_that_never_started(make_sandbox: Make) -> Non
 @pytest.mark.proof
 @pytest.mark.moves
 def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Make) -> None:
-    """couchdb-3 has started with a seed list, and then clients have created a database."""
+    """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
+    database."""
     sandbox = form_cluster(newest_or_real(4))
-    sandbox.scale(5, running=False)
+    sandbox.scale(6, running=False)
     name = sandbox.nodes["couchdb-4"].name
     put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
     assert run(sandbox, "check").code == 3  # meanwhile, all nodes learn of it
@@ -125,10 +137,12 @@ def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Ma
     assert name in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
     claim = {"kind": "PersistentVolumeClaim", "metadata": {"name": "data-couchdb-4"}}
 
-    sandbox.api.put({**claim, "status": {"phase": "Bound"}})
-    assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code == 4
+    for phase, spec in ("Bound", {}), ("Pending", {"dataSource": {"name": "snapshot"}}):
+        sandbox.api.put({**claim, "spec": spec, "status": {"phase": phase}})
+        assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code == 4
 
     sandbox.api.put({**claim, "status": {"phase": "Pending"}})
+    assert "copy_shards" in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").step_kinds
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
