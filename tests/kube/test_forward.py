@@ -6,8 +6,8 @@
 import json
 import os
 import signal
-import subprocess
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -48,11 +48,20 @@ class Laptop:
         return [*map(json.loads, path.read_text().splitlines())] if path.exists() else []
 
     @property
-    def children(self) -> list[str]:
-        """The states of those that still run."""
-        pids = ",".join(str(pid) for pid, *_ in self.calls)
-        ended = subprocess.run(["ps", "-o", "stat=", "-p", pids], capture_output=True, check=False)
-        return [state for state in ended.stdout.decode().split() if not state.startswith("Z")]
+    def children(self) -> list[int]:
+        """The process IDs of those that still run."""
+        return [pid for pid, *_ in self.calls if is_running(pid)]
+
+
+def is_running(pid: int) -> bool:
+    """A process that has ended stays a zombie if the container has no init process."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 @pytest.fixture
