@@ -22,7 +22,7 @@ class Route:
     def entrance(self, pod: str, address: Address) -> Address:
         """Returns where to connect to reach this address of a pod.
 
-        Raises OSError if there is no way now, and the errors in ``errors`` if waiting cannot help.
+        Raises OSError if the pod is unreachable now. Raises Denied if waiting cannot help.
         """
         return address
 

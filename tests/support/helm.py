@@ -23,7 +23,7 @@ UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
 
 @functools.cache
 def program() -> str:
-    """Returns the pinned release of Helm, or this machine's if there is no build. Else it skips."""
+    """Returns the pinned Helm, or this machine's if there is no build. Skips without either."""
     if has_builds():
         return str(install(HELM, print) / "bin" / "helm")
     return shutil.which("helm") or pytest.skip("needs helm")
