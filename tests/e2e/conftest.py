@@ -26,7 +26,7 @@ def images() -> dict[str, str]:
     """The images to test, by the images in the examples. Skips without a cluster or images."""
     missing = [name for name in ("KUBECONFIG", *IMAGES.values()) if not os.environ.get(name)]
     if missing:
-        pytest.skip(f"not set: {', '.join(missing)}")
+        pytest.skip(f"needs a cluster and images (nox -s e2e). Not set: {', '.join(missing)}")
     return {name: os.environ[variable] for name, variable in IMAGES.items()}
 
 

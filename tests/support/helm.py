@@ -23,10 +23,12 @@ UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
 
 @functools.cache
 def program() -> str:
-    """Returns the pinned Helm, or this machine's if there is no build. Skips without either."""
+    """Returns the path of the pinned Helm release. On platforms without a pinned build, it uses the
+    Helm in PATH, and skips the test if Helm is not installed."""
     if has_builds():
         return str(install(HELM, print) / "bin" / "helm")
-    return shutil.which("helm") or pytest.skip("needs helm")
+    reason = "the pinned Helm runs only on Linux on x86-64, and helm is not in PATH"
+    return shutil.which("helm") or pytest.skip(reason)
 
 
 def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
