@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from couchdiscover.cli.common import Format, LogLevel, Outputs
 from couchdiscover.cli.exit import end
-from couchdiscover.cli.process import interruption
+from couchdiscover.cli.process import stop_if_interrupted
 from couchdiscover.cli.report import Ending
 from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
@@ -30,11 +30,10 @@ def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime
         from couchdiscover.engine.session import Session
 
         command = _load(name)
-        if signal := interruption():  # an import could have hidden it
-            raise signal  # noqa: TRY301
+        stop_if_interrupted()  # an import could have hidden the signal
         gc.freeze()  # see __main__; from here on the run can take long and leave garbage
         gc.enable()
-        session = Session(settings, runtime, history, redactor)
+        session = Session(settings, runtime, history, redactor, stop_if_interrupted)
         with closing(session):
             ending = Ending.of_success(command(session), history)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too

@@ -156,7 +156,7 @@ def read_common(
             metavar="WAY",
             rich_help_panel=CONNECTION,
             help="`direct` connects to the pods' addresses, and `port-forward` uses kubectl. "
-            "`auto` forwards the ports if it is outside the cluster, and no address answers",
+            "`auto` forwards the ports if it uses a kubeconfig",
         ),
     ] = Via.AUTO,
     scheme: Annotated[

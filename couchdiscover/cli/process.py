@@ -18,7 +18,7 @@ _caught: list[Interrupted] = []
 
 
 def catch_signals() -> None:
-    """Makes the first SIGTERM or SIGINT raise Interrupted.
+    """Makes the first SIGTERM or SIGINT raise Interrupted. A second one ends the process at once.
 
     Without a handler, a process with PID 1 ignores both signals.
     """
@@ -27,19 +27,26 @@ def catch_signals() -> None:
 
 
 def _interrupt(number: int, _frame: FrameType | None) -> None:
-    for ignored in _SIGNALS:
-        signal.signal(ignored, signal.SIG_IGN)  # the run already ends
-    _caught.append(Interrupted(number, signal.Signals(number).name))
-    raise _caught[0]
+    interrupted = Interrupted(number, signal.Signals(number).name)
+    if _caught:
+        os._exit(interrupted.exit_code)  # the clean-up could wait for a node that does not answer
+    _caught.append(interrupted)
+    raise interrupted
 
 
 def interruption() -> Interrupted | None:
     """Returns the exception of a signal that has arrived, or None.
 
-    The exception may have been lost: during the import of a C extension, Python converts it to an
-    ImportError, which a library may catch.
+    The exception may have been lost. A failure in a ``finally`` block replaces it. And during the
+    import of a C extension, Python converts it to an ImportError, which a library may catch.
     """
     return _caught[0] if _caught else None
+
+
+def stop_if_interrupted() -> None:
+    """Raises Interrupted if a signal has arrived."""
+    if interrupted := interruption():
+        raise interrupted
 
 
 def protect() -> None:

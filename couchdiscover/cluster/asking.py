@@ -121,8 +121,10 @@ class Readers(Struct, frozen=True):
 
         longest = max((len(queue.items) for queue in asked), default=0)
         limit = max(self.pool.patience, seconds * longest)
-        results = iter(self.pool.runtime.for_each(asked, work, limit))
-        given_up.set()
+        try:
+            results = iter(self.pool.runtime.for_each(asked, work, limit))
+        finally:  # also after a signal
+            given_up.set()
         answers: Answers[Item, Answer] = Answers({}, {})
         for queue in queues:
             result = next(results) if queue.node in self.names else None

@@ -3,7 +3,6 @@
 import json as jsonlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from hashlib import sha256
 from urllib.parse import quote, urlencode
 
@@ -13,7 +12,6 @@ from couchdiscover.couch.answers import (
     OWN_LOCAL_DOCUMENTS,
     ActiveTask,
     Changes,
-    CouchFailure,
     Document,
     DocumentWithHistory,
     ErrorAnswer,
@@ -166,13 +164,6 @@ class NodeReader:
                 raise
         if self.version is None:
             self.welcome()
-
-    def is_reachable(self) -> bool:
-        """Whether a server answers that calls itself CouchDB. It gets no password: outside the
-        Kubernetes cluster, a pod's address could belong to any machine."""
-        with suppress(CouchFailure):  # an error has the header, too
-            self._connection.send(Request("GET", "/_up", anonymous=True))
-        return self.version is not None
 
     def welcome(self) -> None:
         """Reads the welcome message. A node without a UUID generates one for it.

@@ -6,6 +6,7 @@ one continues from what it observes.
 **When a command gives up.** Only this module changes the deadline. ``converge`` gives up after
 ``--timeout`` without progress (``_Patience``), and on a step that has no effect ``TRIES`` times.
 ``inspect`` does not wait: it gives up as soon as two observations show the same reason to wait.
+After a signal, neither begins another observation or step.
 """
 
 import math
@@ -131,6 +132,7 @@ def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
     """
     patience = _Patience(session)
     while True:
+        session.stop_if_interrupted()
         try:
             return question()
         except NotReadyYet as missing:
@@ -152,7 +154,9 @@ class _Blind(Wait, frozen=True):
 
 def _ask_planner(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep]:
     """Observes, and returns the planner's verdict. A wait gets the last failure on the way."""
+    session.stop_if_interrupted()
     verdict = _observe_and_plan(session, planner)
+    session.stop_if_interrupted()
     if isinstance(verdict, Confirm):
         return verdict
     failure = session.failures.take()
@@ -508,10 +512,12 @@ class _StepRunner(Generic[OwnStep]):
         assert observation is not None, "steps are planned from an observation"  # noqa: S101
         ended, failure = set[Step](), ""
         try:
+            self._session.stop_if_interrupted()
             for outcome in self._applier(steps, observation, self._patience):
                 ended.add(outcome.step)
                 failure = outcome.failure or failure
                 yield outcome
+                self._session.stop_if_interrupted()
         except CouchFailure as error:
             failure = str(error)
         if failure:

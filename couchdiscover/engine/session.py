@@ -1,7 +1,7 @@
 """One run of a command: its options, its connections, and what it has seen."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ from couchdiscover.cluster.suspects import CopyWatch, Depth
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import CouchAccess
-from couchdiscover.engine.connect import ChosenRoute
+from couchdiscover.engine.connect import choose_route
 from couchdiscover.engine.history import History
 from couchdiscover.engine.lock import KEEP_SECONDS, Lock
 from couchdiscover.errors import NotReadyYet
@@ -22,6 +22,7 @@ from couchdiscover.kube.client import Kube
 from couchdiscover.kube.discovery import Discovery
 from couchdiscover.kube.target import find_target
 from couchdiscover.kube.topology import Topology
+from couchdiscover.net.address import Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.output.log import LOGGER
@@ -40,8 +41,15 @@ class Session:
     """
 
     def __init__(
-        self, settings: Settings, runtime: Runtime, history: History, redactor: Redactor
+        self,
+        settings: Settings,
+        runtime: Runtime,
+        history: History,
+        redactor: Redactor,
+        stop_if_interrupted: Callable[[], None] = lambda: None,
     ) -> None:
+        self.stop_if_interrupted = stop_if_interrupted
+        """Raises Interrupted once a signal has come, also if its first exception was lost."""
         self.settings = settings
         self.runtime = runtime
         self.history = history
@@ -49,7 +57,7 @@ class Session:
         self.failures = FailureLog(self.deadline)
         self.lock = Lock()
         self.progress = ProgressDisplay(runtime.clock.now)
-        self._route = ChosenRoute()
+        self._route: Route | None = None
         self._ignored_pods = frozenset[str]()
         self._redactor = redactor
         self._started = runtime.clock.now()
@@ -77,7 +85,8 @@ class Session:
 
     def close(self) -> None:
         """Ends the progress display and all child processes."""
-        self._route.close()
+        if self._route is not None:
+            self._route.close()
         self.progress.close()
 
     def warn(self, warnings: Iterable[str]) -> None:
@@ -167,8 +176,6 @@ class Session:
         )
         if not blank.topology.expected:
             return replace(blank, own_pod=None)
-        context = self.discovery.kube.context
-        self._route.choose(self.settings, context, blank.topology, self.observer.pool)
         if blank.topology.rollout and self.observer.refused_logins != self._refused_logins:
             self._refused_logins = self.observer.refused_logins
             self.observer.use(self._connect(reread=True))  # the password could have been changed
@@ -177,7 +184,9 @@ class Session:
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
         self._redactor.hide(credentials.password, f"{credentials.user}:{credentials.password}")
-        settings = self.settings
+        settings, discovery = self.settings, self.discovery
+        if self._route is None:
+            self._route = choose_route(settings, discovery.kube.context, discovery.target.namespace)
         access = CouchAccess(
             credentials, settings.scheme, settings.verify, settings.request_timeout, self._route
         )

@@ -78,7 +78,7 @@ def hide_pods(sandbox: Sandbox) -> None:
         publish_address(sandbox, pod, "127.0.0.9")
 
 
-def test_it_forwards_if_no_address_answers(make_sandbox: Make, laptop: Laptop) -> None:
+def test_it_forwards_with_a_kubeconfig(make_sandbox: Make, laptop: Laptop) -> None:
     sandbox = make_sandbox(2, secret=False)
     hide_pods(sandbox)
     assert laptop.start(sandbox, "run").wait().code == 0
@@ -90,21 +90,20 @@ def test_it_forwards_if_no_address_answers(make_sandbox: Make, laptop: Laptop) -
     assert laptop.children == []
 
 
-def test_it_does_not_forward_if_one_address_answers(make_sandbox: Make, laptop: Laptop) -> None:
+def test_it_does_not_forward_if_it_is_told_so(make_sandbox: Make, laptop: Laptop) -> None:
     sandbox = form_cluster(make_sandbox(2))
-    sandbox.stop("couchdb-0")
-    assert run(sandbox, "check", "--via=auto", **laptop.environment).code == 3
+    assert run(sandbox, "check", "--via=direct", **laptop.environment).code == 0
     assert laptop.calls == []
 
 
-def test_another_server_at_the_address_gets_no_password(
+def test_another_couchdb_at_the_address_gets_no_request(
     make_sandbox: Make, laptop: Laptop, loop: Loop
 ) -> None:
-    sandbox, stranger = form_cluster(make_sandbox(1)), Api(loop)
-    stranger.answers = [Response(401, {"error": "not CouchDB"})]
+    sandbox, other = form_cluster(make_sandbox(1)), Api(loop)
+    other.answers = [Response(401, {"error": "unauthorized"}, {"server": "CouchDB/3.5.2"})]
     publish_address(sandbox, "couchdb-0", "127.0.0.1")
-    assert laptop.start(sandbox, "check", f"--port={stranger.server.port}").wait().code == 0
-    assert [request.headers.get("authorization") for request in stranger.requests] == [None]
+    assert laptop.start(sandbox, "check", f"--port={other.server.port}").wait().code == 0
+    assert other.requests == []
 
 
 def test_a_missing_kubectl(make_sandbox: Make) -> None:

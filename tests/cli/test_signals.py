@@ -1,0 +1,68 @@
+"""After a signal no step begins, whatever is raised. A second signal ends the process at once."""
+
+import signal
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+from couchdiscover.cli import process
+from couchdiscover.move import observe
+from couchdiscover.sandbox.http import Request, Wire
+from tests.support.nodes import Make, intercept
+from tests.support.processes import MAX_SECONDS
+from tests.support.runs import form_cluster, run, start
+from tests.support.scaling import with_data
+
+
+@pytest.fixture
+def signal_handlers() -> Iterator[None]:
+    """Gives this process the handlers of the command."""
+    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    process.catch_signals()
+    yield
+    process._caught.clear()
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+@pytest.mark.usefixtures("signal_handlers")
+@pytest.mark.parametrize("clean_up_fails", [False, True])
+def test_ctrl_c_stops_a_scale_down(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, clean_up_fails: bool
+) -> None:
+    """The signal comes while shard maps name placeholders, which a ``finally`` takes out."""
+    monkeypatch.setattr(observe, "FEW", -1)
+    sandbox, failures = with_data(make_sandbox, 4), [Wire(reset=True)] * clean_up_fails
+
+    def answer(_pod: str, request: Request) -> Wire | None:
+        if process.interruption():
+            return failures.pop() if failures and "_dbs/_all_docs" in request.path else None
+        if request.path.endswith("/_sync_shards"):
+            signal.raise_signal(signal.SIGINT)
+        return None
+
+    intercept(sandbox, answer)
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, sandbox.replicas, failures) == (130, 4, [])
+    assert ended.step_kinds == ["cordon_node"]
+    sandbox.intercept = None
+    process._caught.clear()
+    assert run(sandbox, "scale", "--replicas=3").code == 0
+
+
+def test_a_second_signal_ends_a_clean_up_that_hangs(make_sandbox: Make) -> None:
+    sandbox, has_ended = form_cluster(make_sandbox(3)), threading.Event()
+    signals = [signal.SIGTERM, signal.SIGINT]
+
+    def answer(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_system") and signals:  # to take the lease, and to release it
+            running.send_signal(signals.pop())
+            if not signals:
+                has_ended.wait(MAX_SECONDS)
+
+    intercept(sandbox, answer)
+    running = start(sandbox, "rebalance")
+    ended = running.wait()
+    has_ended.set()
+    assert (ended.code, ended.out) == (143, "")
