@@ -2,9 +2,17 @@
 
 import base64
 import hmac
+import re
 from collections.abc import Mapping
 
 from couchdiscover.couch.answers import CouchFailure
+
+SECTION, OLD_SECTION = "chttpd_auth", "couch_httpd_auth"
+"""CouchDB takes a setting from the old section if the new one lacks it
+(src/chttpd/src/chttpd_util.erl, ``get_chttpd_auth_config``)."""
+
+DEFAULT_TIMEOUT = 600
+"""Seconds for which CouchDB accepts a session, unless a section has a ``timeout``."""
 
 
 def expiring_session(
@@ -17,14 +25,21 @@ def expiring_session(
     (src/couch/src/couch_httpd_auth.erl, src/couch/src/couch_secrets.erl). Raises CouchFailure if
     the node has no session secret, or another kind of password hash.
     """
-    settings = config.get("chttpd_auth", {})
+    settings = {**config.get(OLD_SECTION, {}), **config.get(SECTION, {})}
     secret, hash_ = settings.get("secret", ""), config.get("admins", {}).get(user, "")
     algorithm = settings.get("hash_algorithms", "sha256").split(",")[0].strip()
     parts = hash_.split(",")
     if not secret or len(parts) < 2:
         raise CouchFailure("the node does not show how it signs sessions")
-    login_time = int(server_time + seconds) - int(settings.get("timeout", "600"))
+    login_time = int(server_time + seconds) - _timeout(config)
     message = f"{user}:{login_time:X}".encode()
     key = (secret + parts[1]).encode()
     digest = hmac.new(key, message, "sha1" if algorithm == "sha" else algorithm).digest()
     return base64.urlsafe_b64encode(message + b":" + digest).decode().rstrip("=")
+
+
+def _timeout(config: Mapping[str, Mapping[str, str]]) -> int:
+    """Returns the seconds of a session. Like CouchDB, it skips a value that is not an integer."""
+    values = (config.get(section, {}).get("timeout", "") for section in (SECTION, OLD_SECTION))
+    numbers = (int(value) for value in values if re.fullmatch("[+-]?[0-9]+", value))
+    return next(numbers, DEFAULT_TIMEOUT)

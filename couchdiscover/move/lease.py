@@ -180,7 +180,7 @@ class Lease(Lock):
         """A cancel does this also if the lease is free: a drain could be waiting for it."""
         if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
             request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
-            keeper.set_config(SECTION, CANCEL, request, persist=False)
+            keeper.set_config(SECTION, CANCEL, request, persist=False, is_secret=False)
 
     def _is_busy(self, stored: _Stored) -> bool:
         """After a restart of the keeper, the run for which this one has waited comes first."""
@@ -232,4 +232,5 @@ class Lease(Lock):
         return _Stored.of(keeper.uptime(), keeper.config().get(SECTION, {}))
 
     def _write(self, keeper: NodeWriter, ends_at: float) -> None:
-        keeper.set_config(SECTION, LEASE, f"{ends_at:.0f} {self._owner}", persist=False)
+        lease = f"{ends_at:.0f} {self._owner}"
+        keeper.set_config(SECTION, LEASE, lease, persist=False, is_secret=False)

@@ -161,13 +161,17 @@ def old_copies(observation: Observation) -> CopySet:
     """Returns files that no shard map names any more, or that were never filled completely,
     although their range exists."""
     named = FileSet().union(*observation.named.values())
-    immovable = immovable_databases(observation)
     return CopySet(
         Copy(node.name, file)
         for node in observation.nodes
         for file in observation.unnamed[node.pod] & named
-        if file.database not in immovable
     )
+
+
+def deletable_copies(observation: Observation) -> CopySet:
+    """Returns the old files, without those of databases that must stay as they are."""
+    immovable = immovable_databases(observation)
+    return CopySet(copy for copy in old_copies(observation) if copy.file.database not in immovable)
 
 
 def delete_files(
@@ -192,7 +196,7 @@ def delete_files(
     )
     if isinstance(goal, Rebalance) and "_global_changes" not in observation.maps:
         unused += sorted(
-            copy for copy in old_copies(observation) if departures[copy.node].has_restarted
+            copy for copy in deletable_copies(observation) if departures[copy.node].has_restarted
         )
     return Stage(
         [
@@ -232,7 +236,7 @@ def describe_balance(
     observation: Observation, sizes: Mapping[ShardFile, int], cordoned: NodeNames
 ) -> str:
     """Describes a balanced cluster, and how to delete old files if they are large."""
-    copies = old_copies(observation)
+    copies = deletable_copies(observation)
     size = sum(sizes[copy.file] for copy in copies)
     result = "The data is balanced."
     if cordoned:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from couchdiscover.couch.wire import Connection
 from couchdiscover.errors import Interrupted
 from couchdiscover.move import observe
 from couchdiscover.move.lease import LEASE_SECONDS
@@ -19,6 +20,7 @@ from tests.support.nodes import Make, ask, create_database_on, create_documents,
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
+from tests.support.scaling import with_data
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.proof
@@ -358,3 +360,14 @@ def test_a_dry_run_only_lists_late_writes(make_sandbox: Make) -> None:
     planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
     assert (planned.code, set(planned.step_kinds)) == (3, {"copy_late_writes"})
     assert planned.written == set()
+
+
+def test_renewals_of_the_lease_are_not_kept_as_secrets(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox, hidden = with_data(make_sandbox, 4), set[str]()
+    monkeypatch.setattr(Connection, "hide", lambda _, secret: hidden.add(secret))
+    ended = run(sandbox, "drain", "--replicas=3")
+    leases = {r.request.json() for r in ended.requests if r.path.endswith("/couchdiscover/moving")}
+    assert len(leases) > 10
+    assert hidden.isdisjoint(leases)

@@ -85,8 +85,7 @@ def _apply_one(
         case FinishMoves():
             finish_moves(work, step.databases)
         case CopyLateWrites():
-            if not copy_documents(work, step.transfer, step.since):
-                raise CouchFailure("a validate_doc_update function has refused a document")
+            copy_documents(work, step.transfer, step.since)
             work.journal.late_writes_copied.add(step)
         case DeleteAgain():
             work.editor.delete_map(step.database, step.revision)

@@ -26,16 +26,24 @@ Start = Callable[[Workplace, Collection[Transfer], float], None]
 """Starts pushes, and may take some seconds for that."""
 
 
-def copy_documents(work: Workplace, transfer: Transfer, since: int) -> bool:
-    """Copies the few documents that were changed in the source after a sequence.
-
-    Returns False if a ``validate_doc_update`` function has refused one. CouchDB can push it.
-    """
-    work.renew_lease()
+def copy_documents(work: Workplace, transfer: Transfer, since: int) -> None:
+    """Copies the documents that were changed in the source after a sequence, page by page."""
     source, target = work.readers.of_node(transfer.source.node), work.writer(transfer.target.node)
-    changed = source.file_revisions(transfer.file, since, REVISIONS)
-    missing = target.file_lacks(transfer.file, changed.revisions)
-    return target.put_revisions(transfer.file, source.file_documents_at(transfer.file, missing))
+
+    def copy_page() -> Pending | None:
+        nonlocal since
+        changed = source.file_revisions(transfer.file, since, REVISIONS)
+        missing = target.file_lacks(transfer.file, changed.revisions)
+        documents = source.file_documents_at(transfer.file, missing)
+        work.renew_lease()
+        if not target.put_revisions(transfer.file, documents):
+            raise CouchFailure("a validate_doc_update function has refused a document")
+        since = changed.last_seq
+        if len(changed.revisions) < REVISIONS:
+            return None
+        return work.pending([transfer.target.node], "to get the last writes", -since)
+
+    work.wait(copy_page)
 
 
 def push_to_named(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:

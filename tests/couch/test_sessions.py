@@ -1,0 +1,42 @@
+"""The login that stops a paused run must last for some seconds, whatever the session timeout is."""
+
+import base64
+import time
+
+import pytest
+import requests
+
+from couchdiscover.couch.sessions import expiring_session
+from tests.support.nodes import Make, ask, put
+
+
+@pytest.mark.parametrize(
+    ("new", "old", "timeout"),
+    [("", "", 600), ("", "86400", 86400), ("300", "86400", 300), ("1h", "60", 60)],
+)
+def test_the_timeout_is_the_one_that_couchdb_uses(new: str, old: str, timeout: int) -> None:
+    config = {
+        "admins": {"ann": "-pbkdf2-00,salt,10"},
+        "chttpd_auth": {"secret": "s", "timeout": new},
+        "couch_httpd_auth": {"timeout": old},
+    }
+    session = base64.urlsafe_b64decode(f"{expiring_session(config, 'ann', 100_000, 5)}==")
+    assert int(session.split(b":")[1], 16) + timeout == 100_005
+
+
+@pytest.mark.proof
+def test_real_nodes_accept_it_until_it_expires(real_sandbox: Make) -> None:
+    sandbox, config = real_sandbox(1), "/_node/_local/_config"
+    host, port = sandbox.address("couchdb-0")
+
+    def status(seconds: float) -> int:
+        settings = ask(sandbox, "couchdb-0", config)
+        session = expiring_session(settings, sandbox.deployment.user, time.time(), seconds)
+        headers = {"Cookie": f"AuthSession={session}", "Accept": "application/json"}
+        url = f"http://{host}:{port}{config}/log"
+        return requests.get(url, headers=headers, proxies={"no_proxy": host}).status_code
+
+    for setting in ("couch_httpd_auth/300", "couch_httpd_auth/86400", "chttpd_auth/120"):
+        section, timeout = setting.split("/")
+        put(sandbox, "couchdb-0", f"{config}/{section}/timeout", timeout)
+        assert (status(60), status(-1)) == (200, 401), setting
