@@ -63,7 +63,7 @@ class Purpose(StrEnum):
 
 class Via(StrEnum):
     """How to reach the nodes: at the pods' addresses, or through ``kubectl port-forward``. ``AUTO``
-    forwards the ports if it uses a kubeconfig, and no pod answers at its address."""
+    forwards the ports if it uses a kubeconfig."""
 
     AUTO = "auto"
     DIRECT = "direct"
@@ -141,6 +141,7 @@ class Settings(Confidential, Policy, frozen=True):
     rebalance: bool = True
     force_replicas: bool = False
     reuse_claims: bool = False
+    remove_unread: tuple[str, ...] = ()
     keep_drains: bool = False
     phase: ScalePhase | None = None
     couchdb_version: str | None = None

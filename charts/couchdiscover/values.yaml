@@ -20,9 +20,14 @@ configMaps: []
 # Whether to even out the data after each upgrade, and so to give new nodes their share. It also adds copies to
 # databases that have fewer than `[cluster] n`. It needs CouchDB 3.5.1 or newer.
 rebalance: false
-# Whether a drained pod that an upgrade keeps stays drained. Set it to false if the parent chart has the hook that drains:
-# then keeping the old size takes back a scale-down that has failed halfway.
-keepDrains: true
+# Whether a drained pod that an upgrade keeps stays drained. Otherwise keeping the old size takes back a scale-down that
+# has failed halfway.
+keepDrains: false
+# Two ways past a refusal of the first hook. Set them for one upgrade only: `--reuse-values` would keep them.
+# Lets new pods start with old volumes. Keep clients away until these pods have joined.
+reuseClaims: false
+# Pods that a scale-down removes without reading them, unless they are connected members. Their data is left behind.
+removeUnread: []
 # `existing` never forms a new cluster, which would hide the loss of all volumes. Set it after the first installation.
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.

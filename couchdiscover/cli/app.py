@@ -473,6 +473,15 @@ def scale(
             help="Let new pods start with old volumes. Keep clients away until they have joined",
         ),
     ] = False,
+    remove_unread: Annotated[
+        list[str] | None,
+        Option(
+            "--remove-unread",
+            metavar="POD",
+            help="Remove this pod without reading it, unless it is a connected member. Documents "
+            "that only this pod has are left behind. Repeatable",
+        ),
+    ] = None,
     keep_drains: Annotated[
         bool,
         Option("--keep-drains", help="Do not cancel earlier drains of the pods that stay"),
@@ -525,6 +534,7 @@ def scale(
         tolerance=tolerance or TOLERANCE,
         force_replicas=force_replicas,
         reuse_claims=reuse_claims,
+        remove_unread=tuple(parsers.comma_separated(remove_unread)),
         keep_drains=keep_drains,
         timeout=timeout,
         dry_run=dry_run,

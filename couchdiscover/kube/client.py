@@ -4,7 +4,7 @@ Every exception of pykube, requests or the standard library is raised as one of 
 errors, which names the object, the verb and the fix.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -18,7 +18,7 @@ from couchdiscover.errors import ApiUnavailable, CouchdiscoverError, Denied, Not
 from couchdiscover.kube import objects
 from couchdiscover.kube.access import read_access
 from couchdiscover.kube.objects import DataKind, Json, parse
-from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.kube.statefulset import StatefulSet, StatefulSetList
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.http import BoundedAdapter, explain, new_session
 from couchdiscover.net.runtime import Runtime
@@ -127,6 +127,10 @@ class Kube:
     def statefulset(self, namespace: str, name: str) -> StatefulSet:
         """Returns a StatefulSet."""
         return parse(self._get(pykube.StatefulSet, namespace, name, patient=True), StatefulSet)
+
+    def statefulsets(self, namespace: str) -> Sequence[StatefulSet]:
+        """Returns all StatefulSets. The first denial is final."""
+        return parse(self._list(pykube.StatefulSet, namespace), StatefulSetList).items
 
     def data(self, kind: DataKind, namespace: str, name: str) -> objects.Data:
         """Returns a Secret or a ConfigMap."""

@@ -145,6 +145,12 @@ class PodSpec(Object):
     host_network: bool = False
     dns_policy: str = "ClusterFirst"
 
+    @property
+    def long_running(self) -> list[Container]:
+        """The containers, and the native sidecars."""
+        sidecars = [init for init in self.init_containers if init.restart_policy == "Always"]
+        return [*self.containers, *sidecars]
+
 
 class Template(Object):
     """A pod template or a volume claim template."""

@@ -4,7 +4,7 @@ Source of the meaning of the status: Kubernetes' pkg/controller/statefulset/stat
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 
 from msgspec import Struct
@@ -206,15 +206,22 @@ class StatefulSet(Object):
 
     # --- the template ---
 
+    @property
+    def has_couchdb(self) -> bool:
+        """Whether a container has the name or an image of CouchDB."""
+        return any(
+            container.name == "couchdb" or _COUCHDB_IMAGE.fullmatch(container.image)
+            for container in self.spec.template.spec.long_running
+            if not _SEARCH_IMAGE.fullmatch(container.image)
+        )
+
     def container(self, wanted: str | None) -> Container:
         """Returns the container that runs CouchDB, which may be a native sidecar.
 
         Without a ``wanted`` name it is found by its name, by its image, or because it is the only
         one. Raises InvalidConfig if it cannot be determined.
         """
-        pod = self.spec.template.spec
-        sidecars = [init for init in pod.init_containers if init.restart_policy == "Always"]
-        containers = [*pod.containers, *sidecars]
+        containers = self.spec.template.spec.long_running
         if not wanted:
             containers = self._without_search_servers(containers)
         by_name = [container for container in containers if container.name == (wanted or "couchdb")]
@@ -289,7 +296,8 @@ class StatefulSet(Object):
             volume.get("name"): next((kind for kind in volume if kind != "name"), "emptyDir")
             for volume in self.spec.template.spec.volumes
         }
-        kinds |= {template.metadata.name: "" for template in self.spec.volume_claim_templates}
+        templates = [template.metadata.name for template in self.spec.volume_claim_templates]
+        kinds |= dict.fromkeys(templates, "")
         volumes = {}
         for mount in container.volume_mounts:
             kind = kinds.get(mount.name, "")
@@ -298,5 +306,12 @@ class StatefulSet(Object):
                 None if kind == "hostPath" else kind not in _OF_ONE_POD,
                 kind if is_shared else "",
                 mount.read_only or kind in _READ_ONLY,
+                mount.name if mount.name in templates else "",
             )
         return volumes
+
+
+class StatefulSetList(Object):
+    """A list of StatefulSets."""
+
+    items: Sequence[StatefulSet] = ()

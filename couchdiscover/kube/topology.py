@@ -34,11 +34,13 @@ class Volume(Struct, frozen=True):
 
     ``persistent`` says whether the data stays if the pod is replaced, None if that is not known.
     ``shared`` is the kind of the volume if several pods can have the same folder of it, else "".
+    ``claim_template`` is the name of its volumeClaimTemplate, "" if it comes from none.
     """
 
     persistent: bool | None = None
     shared: str = ""
     read_only: bool = False
+    claim_template: str = ""
 
 
 class Topology(Struct, frozen=True):

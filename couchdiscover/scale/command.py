@@ -1,7 +1,7 @@
 """Runs the parts of ``scale`` one after the other. Each begins like a run of its own."""
 
 import contextlib
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ from couchdiscover.engine.loop import ask_kubernetes, converge, inspect
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
-from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
+from couchdiscover.errors import CouchdiscoverError, Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.client import Forbidden, Missing
 from couchdiscover.kube.discovery import SIZE_VARIABLE
 from couchdiscover.kube.statefulset import StatefulSet
@@ -33,9 +33,18 @@ from couchdiscover.scale.plan import (
     is_rollback,
     lacks_copies,
     refuse_orphans,
+    refuse_other_name,
     refuse_rebalance,
 )
-from couchdiscover.scale.planners import Grow, Join, Rollback, Shrink
+from couchdiscover.scale.planners import (
+    EarlierDrains,
+    Grow,
+    Join,
+    OldClaims,
+    Rollback,
+    Shrink,
+    read_old_claims,
+)
 from couchdiscover.scale.preview import summarize
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 from couchdiscover.settings import ScalePhase
@@ -44,6 +53,14 @@ IF_HELM_GIVES_UP = (
     "If Helm stops waiting, {state}. To continue, repeat the Helm command with a longer --timeout."
 )
 """Helm's own message names only the Job. But Helm then prints the Job's log."""
+
+STILL_DRAINED = (
+    "These pods get no new databases because of a drain: {pods}. If they are to stay, run "
+    "`couchdiscover drain --cancel`."
+)
+
+RELEASE_VARIABLE = "COUCHDISCOVER_RELEASE"
+"""The chart sets it to the name of its Helm release."""
 
 
 def scale(session: Session) -> str:
@@ -68,6 +85,7 @@ class Scaler:
         self._session = session
         self._settings = session.settings
         self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
+        self._unused_claims: Sequence[str] = ()
 
     def run_all(self, replicas: int) -> str:
         """If the StatefulSet has these replicas already, it does what a stopped run has left."""
@@ -81,10 +99,11 @@ class Scaler:
         topology = session.history.topology
         if topology is None or not has_replicas(topology, change, replicas):
             raise changed_meanwhile(change)
-        return self._describe(change)
+        return self._describe()
 
     def run_before(self, replicas: int) -> str:
-        """Makes the coming upgrade safe. Asks CouchDB only if pods go, or its release goes back."""
+        """Makes the coming upgrade safe. Nodes that are down stop it only if pods go, if pods
+        return with old claims, or if CouchDB's release goes back: it could be their repair."""
         session = self._session
         statefulset = ask_kubernetes(session, self._find_statefulset)
         if statefulset is None:
@@ -94,32 +113,47 @@ class Scaler:
             session.begin(self._settings)
             LOGGER.info(inspect(session, Rollback(session, version)))
         change = Change.of(statefulset, replicas)
-        if replicas >= change.old:
-            return f"No drain is needed: StatefulSet {change.statefulset} keeps all of its pods."
-        if replicas == 0:
+        if replicas == 0 < change.old:
             raise Unsafe(
                 "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
                 "sure that its claims stay (`whenScaled: Retain`), and use Helm's --no-hooks."
             )
+        if replicas > change.old and ask_kubernetes(
+            session, partial(read_old_claims, session, change)
+        ):
+            session.begin(self._settings)
+            converge(session, OldClaims(session, change), lambda *_: ())
+        self._try_to_cancel_drains(change)
+        if replicas >= change.old:
+            session.history.observation = None  # the result claims nothing about the nodes
+            return f"No drain is needed: StatefulSet {change.statefulset} keeps all of its pods."
+        ask_kubernetes(session, self._refuse_fixed_size)
         LOGGER.info(IF_HELM_GIVES_UP.format(state="no pod is removed"))
-        self._shrink(change)
+        result = self._shrink(change)
         if self._settings.dry_run:
             return "No data has to move. Run the command without --dry-run before you scale down."
-        return f"It is safe to remove these pods: {join_names(change.pods)}."
+        return result + self._describe_claims("Then you can")
 
     def run_after(self) -> str:
-        """Makes a cluster of the pods that the StatefulSet has now."""
+        """Makes a cluster of the pods that the StatefulSet has now. It cancels no drain: its Job
+        can outlive the upgrade, and the drain could be that of the next one."""
         LOGGER.info(IF_HELM_GIVES_UP.format(state="this Job goes on"))
         self._settle(rebalance=self._settings.rebalance)
-        return self._describe(None)
+        return self._describe()
 
     # --- Kubernetes ---
 
     def _find_statefulset(self) -> StatefulSet | None:
-        try:
-            return self._session.discovery.read_statefulset()
-        except Missing:
-            return None
+        """Returns None before the first installation. Raises InvalidConfig for a wrong name."""
+        discovery = self._session.discovery
+        statefulset, release = None, self._settings.environment.get(RELEASE_VARIABLE) or None
+        with contextlib.suppress(Missing):
+            statefulset = discovery.read_statefulset()
+        if statefulset is None or release is not None:
+            present = discovery.kube.statefulsets(discovery.target.namespace)
+            if error := refuse_other_name(discovery.target.statefulset, release, present):
+                raise error
+        return statefulset
 
     def _allow_creation(self, replicas: int) -> str:
         discovery = self._session.discovery
@@ -143,11 +177,7 @@ class Scaler:
         change = Change.of(statefulset, replicas)
         if change.new == change.old:
             return change
-        if discovery.fixed_size() is not None:
-            raise InvalidConfig(
-                f"Cannot scale: --size or {SIZE_VARIABLE} sets the number of nodes. Remove it, so "
-                "that the StatefulSet's replicas count."
-            )
+        self._refuse_fixed_size()
         autoscalers = None
         with contextlib.suppress(Forbidden, Missing):  # no command needs this permission
             autoscalers = discovery.kube.autoscalers(discovery.target.namespace)
@@ -159,7 +189,32 @@ class Scaler:
         session.warn(manifest_warnings(statefulset.metadata, manager, replicas))
         return change
 
+    def _refuse_fixed_size(self) -> None:
+        if self._session.discovery.fixed_size() is not None:
+            raise InvalidConfig(
+                f"Cannot scale: --size or {SIZE_VARIABLE} sets the number of nodes. Remove it, so "
+                "that the StatefulSet's replicas count."
+            )
+
     # --- until the replicas are set ---
+
+    def _try_to_cancel_drains(self, change: Change) -> None:
+        """Takes back a scale-down that has failed halfway, for the pods that stay now."""
+        session, planner = self._session, EarlierDrains(self._session)
+        if self._settings.keep_drains or self._settings.dry_run:
+            return
+        try:
+            session.begin(self._for_moves)
+            inspect(session, planner)
+            if staying := tuple(pod for pod in planner.cordoned if pod not in change.pods):
+                self._cancel_drains(staying)
+        except CouchdiscoverError as error:
+            session.warn([f"Earlier drains, if any, were not cancelled. {error}"])
+
+    def _cancel_drains(self, pods: tuple[str, ...]) -> None:
+        self._move(CancelDrain(pods, None))
+        names = join_names(pods)
+        self._session.warn([f"Cancelled the drain of {names}. Drain again before you remove pods."])
 
     def _grow(self, change: Change) -> None:
         session = self._session
@@ -170,14 +225,13 @@ class Scaler:
         step = SetReplicas.of(change)
         converge(session, Grow(session, change), lambda *_: [set_replicas(session, step)])
 
-    def _shrink(self, change: Change) -> None:
+    def _shrink(self, change: Change) -> str:
         session, goal = self._session, Drain((), change.new)
         session.begin(self._for_moves)
         journal = Journal(maps_changed_at=session.runtime.clock.now())
         planner = Shrink(session, change, Mover(session, goal, journal))
         if self._settings.dry_run:
-            inspect(session, planner)
-            return
+            return inspect(session, planner)
 
         def apply(
             steps: Sequence[ScaleStep], observation: Observation, waiter: Waiter
@@ -191,12 +245,14 @@ class Scaler:
 
         try:
             with holding_lease(session, goal) as lease:
-                converge(session, planner, apply)
+                result = converge(session, planner, apply)
         except InvalidConfig:  # the lease knows the goal, and finds too few pods for it
             topology = session.history.topology
             if topology is not None and not has_replicas(topology, change, change.old):
                 raise changed_meanwhile(change) from None
             raise
+        self._unused_claims = planner.unused_claims
+        return result
 
     # --- afterwards ---
 
@@ -207,12 +263,13 @@ class Scaler:
         observation = session.history.observation
         if observation is None or not observation.nodes:
             return
-        cordoned = () if self._settings.keep_drains else join.cordoned
+        keeps_drains = self._settings.keep_drains or self._settings.phase is not None
+        cordoned = () if keeps_drains else join.cordoned
         if cordoned:
-            self._move(CancelDrain(cordoned, None))
-            pods = join_names(cordoned)
-            session.warn([f"Cancelled the drain of {pods}. Drain again before you remove pods."])
-        is_scale_down = self._removed_ordinals(observation) and not cordoned
+            self._cancel_drains(cordoned)
+        elif join.cordoned:
+            session.warn([STILL_DRAINED.format(pods=join_names(join.cordoned))])
+        is_scale_down = self._has_removed_pods(observation) and not cordoned
         if rebalance and (lacks_copies(observation) or not is_scale_down):
             if refused := refuse_rebalance(observation):
                 session.warn([str(refused.error)])
@@ -221,11 +278,11 @@ class Scaler:
         if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 
-    def _removed_ordinals(self, observation: Observation) -> set[int]:
-        """Returns the ordinals of the drained members that this run has removed."""
+    def _has_removed_pods(self, observation: Observation) -> bool:
+        """Whether this run has removed the members of a scale-down."""
         steps = self._session.history.completed
         names = [step.name for step in steps if isinstance(step, RemoveOldName)]
-        return set(former_ordinals(observation, names).values())
+        return bool(former_ordinals(observation, names))
 
     def _join(self, *, before_rebalance: bool) -> Join:
         session = self._session
@@ -241,24 +298,17 @@ class Scaler:
         self._session.begin(self._for_moves)
         LOGGER.info(move_data(self._session, goal))
 
-    def _describe(self, change: Change | None) -> str:
+    def _describe(self) -> str:
         observation = self._session.history.observation
         if observation is None or not observation.nodes:
             return f"StatefulSet {self._session.history.statefulset} is scaled to 0."
         result = f"The cluster is ready with {counted(len(observation.nodes), 'node')}."
-        ordinals = self._removed_ordinals(observation)
-        ordinals.update(change.ordinals if change and change.new < change.old else ())
-        ordinals -= {pod.ordinal for pod in observation.topology.expected}
-        if not (claims := self._claims_of(ordinals)):
-            return result
-        return f"{result} You can delete these unused claims: {join_names(claims)}."
+        return result + self._describe_claims("You can")
 
-    def _claims_of(self, ordinals: Collection[int]) -> list[str]:
-        """Returns the claims of drained pods, unless Kubernetes deletes them. Other claims that no
-        pod uses are never named: they could have the only copies of lost data."""
-        if not ordinals:
-            return []
-        statefulset = ask_kubernetes(self._session, self._session.discovery.read_statefulset)
-        if statefulset.deletes_claims:
-            return []
-        return [name for ordinal in ordinals for name in statefulset.claims_of(ordinal)]
+    def _describe_claims(self, start: str) -> str:
+        """Returns a sentence on the claims that this run has seen to be unused, unless Kubernetes
+        deletes them. Other claims are never named: they could have the only copies of some data."""
+        session, claims = self._session, self._unused_claims
+        if not claims or ask_kubernetes(session, session.discovery.read_statefulset).deletes_claims:
+            return ""
+        return f" {start} delete these unused claims: {join_names(claims)}."

@@ -83,6 +83,14 @@ def _find_autoscaler(
     return None
 
 
+def release_name(statefulset: Metadata) -> str | None:
+    """Returns the Helm release of a StatefulSet, None if nothing shows one. Argo CD does not set
+    Helm's annotation, so the labels of the official chart and of `helm create` count, too."""
+    labels = statefulset.labels
+    annotation = statefulset.annotations.get("meta.helm.sh/release-name")
+    return annotation or labels.get("release") or labels.get("app.kubernetes.io/instance")
+
+
 def refusal_for(manager: Manager, statefulset: str) -> InvalidConfig:
     """Returns the error that leaves the replicas to their manager."""
     return InvalidConfig(

@@ -1,10 +1,8 @@
 """What ``scale`` decides by itself. The rest is up to the commands that it combines. Pure."""
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Never
-
-from msgspec.structs import replace
 
 from couchdiscover.cluster.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.cluster.finders import former_ordinals, release_rolled_back
@@ -12,7 +10,6 @@ from couchdiscover.cluster.nodes import release_of
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems
 from couchdiscover.engine.verdicts import (
-    Apply,
     Confirm,
     Done,
     Refuse,
@@ -27,11 +24,10 @@ from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.objects import Claim
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.kube.topology import Topology
-from couchdiscover.move.plan import has_moves, too_old_for_moves
-from couchdiscover.move.steps import CordonNode, MoveStep
+from couchdiscover.move.plan import too_old_for_moves
 from couchdiscover.output.listing import join_names
+from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
-from couchdiscover.settings import ClusterState
 
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
 """An annotation of the StatefulSet. With "true", its pods are not Ready before they are members."""
@@ -106,13 +102,27 @@ def refuse_rebalance(observation: Observation) -> Refuse | None:
     )
 
 
-def has_safe_probe(statefulset: StatefulSet) -> bool:
-    """Whether a pod with an old volume gets no clients before its node is a member."""
-    return statefulset.metadata.annotations.get(SAFE_PROBE) == "true"
+def could_meet_old_volumes(change: Change, statefulset: StatefulSet) -> bool:
+    """Whether clients could reach a new pod with an old volume before its node is a member. After
+    a stop, all claims are meant to return."""
+    has_safe_probe = statefulset.metadata.annotations.get(SAFE_PROBE) == "true"
+    return bool(change.old and statefulset.spec.volume_claim_templates) and not has_safe_probe
+
+
+def find_old_claims(
+    change: Change, statefulset: StatefulSet, claims: Sequence[Claim]
+) -> dict[int, list[Claim]]:
+    """Returns the claims with a volume that new pods would get, by ordinal."""
+    in_use = {claim.metadata.name: claim for claim in claims if not claim.is_empty}
+    found = {
+        ordinal: [in_use[name] for name in statefulset.claims_of(ordinal) if name in in_use]
+        for ordinal in change.ordinals
+    }
+    return {ordinal: own for ordinal, own in found.items() if own}
 
 
 def judge_old_claims(
-    observation: Observation, change: Change, statefulset: StatefulSet, claims: Sequence[Claim]
+    observation: Observation, claims: Mapping[int, Sequence[Claim]]
 ) -> Wait | Refuse | None:
     """Refuses to start former members with their old volumes. Until such a node joins, it answers
     from the shard maps of its last day, and accepts writes that the cluster never gets.
@@ -120,25 +130,13 @@ def judge_old_claims(
     Members keep their claims: they were removed without a drain, or the cluster still knows them.
     """
     members = former_ordinals(observation, observation.listed).values()
-    names = {
-        name
-        for ordinal in change.ordinals
-        if ordinal not in members
-        for name in statefulset.claims_of(ordinal)
-    }
-    old = [claim for claim in claims if claim.metadata.name in names]
+    old = [claim for ordinal in claims if ordinal not in members for claim in claims[ordinal]]
     if staying := [claim.metadata.name for claim in old if not claim.is_being_deleted]:
-        # Without a node, nothing is known about the members: these claims could be all there is.
-        fix = (
-            "If these pods were drained, delete the claims. Otherwise keep"
-            if change.old
-            else "Keep"
-        )
         return Refuse(
             Unsafe(
                 f"New pods would start with old volumes: {join_names(staying, shown=3)}. Writes "
-                f"to them could be lost until they have joined. {fix} clients away, and use "
-                "--reuse-claims."
+                "to them could be lost until they have joined. If these pods were drained, delete "
+                "the claims. Otherwise keep clients away, and use --reuse-claims."
             )
         )
     if going := [claim.metadata.name for claim in old]:
@@ -146,106 +144,7 @@ def judge_old_claims(
     return None
 
 
-# --- down ---
-
-
-def _knows_all_members(observation: Observation, change: Change) -> bool:
-    """Whether the nodes that stay have answered, and would know of a pod that has ever joined.
-
-    Nodes without a cluster could have lost their volumes, unless the StatefulSet is new.
-    """
-    if not observation.unavailable:
-        return True
-    is_new = observation.policy.cluster_state is ClusterState.AUTO
-    is_new &= not observation.volumes_may_be_lost
-    has_cluster = any(node.finished for node in observation.nodes)
-    return observation.unavailable.keys() <= set(change.pods) and (has_cluster or is_new)
-
-
-def find_strangers(observation: Observation, change: Change) -> list[str]:
-    """Returns the pods to remove that have never joined: no other node knows them."""
-    known = observation.listed | observation.named.keys()
-    if not _knows_all_members(observation, change) or not known <= observation.pods.keys():
-        return []
-    alone = [
-        node.pod
-        for node in observation.nodes
-        if observation.cluster_of(node).names == {node.name} and not node.files.sharded
-        if node.name not in observation.named
-    ]
-    silent = observation.unavailable.keys() - {observation.pods[name] for name in known}
-    return [pod for pod in change.pods if pod in alone or pod in silent]
-
-
-def plan_without_drain(observation: Observation, change: Change) -> Verdict[MoveStep] | None:
-    """Only keeps new databases off the members to remove, if none of them has ever had data. A seed
-    list makes members even of pods that never start. Returns None if a drain is needed."""
-    leaving = {name: pod for name, pod in observation.pods.items() if pod in change.pods}
-    staying = observation.names - leaving.keys()
-    is_empty = (
-        _knows_all_members(observation, change)
-        and observation.listed <= staying | leaving.keys()
-        and observation.named.keys() <= staying
-        and not has_moves(observation)
-        and all(_has_no_files(observation, name, pod) for name, pod in leaving.items())
-    )
-    if not is_empty:
-        return None
-    return (
-        cordon_members(observation, leaving)
-        # A database could just have been created on one of them.
-        or unconfirmed(observation, change.pods)
-        or Done("No data has to move.")
-    )
-
-
-def cordon_members(observation: Observation, pods: Mapping[str, str]) -> Verdict[MoveStep] | None:
-    """Keeps new databases off these members, which need not run. ``pods`` is by node name."""
-    editor = min(observation.nodes, key=lambda node: node.name)
-    if names := sorted(name for name in pods if not editor.knows_as_leaving(name)):
-        return Apply([CordonNode(pods[name], name) for name in names])
-    if unsettled := [pod for name, pod in pods.items() if name not in observation.leaving]:
-        return Wait(dict.fromkeys(unsettled, "to have the same drain status on all nodes"))
-    return None
-
-
-def _has_no_files(observation: Observation, name: str, pod: str) -> bool:
-    """A member that does not answer could have writes in old files, unless it has never run."""
-    if node := observation.node(pod):
-        return not node.files.sharded
-    was_seen = any(node.marker and name in node.marker.seen for node in observation.nodes)
-    return pod in observation.unavailable and name not in observation.connected and not was_seen
-
-
-def silent_members(observation: Observation, change: Change) -> dict[str, str]:
-    """Returns the pods to remove whose nodes are members and do not run, by node name."""
-    if not _knows_all_members(observation, change):
-        return {}
-    return {
-        name: pod
-        for name, pod in observation.pods.items()
-        if pod in change.pods and pod in observation.unavailable
-        if name not in observation.connected
-    }
-
-
-def without_volume(change: Change, statefulset: StatefulSet, claims: Sequence[Claim]) -> set[str]:
-    """Returns the pods to remove that certainly have no data, because they have no volume."""
-    in_use = {claim.metadata.name for claim in claims if not claim.is_empty}
-    return {
-        pod
-        for pod, ordinal in zip(change.pods, change.ordinals, strict=True)
-        if (names := statefulset.claims_of(ordinal)) and in_use.isdisjoint(names)
-    }
-
-
-def without_members(observation: Observation, names: Collection[str]) -> Observation:
-    """Returns the observation as if these members were removed. A drain then takes them out of the
-    shard maps, like any dead node whose ranges other nodes have."""
-    if not names:
-        return observation
-    nodes = tuple(replace(node, members=node.members - {*names}) for node in observation.nodes)
-    return replace(observation, nodes=nodes)
+# --- afterwards ---
 
 
 def lacks_copies(observation: Observation) -> bool:
@@ -254,11 +153,23 @@ def lacks_copies(observation: Observation) -> bool:
     return bool(observation.maps.where(lambda layout: layout.count_copies(layout.names) < wanted))
 
 
-def with_advice(verdict: Verdict[MoveStep], change: Change) -> Verdict[MoveStep]:
-    """Says why a pod that is about to go must run first. Repeating the command does not help."""
-    if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= set(change.pods):
-        return replace(verdict, advice="Make sure that these pods run: they could have data.")
-    return verdict
+# --- the StatefulSet that a hook names ---
+
+
+def refuse_other_name(
+    name: str, release: str | None, statefulsets: Sequence[StatefulSet]
+) -> InvalidConfig | None:
+    """Refuses if CouchDB runs under another name in this Helm release: the hook would let that
+    StatefulSet shrink without a drain. Without a ``release``, any StatefulSet could be meant."""
+    own = [found for found in statefulsets if release in (None, release_name(found.metadata))]
+    others = [found.metadata.name for found in own if found.has_couchdb]
+    if not others or any(found.metadata.name == name for found in own):
+        return None
+    where = f"Release {release} has" if release else "The namespace has"
+    return InvalidConfig(
+        f"{where} CouchDB in StatefulSet {join_names(others, shown=2)}, not in {name}. Its pods "
+        "would go without a drain. Set --statefulset, or `statefulset` in couchdiscover's chart."
+    )
 
 
 def refuse_orphans(statefulset: str, replicas: int, claims: Sequence[Claim]) -> Unsafe | None:

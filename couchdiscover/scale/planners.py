@@ -1,6 +1,6 @@
 """The planners of the parts of ``scale``. They read what ``plan.py`` needs, in its order."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Never
 
 from msgspec.structs import replace
@@ -17,39 +17,64 @@ from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Done, Refuse, Verdict, Wait
 from couchdiscover.errors import Denied
 from couchdiscover.kube.client import Forbidden
+from couchdiscover.kube.objects import Claim
 from couchdiscover.move.command import Mover
 from couchdiscover.move.goals import Rebalance
 from couchdiscover.move.observe import move_readers, read_sizes
 from couchdiscover.move.steps import MoveStep
 from couchdiscover.output.listing import join_names
-from couchdiscover.output.log import LOGGER
 from couchdiscover.scale import preview
 from couchdiscover.scale.plan import (
     ABSENT_MEMBERS,
     ENDED_BY_REBALANCE,
     changed_meanwhile,
-    cordon_members,
-    find_strangers,
+    could_meet_old_volumes,
+    find_old_claims,
     has_replicas,
-    has_safe_probe,
     judge_old_claims,
     judge_rollback,
-    plan_without_drain,
     refuse_danger,
     refuse_rebalance,
-    silent_members,
     wait_for_a_node,
     wait_for_departures,
+)
+from couchdiscover.scale.removal import (
+    Evidence,
+    Reason,
+    absent_members,
+    connected_pods,
+    data_claim,
+    may_go,
+    outside_of_drain,
+    plan_removal,
+    removal_warnings,
     with_advice,
     without_members,
-    without_volume,
 )
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 
-FEWER_COPIES = (
-    "Shard maps name pods without a volume. These databases keep fewer copies than intended until "
-    "`couchdiscover rebalance` creates more."
-)
+
+def read_old_claims(session: Session, change: Change) -> dict[int, list[Claim]]:
+    """Returns the old claims that could harm the new pods, by ordinal. Raises Denied if they cannot
+    be listed, and NotReadyYet."""
+    discovery = session.discovery
+    statefulset = discovery.read_statefulset()
+    if session.settings.reuse_claims or not could_meet_old_volumes(change, statefulset):
+        return {}
+    try:
+        claims = discovery.kube.claims(discovery.target.namespace)
+    except Forbidden as error:
+        raise Denied(f"{error} If no old claims exist, use --reuse-claims.") from None
+    return find_old_claims(change, statefulset, claims)
+
+
+def _read_cordoned(session: Session, observation: Observation) -> tuple[str, ...]:
+    """Returns the pods that get no new databases because of a drain. Raises CouchFailure."""
+    if not observation.nodes:
+        return ()
+    reader = session.readers(observation).of_pod(observation.nodes[0].pod)
+    leaving = read_member_settings(reader).leaving
+    return tuple(node.pod for node in observation.nodes if node.name in leaving)
 
 
 class _Resize(Planner[ScaleStep]):
@@ -85,21 +110,9 @@ class Grow(_Resize):
             or (refuse_rebalance(observation) if settings.rebalance else None)
             or wait_for_departures(observation)
             or wait_for_a_node(observation)
-            or self._judge_claims(observation)
+            or judge_old_claims(observation, read_old_claims(self.session, self._change))
             or Apply([self._step], self._preview(observation) if settings.dry_run else ())
         )
-
-    def _judge_claims(self, observation: Observation) -> Wait | Refuse | None:
-        discovery = self.session.discovery
-        statefulset = discovery.read_statefulset()
-        is_safe = self.session.settings.reuse_claims or has_safe_probe(statefulset)
-        if is_safe or not statefulset.spec.volume_claim_templates:
-            return None
-        try:
-            claims = discovery.kube.claims(discovery.target.namespace)
-        except Forbidden as error:
-            return Refuse(Denied(f"{error} If no old claims exist, use --reuse-claims."))
-        return judge_old_claims(observation, self._change, statefulset, claims)
 
     def _preview(self, observation: Observation) -> Sequence[Step]:
         session, steps = self.session, preview.joins(observation, self._change)
@@ -114,8 +127,11 @@ class Grow(_Resize):
 
 
 class Shrink(_Resize):
-    """Drains the pods that go. Unless ``--phase`` leaves this to another tool, it then sets the
-    replicas, right after the observation that has verified the drain."""
+    """Plans until all pods that go may do so (``removal.py``), with a drain if they need one.
+
+    That is always judged on an observation of all pods. Only the drain leaves out those that cannot
+    take part. Unless ``--phase`` leaves this to another tool, it then sets the replicas.
+    """
 
     depth = Mover.depth
 
@@ -123,15 +139,17 @@ class Shrink(_Resize):
         super().__init__(session, change)
         self._mover = mover
         self._is_draining = False
-        self._has_looked_again = False
-        self._ignored_pods = set[str]()
-        self._without_volume = set[str]()
-        """The node names of those ignored pods that are members."""
+        self._drained = frozenset[str]()
+        self._verified: Sequence[str] = ()
+        self._unread = frozenset(change.pods).intersection(session.settings.remove_unread)
+        self._ignored = frozenset[str]()
+        self.unused_claims: Sequence[str] = ()
+        """After success, the claims whose volumes were read, and have nothing of their own."""
 
     def plan(self, observation: Observation) -> Verdict[ScaleStep]:
         if ended := self._end_if_scaled(observation):
             return ended
-        verdict: Verdict[ScaleStep] = self._plan_drain(observation)
+        verdict: Verdict[ScaleStep] = self._plan_removal(observation)
         if self.session.settings.phase is not None:
             return verdict
         if isinstance(verdict, Done):
@@ -142,70 +160,94 @@ class Shrink(_Resize):
 
     def for_moves(self, observation: Observation) -> Observation:
         """Returns the observation with which the drain is planned and applied."""
-        return without_members(observation, self._without_volume)
+        return without_members(observation, absent_members(observation, self._ignored))
 
-    def _plan_drain(self, observation: Observation) -> Verdict[MoveStep]:
-        if self._without_volume & observation.connected:
-            return self._look_again()
-        if not self._is_draining and (
-            verdict := refuse_danger(observation, find_problems(observation, Role.WAIT))
-            or self._skip_strangers(observation)
-            or plan_without_drain(observation, self._change)
-            or self._skip_members_without_volume(observation)
-        ):
+    def _plan_removal(self, observation: Observation) -> Verdict[MoveStep]:
+        connected = connected_pods(observation, self._change.pods)
+        self._unread -= connected  # a member that runs is always drained
+        if not self._ignored.isdisjoint(connected):
+            self._is_draining = False
+        if not self._is_draining and (verdict := self._judge(observation)):
             return verdict
         verdict = self._mover.plan(self.for_moves(observation))
-        self._is_draining |= isinstance(verdict, Apply)
-        if isinstance(verdict, Done) and self._ignored_pods and not self._has_looked_again:
-            self._has_looked_again = True
-            return self._look_again()
-        return with_advice(verdict, self._change)
+        if not isinstance(verdict, Done):
+            return with_advice(verdict, self._change.pods)
+        self._is_draining, self._verified = False, verdict.verified
+        self._drained = frozenset(n.uuid for n in observation.nodes if n.pod in self._change.pods)
+        return self._judge(observation) or Wait(reason="Shard maps still name pods that go.")
 
-    def _look_again(self) -> Wait:
-        """Stops ignoring pods: one could have started during a long drain, and taken writes."""
-        self._is_draining = False
-        self._ignored_pods, self._without_volume = set(), set()
-        self.session.ignore_pods(())
-        return Wait(reason="The ignored pods must be observed again.", pause=0)
+    def _judge(self, observation: Observation) -> Verdict[MoveStep] | None:
+        """Applies the rule. Returns None if the drain can be planned with this observation."""
+        problems = find_problems(observation, Role.WAIT)
+        if early := self._observe_without(self._unread) or refuse_danger(observation, problems):
+            return early
+        evidence = Evidence(self._drained, self._read_claims(observation), self._unread)
+        reasons = {pod: may_go(observation, pod, evidence) for pod in self._change.pods}
+        verdict = plan_removal(observation, reasons)
+        if isinstance(verdict, Wait):
+            self._drained = frozenset()  # it is verified again after the wait
+            return verdict
+        self.session.warn(removal_warnings(observation, reasons))
+        if verdict is None:
+            self._is_draining = True
+            return self._observe_without(outside_of_drain(observation, reasons))
+        if isinstance(verdict, Done):
+            read = [pod for pod in reasons if reasons[pod] in (Reason.DRAINED, Reason.EMPTY)]
+            self.unused_claims = [name for pod in read if (name := data_claim(observation, pod))]
+            return replace(verdict, verified=self._verified)
+        return verdict
 
-    def _skip_strangers(self, observation: Observation) -> Wait | None:
-        strangers = find_strangers(observation, self._change)
-        if silent := observation.unavailable.keys() & strangers:
-            self.session.warn(
-                [
-                    f"These pods have never joined, and do not answer: {join_names(silent)}. If "
-                    "clients have written to them, this data is not moved."
-                ]
-            )
-        return self._ignore(strangers, "are not members")
-
-    def _skip_members_without_volume(self, observation: Observation) -> Verdict[MoveStep] | None:
-        """A seed list makes a member of a pod that cannot be scheduled, and CouchDB names it in the
-        shard maps of new databases. A drain would wait for it for ever."""
-        if not (silent := silent_members(observation, self._change)):
+    def _read_claims(self, observation: Observation) -> Sequence[Claim] | None:
+        """Claims matter only for pods that do not answer."""
+        if observation.unavailable.keys().isdisjoint(self._change.pods):
             return None
         discovery = self.session.discovery
         try:
-            claims = discovery.kube.claims(discovery.target.namespace)
-        except Forbidden:
+            return discovery.kube.claims(discovery.target.namespace)
+        except Forbidden as error:
+            self.session.warn([f"Cannot tell whether pods have a volume. {error}"])
             return None
-        empty = without_volume(self._change, discovery.read_statefulset(), claims)
-        if not (members := {name: pod for name, pod in silent.items() if pod in empty}):
-            return None
-        if not observation.policy.dry_run and (verdict := cordon_members(observation, members)):
-            return verdict
-        self._without_volume.update(members)
-        if members.keys() & observation.named.keys():
-            self.session.warn([FEWER_COPIES])
-        return self._ignore([*members.values()], "have no volume")
 
-    def _ignore(self, pods: Sequence[str], reason: str) -> Wait | None:
-        if not pods:
+    def _observe_without(self, pods: Collection[str]) -> Wait | None:
+        """Asks for an observation of all pods but these, unless the last one was such."""
+        if self._ignored == frozenset(pods):
             return None
-        LOGGER.info(f"These pods {reason}, and need no drain: {join_names(pods)}.")
-        self._ignored_pods.update(pods)
-        self.session.ignore_pods(self._ignored_pods)
-        return Wait(reason=f"The cluster must be observed without {join_names(pods)}.", pause=0)
+        self._ignored = frozenset(pods)
+        self.session.ignore_pods(pods)
+        which = f"without {join_names(pods)}" if pods else "with all pods"
+        return Wait(reason=f"The cluster must be observed {which}.", pause=0)
+
+
+class OldClaims(Planner[Never]):
+    """Asks whether the pods with old claims are still members."""
+
+    def __init__(self, session: Session, change: Change) -> None:
+        super().__init__(session)
+        self._change = change
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        return f"Checking whether new pods of {statefulset} may use their old claims."
+
+    def plan(self, observation: Observation) -> Verdict[Never]:
+        return (
+            wait_for_a_node(observation)
+            or judge_old_claims(observation, read_old_claims(self.session, self._change))
+            or Done("No drained pod returns with its old volume.")
+        )
+
+
+class EarlierDrains(Planner[Never]):
+    """Finds the pods that an earlier drain has cordoned. It waits for nothing."""
+
+    cordoned: tuple[str, ...] = ()
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        return f"Looking for earlier drains in {statefulset}."
+
+    def plan(self, observation: Observation) -> Verdict[Never]:
+        if not observation.unavailable:  # a cancel needs all nodes
+            self.cordoned = _read_cordoned(self.session, observation)
+        return Done("")
 
 
 class Join(Bootstrap):
@@ -225,10 +267,8 @@ class Join(Bootstrap):
         if isinstance(verdict, Refuse):
             is_early = observation.topology.rollout and verdict.error.reason in ABSENT_MEMBERS
             return Wait(reason="Pods could still have the old seed list.") if is_early else verdict
-        if isinstance(verdict, Done) and observation.nodes:
-            reader = self.session.readers(observation).of_pod(observation.nodes[0].pod)
-            leaving = read_member_settings(reader).leaving
-            self.cordoned = tuple(node.pod for node in observation.nodes if node.name in leaving)
+        if isinstance(verdict, Done):
+            self.cordoned = _read_cordoned(self.session, observation)
         if isinstance(verdict, Done | Apply) and self._before_rebalance:
             problems = find_problems(observation, Role.RUN)
             passing = {problem.text for problem in problems if problem.key in ENDED_BY_REBALANCE}

@@ -3,19 +3,17 @@
 
 couchdiscover:
   rebalance: true # gives new nodes their share of the data
-  keepDrains: false # all pods that an upgrade keeps get data, also after a scale-down has failed
 
 # Values of the official chart, version 4.6.2.
 couchdb:
   # Change only this number to scale up or down.
   clusterSize: 3
 
-  # A scale-down DELETES THE VOLUMES of the pods that it removes, after the hook has drained them. So never use
-  # `kubectl scale`, and never lower clusterSize with --no-hooks. With Retain, a drained pod would return with its old
-  # volume. This chart's probe would give it clients before it is a member, and their writes would be lost.
+  # No volume is ever deleted for you. After a scale-down, delete the claims that the first hook names. It refuses to
+  # scale up onto them: this chart's probe would give such a pod clients before it is a member.
   persistentVolumeClaimRetentionPolicy:
     enabled: true
-    whenScaled: Delete
+    whenScaled: Retain
     whenDeleted: Retain
   persistentVolume: # without this, the data is lost with the pod
     enabled: true

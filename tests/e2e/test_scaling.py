@@ -36,6 +36,9 @@ def test_up_down_and_up_with_helm(namespace: Namespace, release: Release) -> Non
         for size in (5, 3, 5):
             release.resize(size)
             assert_data_on(namespace, FIRST, size)
+            if size == 3:
+                claims = [f"database-storage-db-couchdb-{ordinal}" for ordinal in (3, 4)]
+                namespace.kubectl("delete", "pvc", *claims)
 
 
 def test_up_down_and_up_from_outside(namespace: Namespace) -> None:

@@ -5,6 +5,7 @@
 
 import pytest
 
+from tests.support.clients import writing_client
 from tests.support.helm import Release
 from tests.support.kubectl import Namespace, json_output, patch, statefulset_patch
 
@@ -40,7 +41,7 @@ def test_the_job(namespace: Namespace) -> None:
 
 
 def test_from_outside_the_cluster(namespace: Namespace) -> None:
-    """Without the Job. The new pod gets no data, so CouchDB 3.3 can also scale down."""
+    """Without the Job. The new pod gets no data, so it needs no drain."""
     namespace.create_credentials()
     namespace.apply(
         "job",
@@ -64,7 +65,7 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
 
 
 def test_the_chart(namespace: Namespace, release: Release) -> None:
-    """All that works without moving data. ``test_scaling.py`` has the rest."""
+    """One scale-down with data, and what happens to the claims. ``test_scaling.py`` has more."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
     assert installed.returncode == 0, installed.stdout
     assert namespace.ask("db-couchdb-2", "/_users/_design/_auth")["_rev"]
@@ -75,10 +76,25 @@ def test_the_chart(namespace: Namespace, release: Release) -> None:
     refused = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=3")
     assert (refused["exit_code"], refused["message"].split()[0]) == (2, "Helm")
 
-    rolled_back = release.helm("rollback", "db", "1")
-    assert rolled_back.returncode == 0, rolled_back.stdout
+    assert namespace.ask("db-couchdb-0", "/everywhere?q=4", "PUT")["ok"]
+    with writing_client(namespace, "db-couchdb-0", "db-svc-couchdb"):
+        rolled_back = release.helm("rollback", "db", "1", "--timeout=20m")
+        assert rolled_back.returncode == 0, rolled_back.stdout
     assert len(namespace.ask("db-couchdb-0", "/_membership")["cluster_nodes"]) == 3
-    namespace.kubectl("wait", "--for=delete", "pvc/database-storage-db-couchdb-3", "--timeout=60s")
+    claim = "database-storage-db-couchdb-3"
+    log = namespace.kubectl("logs", "job/db-couchdiscover-before")
+    assert "Restarted CouchDB on db-couchdb-3" in log
+    assert f"delete these unused claims: {claim}." in log.splitlines()[-1]
+
+    onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
+    assert onto_old_claim.returncode != 0
+    assert f"old volumes: {claim}" in onto_old_claim.stdout
+
+    namespace.kubectl("scale", "statefulset/db-couchdb", "--replicas=0")
+    namespace.kubectl("wait", "--for=delete", "pod", "--selector=app=couchdb", "--timeout=120s")
+    release.resize(3)
+    assert len(namespace.get("pvc")["items"]) == 4
+    assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] > 0
 
     failed = release.upgrade("--set=couchdb.clusterSize=2")  # too few nodes for three copies
     assert failed.returncode != 0

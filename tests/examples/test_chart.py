@@ -80,7 +80,9 @@ def play(sandbox: Sandbox, objects: dict[str, Any], name: str) -> Result:
     for rule in objects[f"Role/{spec['serviceAccountName']}"]["rules"]:
         for resource_name in rule.get("resourceNames", [None]):
             sandbox.api.allow(rule["verbs"][0], rule["resources"][0], resource_name)
-    ended = run(sandbox, *spec["containers"][0]["args"], COUCHDISCOVER_STATEFULSET="")
+    (container,) = spec["containers"]
+    variables = {variable["name"]: variable["value"] for variable in container["env"]}
+    ended = run(sandbox, *container["args"], COUCHDISCOVER_STATEFULSET="", **variables)
     assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
     return ended
 
@@ -95,6 +97,25 @@ def test_the_jobs_in_the_sandbox(example: Path, make_sandbox: Make) -> None:
     sandbox.scale(3)
     assert play(sandbox, objects, f"Job/{AFTER}").code == 0
     assert_ready(sandbox)
+
+
+def test_the_first_hook_notices_another_name(example: Path, make_sandbox: Make) -> None:
+    objects, sandbox = render(example, UUID), make_sandbox(4, statefulset="shop-couchdb")
+    for release, code in (("db", 2), ("other", 0)):
+        sandbox.edit_statefulset("metadata", labels={"release": release})
+        assert play(sandbox, objects, f"Job/{BEFORE}").code == code
+
+
+def test_the_ways_past_a_refusal_are_values(example: Path) -> None:
+    values = ["reuseClaims=true", "removeUnread={db-couchdb-3,db-couchdb-4}", "keepDrains=true"]
+    objects = render(example, UUID, *(f"couchdiscover.{value}" for value in values))
+    options = {"--reuse-claims", "--keep-drains", "--remove-unread=db-couchdb-4"}
+    assert options < {*pod_of(objects[f"Job/{BEFORE}"])["spec"]["containers"][0]["args"]}
+
+
+def test_no_volume_is_deleted(example: Path) -> None:
+    spec = render(example, UUID)["StatefulSet/db-couchdb"]["spec"]
+    assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
 
 
 def test_an_upgrade_may_form_the_cluster() -> None:

@@ -15,6 +15,7 @@ from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume
 from couchdiscover.cli.app import app
 from couchdiscover.cluster.problems import PROBLEMS, Effect
+from couchdiscover.scale.command import RELEASE_VARIABLE
 from couchdiscover.scale.plan import SAFE_PROBE
 from couchdiscover.scale.steps import ScaleStep
 from tests.bad_days.situations import SITUATIONS
@@ -68,7 +69,7 @@ def test_mentioned_options_and_variables_exist() -> None:
         spans = re.findall(r"`((?:couchdiscover |--)[^`]*)`", path.read_text())
         mentioned = {name for span in spans for name in re.findall(r"(?<!\S)--?[a-z][a-z-]*", span)}
         assert mentioned <= options | {"--help", "--target", *OF_HELM}, path
-    variables = {str(option.envvar) for option in parameters}
+    variables = {RELEASE_VARIABLE, *(str(option.envvar) for option in parameters)}
     assert find_matches(r"\bCOUCHDISCOVER_[A-Z_]+\b", texts()) <= variables
 
 

@@ -28,7 +28,7 @@ def random_for(*case: object) -> random.Random:
 
 
 class Guard:
-    """Checks the writes that couchdiscover sends to simulated nodes.
+    """Checks the writes that couchdiscover sends to simulated nodes, and changes of the replicas.
 
     ``harmful`` collects writes that could hide or delete documents, or that couchdiscover must
     never send. ``unnecessary`` collects writes that change nothing. ``hook`` can answer instead of
@@ -52,6 +52,8 @@ class Guard:
                     if error := self._check(self.sandbox.node(pod), request):
                         errors = self.unnecessary if error == UNNECESSARY else self.harmful
                         errors.append(f"{request.method} {request.path} at {pod}: {error}")
+            if request.method == "PATCH" and "dryRun" not in request.query:
+                self.check_replicas(request.json()["spec"]["replicas"])
             return proceed(replacement)
 
         if not request.headers.get("user-agent", "").startswith("couchdiscover"):
@@ -61,6 +63,39 @@ class Guard:
     @property
     def _nodes(self) -> dict[str, Node]:
         return {self.sandbox.nodes[pod].name: self.sandbox.node(pod) for pod in self.sandbox.nodes}
+
+    def check_replicas(self, replicas: int) -> None:
+        """Judges a change of the replicas that is about to be made, also by Helm after a hook."""
+        sandbox = self.sandbox
+        with sandbox.network.lock:
+            sandbox.network.settle()
+            staying = [sandbox.node(pod) for pod in sandbox.pods[:replicas]]
+            errors = {
+                pod: self._check_removal(sandbox.node(pod), staying)
+                for pod in sandbox.pods[replicas:]
+            }
+            members = {name.partition("@")[2].partition(".")[0] for name in staying[0].members}
+            for ordinal in range(sandbox.replicas, replicas):
+                pod = f"{sandbox.deployment.statefulset}-{ordinal}"
+                if sandbox.has_old_volume(pod) and pod not in members:
+                    errors[pod] = "it returns with an old volume"
+        self.harmful += [f"{replicas} replicas: {pod}: {why}" for pod, why in errors.items() if why]
+
+    def _check_removal(self, node: Node, staying: list[Node]) -> str:
+        """A node may go if it gets nothing new, and the copies that stay have all it has."""
+        for other in staying:
+            member = other.membership.docs[node.name] if node.name in other.members else None
+            if member is not None and not member.winner.body.get("decom"):
+                return "it is not cordoned"
+            for shards in other.volume.maps():
+                if any(node.name in names for names in shards.by_range.values()):
+                    return "a shard map names it"
+        for path in filter(node_has(node), node.volume.shards):
+            copies = [other.volume.file(path) for other in staying if path in self._mapped(other)]
+            documents = node.volume.shards[path].docs.keys()
+            if not copies or any(copy is None or documents - copy.docs.keys() for copy in copies):
+                return f"copies that stay lack documents of {path}"
+        return ""
 
     def _check(self, node: Node, request: Request) -> str:
         """Returns what is wrong with a write to a node, "" if it is correct."""

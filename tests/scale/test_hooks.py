@@ -2,10 +2,11 @@
 
 import pytest
 
-from couchdiscover.scale.plan import is_rollback
-from tests.support.nodes import Make, ask, assert_ready, make_statefulset_old, put, stop_pods
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.scaling import add_data, assert_data_on, with_data
+from couchdiscover.scale.plan import SAFE_PROBE, is_rollback
+from tests.support.nodes import Make
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import assert_data_on, put_claim, with_data
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 
@@ -24,12 +25,14 @@ def test_both_hooks_around_each_change(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("replicas", [3, 4])
-def test_couchdb_is_not_asked_unless_data_has_to_move(make_sandbox: Make, replicas: int) -> None:
-    """Here the nodes are down, and their Secret is missing."""
+def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox: Make, replicas: int) -> None:
     sandbox = make_sandbox(3, running=False)
+    words = (*BEFORE, f"--replicas={replicas}", "--couchdb-version=3.5.2.1")
+    assert run(sandbox, *words).last_line.endswith("keeps all of its pods.")
     sandbox.api.remove("Secret", "default", "couchdb-admin")
-    ended = run(sandbox, *BEFORE, f"--replicas={replicas}", "--couchdb-version=3.5.2.1")
+    ended = run(sandbox, *words)
     assert (ended.code, ended.requests) == (0, [])
+    assert "were not cancelled" in ended.json["warnings"][0]
     sandbox.api.remove("StatefulSet", "default", "couchdb")
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
 
@@ -54,16 +57,20 @@ def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> 
     assert [run(sandbox, *BEFORE, f"--replicas={size}").code for size in (3, 4)] == [6, 0]
 
 
-def test_a_drain_is_cancelled_only_if_that_is_wanted(make_sandbox: Make) -> None:
+def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
+    """The second hook of an earlier upgrade can run after the first hook of the next one."""
     sandbox = form_cluster(make_sandbox(3))
-    sandbox.scale(4)
+    sandbox.scale(5)
     form_cluster(sandbox)
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
     assert "safe" not in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").last_line
-    kept = run(sandbox, *AFTER, "--keep-drains")
-    assert (kept.code, kept.steps) == (0, [])
-    cancelled = run(sandbox, *AFTER, "--no-rebalance")
-    assert "Cancelled the drain of couchdb-3" in str(cancelled.json["warnings"])
+    late = run(sandbox, *AFTER)
+    assert (late.code, late.steps) == (0, [])
+    assert "because of a drain: couchdb-3, couchdb-4" in str(late.json["warnings"])
+    assert run(sandbox, *BEFORE, "--replicas=5", "--keep-drains").steps == []
+    for size, pod in ((4, "couchdb-3"), (5, "couchdb-4")):
+        cancelled = run(sandbox, *BEFORE, f"--replicas={size}")
+        assert (cancelled.code, cancelled.steps) == (0, [f"uncordon_node {pod}"])
 
 
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
@@ -78,100 +85,73 @@ def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> No
     assert "couchdb-3 to be deleted" in ended.last_line
 
 
-# --- pods that never joined ---
+# --- old claims ---
 
 
-@pytest.mark.parametrize("has_cluster", [False, True])
-@pytest.mark.parametrize("running", [False, True])
-def test_pods_that_never_joined(make_sandbox: Make, has_cluster: bool, running: bool) -> None:
-    sandbox = with_data(make_sandbox, 3) if has_cluster else make_sandbox(3)
-    sandbox.scale(5, running=running)
-    ended = run(sandbox, *BEFORE, "--replicas=3")
-    assert (ended.code, ended.changed) == (0, set())
-    assert ("this data is not moved" in str(ended.json["warnings"])) is not running
-
-
-@pytest.mark.proof
-def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
-    sandbox = with_data(make_sandbox, 4)
-    sandbox.scale(5, running=False)
-    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
-    sandbox.scale(3)
-    assert run(sandbox, *AFTER).code == 0
-    assert_data_on(sandbox, 3)
-
-
-@pytest.mark.proof
-def test_an_ignored_pod_gets_a_database_during_the_drain(make_sandbox: Make) -> None:
-    sandbox = with_data(make_sandbox, 4)
-    sandbox.scale(5)
-    call_after_requests(sandbox, "/_restart", lambda: sandbox.ask("couchdb-4", "PUT", "/own"), 0)
-    ended = run(sandbox, *BEFORE, "--replicas=3")
-    assert "restart_node" in ended.step_kinds
-    assert ended.code != 0
-
-
-def test_a_member_from_a_seed_list_that_never_started(make_sandbox: Make) -> None:
-    sandbox = form_cluster(make_sandbox(3))
-    sandbox.scale(4, running=False)
-    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}", {})
-    for steps in (["cordon_node couchdb-3"], []):
-        ended = run(sandbox, *BEFORE, "--replicas=3")
-        assert (ended.code, ended.steps) == (0, steps)
-    sandbox.scale(3)
-    assert run(sandbox, *AFTER).code == 0
-    assert_ready(sandbox)
-
-
-@pytest.mark.proof
-@pytest.mark.moves
-def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Make) -> None:
-    """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
-    database."""
-    sandbox = form_cluster(newest_or_real(4))
-    sandbox.scale(6, running=False)
-    name = sandbox.nodes["couchdb-4"].name
-    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
-    assert run(sandbox, "check").code == 3  # meanwhile, all nodes learn of it
-    add_data(sandbox)
-    assert name in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
-    claim = {"kind": "PersistentVolumeClaim", "metadata": {"name": "data-couchdb-4"}}
-
-    for phase, spec in ("Bound", {}), ("Pending", {"dataSource": {"name": "snapshot"}}):
-        sandbox.api.put({**claim, "spec": spec, "status": {"phase": phase}})
-        assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code == 4
-
-    sandbox.api.put({**claim, "status": {"phase": "Pending"}})
-    assert "copy_shards" in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").step_kinds
-    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
-    sandbox.scale(3)
-    assert run(sandbox, *AFTER).code == 0
-    assert_data_on(sandbox, 3)
-
-
-def test_a_pod_that_never_joined_has_a_database_of_its_own(make_sandbox: Make) -> None:
-    sandbox = form_cluster(make_sandbox(3))
+def scaled_down(make: Make) -> Sandbox:
+    """couchdb-3 was removed as it should be. Its claim is still there."""
+    sandbox = form_cluster(make(3))
     sandbox.scale(4)
-    put(sandbox, "couchdb-3", "/own")
-    assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code != 0
+    form_cluster(sandbox)
+    assert "unused claims: data-couchdb-3." in run(sandbox, *BEFORE, "--replicas=3").last_line
+    sandbox.scale_with_claims(3)
+    assert run(sandbox, *AFTER).code == 0
+    return sandbox
 
 
-def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_joined(make_sandbox: Make) -> None:
-    sandbox = with_data(make_sandbox, 3)
-    stop_pods(sandbox, "couchdb-1", "couchdb-2")
-    sandbox.lose_volume("couchdb-0")
-    shrink = (*BEFORE, "--replicas=1", "--timeout=3s")
-    assert run(sandbox, *shrink, "--cluster-state=existing").code == 4
-    make_statefulset_old(sandbox)
-    ended = run(sandbox, *shrink)
-    assert ended.code == 4
-    assert "they could have data" in ended.last_line
+def test_a_scale_up_onto_an_old_claim(make_sandbox: Make) -> None:
+    sandbox = scaled_down(make_sandbox)
+    refused = run(sandbox, *BEFORE, "--replicas=5")
+    assert (refused.code, "old volumes: data-couchdb-3." in refused.last_line) == (6, True)
+    assert run(sandbox, *BEFORE, "--replicas=5", "--reuse-claims").code == 0
+    sandbox.delete_claim("couchdb-3")
+    assert run(sandbox, *BEFORE, "--replicas=5").code == 0
 
 
-def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> None:
-    sandbox = with_data(make_sandbox, 4)
-    stop_pods(sandbox, *sandbox.pods)
-    assert run(sandbox, *BEFORE, "--replicas=3", "--timeout=3s").code == 4
+def test_claims_that_may_return(make_sandbox: Make) -> None:
+    sandbox = scaled_down(make_sandbox)
+    sandbox.edit_statefulset("metadata", annotations={SAFE_PROBE: "true"})
+    assert run(sandbox, *BEFORE, "--replicas=4").code == 0
+    sandbox.edit_statefulset("metadata", annotations={})
+    put_claim(sandbox, "couchdb-3", "Pending")
+    assert run(sandbox, *BEFORE, "--replicas=4").code == 0
+    sandbox.scale_with_claims(2)  # couchdb-2 is still a member
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    sandbox.scale_with_claims(0)
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+
+
+# --- the name of the StatefulSet ---
+
+
+@pytest.mark.parametrize(
+    ("metadata", "release", "code"),
+    [
+        ({"annotations": {"meta.helm.sh/release-name": "db"}}, "db", 2),
+        ({"labels": {"release": "db"}}, "db", 2),
+        ({"labels": {"app.kubernetes.io/instance": "db"}}, "db", 2),
+        ({"labels": {"release": "other"}}, "db", 0),
+        ({"labels": {"release": "other"}}, "", 2),
+    ],
+)
+def test_couchdb_runs_under_another_name(
+    make_sandbox: Make, metadata: dict[str, object], release: str, code: int
+) -> None:
+    sandbox = make_sandbox(4, running=False)
+    sandbox.edit_statefulset("metadata", **metadata)
+    words = (*BEFORE, "--replicas=3", "--statefulset=db-couchdb")
+    ended = run(sandbox, *words, COUCHDISCOVER_RELEASE=release)
+    assert ended.code == code
+    assert ("StatefulSet couchdb, not in db-couchdb" in ended.last_line) == bool(code)
+    sandbox.api.forbid("list", "statefulsets")
+    assert run(sandbox, *words, COUCHDISCOVER_RELEASE=release).code == 5
+
+
+def test_the_name_is_that_of_another_release(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4, running=False)
+    own = sandbox.api.get("StatefulSet", "default", "couchdb")
+    sandbox.api.put({**own, "metadata": {"name": "shop", "labels": {"release": "db"}}})
+    assert run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_RELEASE="db").code == 2
 
 
 # --- rollbacks of CouchDB ---

@@ -58,7 +58,7 @@ def test_without_moving_data_on_any_release(any_sandbox: Make) -> None:
     assert run(sandbox, "scale", "--phase=before", "--replicas=3").steps == [
         "cordon_node couchdb-3"
     ]
-    kept = run(sandbox, "scale", "--phase=after", "--no-rebalance")
+    kept = run(sandbox, "scale", "--phase=before", "--replicas=4")
     assert (kept.code, kept.steps_except_syncs) == (0, ["uncordon_node couchdb-3"])
     for _ in range(2):
         assert run(sandbox, "scale", "--replicas=3").code == 0
@@ -154,14 +154,23 @@ def test_claims_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
     assert "claims: data-couchdb-3." in run(sandbox, "scale", "--replicas=3").last_line
 
 
-def test_claims_that_could_have_all_data_are_never_to_be_deleted(make_sandbox: Make) -> None:
+def test_a_start_after_a_stop(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     sandbox.scale_with_claims(0)
-    refused = run(sandbox, "scale", "--replicas=3")
-    assert (refused.code, "delete" in refused.last_line) == (6, False)
-    sandbox.delete_claim("couchdb-0")
-    sandbox.scale(1)
-    assert "delete" not in run(sandbox, "scale", "--replicas=1").last_line
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    assert_data_on(sandbox, 3)
+
+
+def test_a_claim_is_named_only_by_the_run_that_has_read_its_volume(make_sandbox: Make) -> None:
+    """A cordoned member could be one whose drain has failed, or one that was removed unread."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    sandbox.scale_with_claims(3)
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, "delete" in ended.last_line) == (0, False)
 
 
 def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:

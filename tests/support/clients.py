@@ -52,6 +52,7 @@ def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[Non
     namespace.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
     yield
     writes = [line.split() for line in namespace.kubectl("logs", "client").splitlines()]
+    namespace.kubectl("delete", "pod", "client", "--grace-period=1", "--wait=false")
     acknowledged = {(database, name) for status, database, name in writes if status[0] == "2"}
     print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
     assert len(acknowledged) > 0.8 * len(writes)

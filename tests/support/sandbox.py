@@ -49,6 +49,10 @@ class Sandbox(sandbox.Sandbox):
                 self.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})
             self.scale(replicas)
 
+    def has_old_volume(self, pod: str) -> bool:
+        """Whether a removed pod would return with its volume."""
+        return pod in self._volumes
+
     def delete_claim(self, pod: str) -> None:
         """Deletes the claim and the volume of a pod that ``scale_with_claims`` has removed."""
         self.api.remove("PersistentVolumeClaim", self.deployment.namespace, f"data-{pod}")

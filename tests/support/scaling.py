@@ -1,5 +1,9 @@
 """A cluster with data on all nodes, for the tests of ``scale``."""
 
+import itertools
+
+from couchdiscover.couch.shards import has_hash
+from couchdiscover.sandbox.couchdb.documents import Document
 from tests.support.nodes import (
     DOCUMENTS,
     Make,
@@ -17,7 +21,7 @@ def with_data(make: Make, nodes: int, **options: object) -> Sandbox:
     claim for each pod."""
     sandbox = form_cluster(make(nodes, **options))
     for pod in sandbox.pods:
-        sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{pod}"}})
+        put_claim(sandbox, pod)
     add_data(sandbox)
     return sandbox
 
@@ -40,3 +44,29 @@ def assert_data_on(sandbox: Sandbox, size: int) -> None:
     shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]
     total = sum(counts[range_][pods[name]] for range_, names in shards.items() for name in names)
     assert total == 3 * DOCUMENTS
+
+
+def add_pending_pods(sandbox: Sandbox, size: int) -> None:
+    """Scales up. The new pods cannot be scheduled, so they have neither address nor claim."""
+    old = sandbox.replicas
+    sandbox.scale(size, running=False)
+    for pod in sandbox.pods[old:]:
+        sandbox.set_phase(pod, "pending")
+
+
+def put_claim(sandbox: Sandbox, pod: str, phase: str = "Bound", **spec: object) -> None:
+    """Creates or replaces the claim of a pod."""
+    claim = {"metadata": {"name": f"data-{pod}"}, "spec": spec, "status": {"phase": phase}}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", **claim})
+
+
+def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:
+    """Writes documents to an old file of ``orders`` only, like requests that end right before the
+    restart of a drained pod. Returns the file's path."""
+    files = sandbox.node(pod).volume.shards
+    path = next(path for path in files if "/orders." in path and files[path].docs)
+    names = (f"late{number}" for number in itertools.count())
+    own = (name for name in names if has_hash(path.split("/")[1], name, partitioned=False))
+    for name in itertools.islice(own, count):
+        files[path].put(Document.of(name, f"1-{'a' * 32}", {}))
+    return path

@@ -1,5 +1,6 @@
 {{/*
-The hook that drains pods before Helm removes them, and refuses a rollback of CouchDB that would hide documents.
+The hook that drains pods before Helm removes them. It refuses a scale-up onto old claims, and a rollback of CouchDB that
+would hide documents.
 
 A chart cannot see the values of its siblings, so the parent chart includes this template. It takes:
 
@@ -20,12 +21,21 @@ Helm creates the chart's other objects. They are not deleted after the hook, bec
 {{- $version := required "Pass `couchdbVersion` to the template couchdiscover.before." .couchdbVersion }}
 {{- $args = append $args (printf "--couchdb-version=%v" $version) }}
 {{- $args = append $args (printf "--cluster-state=%s" .chart.Values.clusterState) }}
+{{- if .chart.Values.keepDrains }}
+{{- $args = append $args "--keep-drains" }}
+{{- end }}
+{{- if .chart.Values.reuseClaims }}
+{{- $args = append $args "--reuse-claims" }}
+{{- end }}
+{{- range .chart.Values.removeUnread }}
+{{- $args = append $args (printf "--remove-unread=%s" .) }}
+{{- end }}
 {{- $annotations := dict
   "helm.sh/hook" $events
   "helm.sh/hook-weight" "-1"
   "helm.sh/hook-delete-policy" "before-hook-creation"
 -}}
-{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations "listsClaims" true) }}
+{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations "lists" true) }}
 ---
 {{ include "couchdiscover.hook" (dict "chart" .chart "name" $name "account" $name "events" $events "args" $args) }}
 {{- end }}

@@ -59,8 +59,10 @@ template:
           {{- toYaml .args | nindent 10 }}
           - --statefulset={{ include "couchdiscover.statefulset" .chart }}
           - --timeout={{ $values.timeout }}
-        {{- with $values.env }}
         env:
+          - name: COUCHDISCOVER_RELEASE
+            value: {{ .chart.Release.Name | quote }}
+        {{- with $values.env }}
           {{- toYaml . | nindent 10 }}
         {{- end }}
         securityContext:

@@ -1,6 +1,6 @@
 {{/*
 A service account that can only read. Takes `chart` (this chart's context), `name`, and optionally `annotations` and
-`listsClaims`.
+`lists`: whether it may list claims and StatefulSets.
 */}}
 {{- define "couchdiscover.rbac" -}}
 {{- $values := .chart.Values }}
@@ -24,7 +24,10 @@ rules:
     resources: [services]
     resourceNames: [{{ $values.service | default $statefulset | quote }}]
     verbs: [get]
-  {{- if .listsClaims }}
+  {{- if .lists }}
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [list]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [list]

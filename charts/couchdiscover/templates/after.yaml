@@ -7,8 +7,5 @@ after a failed installation, the next try is an upgrade.
   (ternary "--rebalance" "--no-rebalance" (default false .Values.rebalance))
   (printf "--cluster-state=%s" .Values.clusterState)
 }}
-{{- if .Values.keepDrains }}
-{{- $args = append $args "--keep-drains" }}
-{{- end }}
 {{- $events := "post-install,post-upgrade,post-rollback" -}}
 {{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $name "events" $events "args" $args) }}

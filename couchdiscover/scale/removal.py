@@ -1,0 +1,181 @@
+"""May this pod go? The one rule of a scale-down, for ``scale`` and for the first hook. Pure.
+
+A pod goes only for one of the reasons in ``Reason``. Nothing else counts: a pod that has not
+answered is unknown, and never empty.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.engine.verdicts import Apply, Done, Verdict, Wait, unconfirmed
+from couchdiscover.kube.objects import Claim
+from couchdiscover.move.plan import has_moves
+from couchdiscover.move.steps import CordonNode, MoveStep
+from couchdiscover.output.listing import join_names
+
+
+class Reason(Enum):
+    """Why a pod may go."""
+
+    DRAINED = auto()
+    """This run has drained it, and has verified that."""
+    EMPTY = auto()
+    """It has answered in the last observation, has no data, and no shard map names it."""
+    NO_VOLUME = auto()
+    """It does not run, and the claim for its data has no volume."""
+    UNREAD = auto()
+    """``--remove-unread`` names it."""
+
+
+class Evidence(Struct, frozen=True):
+    """What a run knows besides the observation."""
+
+    drained: frozenset[str] = frozenset()
+    """The UUIDs of the volumes whose drain it has verified."""
+    claims: Sequence[Claim] | None = None
+    """The claims in the namespace, None if they were not read."""
+    unread: frozenset[str] = frozenset()
+    """The pods that were not asked because of ``--remove-unread``."""
+
+
+def may_go(observation: Observation, pod: str, evidence: Evidence) -> Reason | None:
+    """Returns why a pod may go once it is cordoned, None if it must stay."""
+    node = observation.node(pod)
+    if node is None:
+        if pod in connected_pods(observation, [pod]):
+            return None
+        if pod in evidence.unread:
+            return Reason.UNREAD
+        return Reason.NO_VOLUME if _has_no_volume(observation, pod, evidence.claims) else None
+    if _is_in_use(observation, node):
+        return None
+    if node.uuid in evidence.drained and node.name in observation.leaving:
+        return Reason.DRAINED
+    has_data = any(file.database not in node.blank for file in node.files)
+    return None if has_data else Reason.EMPTY
+
+
+def plan_removal(
+    observation: Observation, reasons: Mapping[str, Reason | None]
+) -> Verdict[MoveStep] | None:
+    """Returns Done if all pods in ``reasons`` may go now, and None if a drain must come first.
+
+    The pods that stay must answer, too: their shard maps could name the pods that go.
+    """
+    silent = {
+        pod: node.message for pod, node in observation.unavailable.items() if not reasons.get(pod)
+    }
+    if silent:
+        return with_advice(Wait(silent), reasons)
+    members = _members_among(observation, reasons)
+    absent = absent_members(observation, reasons)
+    if None in reasons.values() or absent.keys() & observation.named.keys():
+        # The drain cordons the other members, after it has checked that enough nodes remain.
+        return None if observation.policy.dry_run else _cordon(observation, absent)
+    # A database could just have been created on one of them, and a pod could just be starting.
+    doubts = [pod for pod, reason in reasons.items() if reason is not Reason.DRAINED]
+    return (
+        _cordon(observation, members)
+        or (unconfirmed(observation, doubts) if doubts else None)
+        or Done(f"It is safe to remove these pods: {join_names(reasons)}.")
+    )
+
+
+def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | None]) -> list[str]:
+    """Returns what the user must know about pods that go without a drain."""
+    warnings = []
+    if unread := [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]:
+        warnings.append(
+            f"These pods are removed unread: {join_names(unread)}. They could have documents that "
+            "no other pod has. Keep their claims."
+        )
+    absent = absent_members(observation, [pod for pod in reasons if reasons[pod]])
+    if named := [pod for name, pod in absent.items() if name in observation.named]:
+        warnings.append(
+            f"Databases lose their copies on these pods: {join_names(named)}. Run `couchdiscover "
+            "rebalance` afterwards to create new copies."
+        )
+    return warnings
+
+
+def with_advice(verdict: Verdict[MoveStep], pods: Collection[str]) -> Verdict[MoveStep]:
+    """Says why pods that are about to go must run first. Repeating the command does not help."""
+    if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= set(pods):
+        advice = "Start these pods: they could have data. Or give it up with --remove-unread POD."
+        return replace(verdict, advice=advice)
+    return verdict
+
+
+def connected_pods(observation: Observation, going: Collection[str]) -> set[str]:
+    """Returns the pods that certainly run, because a node that is not ``going`` is connected to
+    them."""
+    names = {name for node in observation.nodes if node.pod not in going for name in node.connected}
+    return {pod for name, pod in observation.pods.items() if name in names}
+
+
+def absent_members(observation: Observation, pods: Collection[str]) -> dict[str, str]:
+    """Returns those of these pods that are members and have not answered, by node name. A seed
+    list makes members even of pods that never start."""
+    members = _members_among(observation, pods)
+    return {name: pod for name, pod in members.items() if name not in observation.names}
+
+
+def outside_of_drain(observation: Observation, reasons: Mapping[str, Reason | None]) -> set[str]:
+    """Returns the pods that may go, and that a drain would wait for in vain: they do not answer,
+    or they are not members."""
+    members = _members_among(observation, reasons)
+    answering = {pod for name, pod in members.items() if name in observation.names}
+    return {pod for pod, reason in reasons.items() if reason and pod not in answering}
+
+
+def without_members(observation: Observation, names: Collection[str]) -> Observation:
+    """Returns the observation as if these members were removed. A drain then takes them out of the
+    shard maps, like any dead node whose ranges other nodes have."""
+    if not names:
+        return observation
+    nodes = tuple(replace(node, members=node.members - {*names}) for node in observation.nodes)
+    return replace(observation, nodes=nodes)
+
+
+def data_claim(observation: Observation, pod: str) -> str | None:
+    """Returns the name of the claim with a pod's data, None if the data is not certainly on a
+    volumeClaimTemplate."""
+    volumes = {observation.topology.volume(node.config.folder) for node in observation.nodes}
+    template = volumes.pop().claim_template if len(volumes) == 1 else ""
+    return f"{template}-{pod}" if template else None
+
+
+def _has_no_volume(observation: Observation, pod: str, claims: Sequence[Claim] | None) -> bool:
+    """A pod with an address has mounted its volumes, whatever has happened to their claims."""
+    expected, name = observation.topology.pod(pod), data_claim(observation, pod)
+    if expected is None or expected.addresses or name is None or claims is None:
+        return False
+    return all(claim.is_empty for claim in claims if claim.metadata.name == name)
+
+
+def _is_in_use(observation: Observation, node: Node) -> bool:
+    """Whether another node's shard maps name this node, or a move could be filling a copy there."""
+    others = [other for other in observation.nodes if other is not node]
+    is_named = any(node.name in other.maps.files_by_node for other in others)
+    return is_named or (has_moves(observation) and not node.is_standalone)
+
+
+def _members_among(observation: Observation, pods: Collection[str]) -> dict[str, str]:
+    """Returns those of these pods that another node lists as members, by node name."""
+    listed = {name for node in observation.nodes for name in node.members - {node.name}}
+    return {name: pod for name, pod in observation.pods.items() if pod in pods and name in listed}
+
+
+def _cordon(observation: Observation, pods: Mapping[str, str]) -> Verdict[MoveStep] | None:
+    """Keeps new databases off these members, which need not run. ``pods`` is by node name."""
+    editor = min(observation.nodes, key=lambda node: node.name)
+    if names := sorted(name for name in pods if not editor.knows_as_leaving(name)):
+        return Apply([CordonNode(pods[name], name) for name in names])
+    if unsettled := [pod for name, pod in pods.items() if name not in observation.leaving]:
+        return Wait(dict.fromkeys(unsettled, "to have the same drain status on all nodes"))
+    return None

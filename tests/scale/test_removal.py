@@ -1,0 +1,277 @@
+"""May this pod go? A wrong yes loses its documents, and a wrong no leaves a release stuck."""
+
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.sandbox.http import Request, Response, Wire
+from tests.support.nodes import Make, ask, assert_ready, intercept, put, start_pod, stop_pods
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import (
+    add_data,
+    add_late_writes,
+    add_pending_pods,
+    assert_data_on,
+    put_claim,
+    with_data,
+)
+
+BEFORE, AFTER = ("scale", "--phase=before", "--replicas=3"), ("scale", "--phase=after")
+UNREAD = "--remove-unread=couchdb-3"
+
+# --- what couchdb-3 can be ---
+
+
+def empty(sandbox: Sandbox) -> None:
+    sandbox.scale(4)
+    put_claim(sandbox, "couchdb-3")
+
+
+def empty_member(sandbox: Sandbox) -> None:
+    empty(sandbox)
+    form_cluster(sandbox)
+
+
+def with_own_database(sandbox: Sandbox) -> None:
+    empty(sandbox)
+    put(sandbox, "couchdb-3", "/own")
+    put(sandbox, "couchdb-3", "/own/only-here", {})
+
+
+def stopped(sandbox: Sandbox) -> None:
+    empty(sandbox)
+    stop_pods(sandbox, "couchdb-3")
+
+
+def stopped_member(sandbox: Sandbox) -> None:
+    empty_member(sandbox)
+    stop_pods(sandbox, "couchdb-3")
+
+
+def without_claim(sandbox: Sandbox) -> None:
+    add_pending_pods(sandbox, 4)
+
+
+def seed_without_claim(sandbox: Sandbox) -> None:
+    without_claim(sandbox)
+    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}", {})
+
+
+def with_pending_claim(sandbox: Sandbox) -> None:
+    without_claim(sandbox)
+    put_claim(sandbox, "couchdb-3", "Pending")
+
+
+def waiting_for_a_snapshot(sandbox: Sandbox) -> None:
+    without_claim(sandbox)
+    put_claim(sandbox, "couchdb-3", "Pending", dataSource={"name": "snapshot"})
+
+
+def waiting_for_a_volume(sandbox: Sandbox) -> None:
+    without_claim(sandbox)
+    put_claim(sandbox, "couchdb-3", "Pending", volumeName="old")
+
+
+def silent_with_address(sandbox: Sandbox) -> None:
+    sandbox.scale(4, running=False)
+
+
+def claims_forbidden(sandbox: Sandbox) -> None:
+    without_claim(sandbox)
+    sandbox.api.forbid("list", "persistentvolumeclaims")
+
+
+def data_not_on_the_claim(sandbox: Sandbox) -> None:
+    without_claim(sandbox)
+    sandbox.edit_statefulset("spec", volumeClaimTemplates=[{"metadata": {"name": "logs"}}])
+
+
+Prepare = Callable[[Sandbox], None]
+
+
+@pytest.mark.parametrize(
+    ("prepare", "steps", "names_claim"),
+    [
+        (empty, [], True),
+        (empty_member, ["cordon_node couchdb-3"], True),
+        (without_claim, [], False),
+        (with_pending_claim, [], False),
+        (seed_without_claim, ["cordon_node couchdb-3"], False),
+    ],
+)
+def test_pods_that_need_no_drain(
+    make_sandbox: Make, prepare: Prepare, steps: list[str], names_claim: bool
+) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    prepare(sandbox)
+    ended = run(sandbox, *BEFORE)
+    assert (ended.code, ended.steps) == (0, steps)
+    assert ("delete these unused claims: data-couchdb-3" in ended.last_line) == names_claim
+    sandbox.scale(3)
+    assert run(sandbox, *AFTER).code == 0
+    assert_ready(sandbox)
+
+
+@pytest.mark.parametrize(
+    ("prepare", "code"),
+    [
+        (with_own_database, 6),
+        (stopped, 4),
+        (stopped_member, 4),
+        (waiting_for_a_snapshot, 4),
+        (waiting_for_a_volume, 4),
+        (silent_with_address, 4),
+        (claims_forbidden, 4),
+        (data_not_on_the_claim, 4),
+    ],
+)
+def test_pods_that_go_only_with_the_option(make_sandbox: Make, prepare: Prepare, code: int) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    prepare(sandbox)
+    refused = run(sandbox, "scale", "--replicas=3", "--timeout=3s")
+    assert (refused.code, refused.changed, sandbox.replicas) == (code, set(), 4)
+    assert "couchdb-3" in refused.last_line
+    assert ("--remove-unread" in refused.last_line) == (code == 4)
+
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
+    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    assert "removed unread: couchdb-3" in str(ended.json["warnings"])
+    assert_ready(sandbox)
+
+
+def test_pods_of_a_cluster_that_was_never_formed(make_sandbox: Make) -> None:
+    ended = run(make_sandbox(5), *BEFORE)
+    assert (ended.code, ended.changed) == (0, set())
+
+
+def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox: Make) -> None:
+    sandbox, resets, has_lease = with_data(make_sandbox, 3), [Wire(reset=True)], [False]
+    with_own_database(sandbox)
+
+    def answer(pod: str, request: Request) -> Wire | None:
+        has_lease[0] |= request.path.endswith("/couchdiscover/moving")
+        return resets.pop() if pod == "couchdb-3" and has_lease[0] and resets else None
+
+    intercept(sandbox, answer)
+    assert (run(sandbox, *BEFORE).code, resets) == (6, [])
+
+
+def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    empty(sandbox)
+    stop_pods(sandbox, "couchdb-1")
+    ended = run(sandbox, *BEFORE, "--timeout=3s", UNREAD, "--remove-unread=couchdb-1")
+    assert (ended.code, "couchdb-1" in ended.last_line) == (4, True)
+
+
+def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_data(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    stop_pods(sandbox, "couchdb-1", "couchdb-2")
+    sandbox.lose_volume("couchdb-0")
+    ended = run(sandbox, "scale", "--phase=before", "--replicas=1", "--timeout=3s")
+    assert (ended.code, "they could have data" in ended.last_line) == (4, True)
+
+
+def test_pods_that_a_fixed_size_hides(make_sandbox: Make) -> None:
+    assert run(with_data(make_sandbox, 4), *BEFORE, "--size=3").code == 2
+
+
+# --- with a drain ---
+
+
+@pytest.mark.proof
+def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox: Make) -> None:
+    """`helm upgrade --reuse-values` keeps the value for later scale-downs."""
+    sandbox = with_data(make_sandbox, 4)
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
+    assert (ended.code, "copy_shards" in ended.step_kinds) == (0, True)
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.proof
+def test_a_member_with_data_is_gone_for_good(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    stop_pods(sandbox, "couchdb-3")
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
+    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    assert "lose their copies on these pods: couchdb-3" in str(ended.json["warnings"])
+    assert run(sandbox, "rebalance").code == 0
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.proof
+def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    put(sandbox, "couchdb-0", "/single?n=1&q=4")
+    stop_pods(sandbox, "couchdb-3")
+    ended = run(sandbox, *BEFORE, UNREAD, "--timeout=20s")
+    assert (ended.code, "single" in ended.last_line) == (3, True)
+    ask(sandbox, "couchdb-0", "/single", "DELETE")
+    assert run(sandbox, *BEFORE, UNREAD).code == 0
+
+
+@pytest.mark.proof
+def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    add_pending_pods(sandbox, 5)
+    assert "unused claims: data-couchdb-3." in run(sandbox, *BEFORE).last_line
+    sandbox.scale(3)
+    assert run(sandbox, *AFTER).code == 0
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("then", "code"), [("answers", 6), ("stops", 4)])
+def test_a_pod_starts_during_the_drain_and_gets_a_database(
+    make_sandbox: Make, then: str, code: int
+) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    add_pending_pods(sandbox, 5)
+
+    def start_and_write() -> None:
+        put_claim(sandbox, "couchdb-4")
+        start_pod(sandbox, "couchdb-4")
+        sandbox.ask("couchdb-4", "PUT", "/own")
+        if then == "stops":
+            stop_pods(sandbox, "couchdb-4")
+
+    call_after_requests(sandbox, "/_restart", start_and_write, 0)
+    ended = run(sandbox, *BEFORE, "--timeout=20s")
+    assert (ended.code, "restart_node" in ended.step_kinds) == (code, True)
+
+
+@pytest.mark.proof
+@pytest.mark.moves
+def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Make) -> None:
+    """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
+    database."""
+    sandbox = form_cluster(newest_or_real(4))
+    add_pending_pods(sandbox, 6)
+    name = sandbox.nodes["couchdb-4"].name
+    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
+    assert run(sandbox, "check").code == 3  # meanwhile, all nodes learn of it
+    add_data(sandbox)
+    assert name in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
+    assert "copy_shards" in run(sandbox, *BEFORE, "--dry-run").step_kinds
+    assert run(sandbox, *BEFORE).code == 0
+    sandbox.scale(3)
+    assert run(sandbox, *AFTER).code == 0
+    assert_data_on(sandbox, 3)
+
+
+# --- each file of a drained pod is verified ---
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("count", "split"), [(1, "failed"), (2100, "completed")])
+def test_late_writes_are_saved(make_sandbox: Make, count: int, split: str) -> None:
+    """The second run stands for one that was stopped before it had verified the old files."""
+    sandbox = with_data(make_sandbox, 4)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    path = add_late_writes(sandbox, "couchdb-3", count)
+    jobs = Response(200, {"jobs": [{"id": "1", "source": path, "job_state": split}]})
+    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)
+    assert run(sandbox, *BEFORE).code == 0
+    files = [sandbox.node(pod).volume.shards[path] for pod in sandbox.pods]
+    assert all(file.docs.keys() == files[-1].docs.keys() for file in files)
