@@ -84,8 +84,7 @@ class Guard:
     def _check_removal(self, node: Node, staying: list[Node]) -> str:
         """A node may go if it gets nothing new, and the copies that stay have all it has."""
         for other in staying:
-            member = other.membership.docs[node.name] if node.name in other.members else None
-            if member is not None and not member.winner.body.get("decom"):
+            if node.name in other.members and not _is_cordoned(node, by=other):
                 return "it is not cordoned"
             for shards in other.volume.maps():
                 if any(node.name in names for names in shards.by_range.values()):
@@ -178,13 +177,17 @@ class Guard:
         ]
 
     def _check_refill(self, node: Node, path: str, part: str, request: Request) -> str:
-        """A copy that clients use may get only local documents, and settings of other copies."""
+        """A copy that clients use may get only local documents, the late writes of a drained node,
+        and settings of other copies."""
         if part == "_bulk_docs":
-            documents = request.json()["docs"]
-            is_local = all(
-                d["_id"].startswith("_local/") and "_deleted" not in d for d in documents
+            drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
+            old_files = [other.volume.file(path) for other in drained]
+            late = {name for file in old_files if file for name in file.docs}
+            is_allowed = all(
+                d["_id"] in late or (d["_id"].startswith("_local/") and "_deleted" not in d)
+                for d in request.json()["docs"]
             )
-            return "" if is_local else "a shard map contains the file"
+            return "" if is_allowed else "a shard map contains the file"
         files = [other.volume.file(path) for other in self._nodes.values() if other is not node]
         known = [file.settings.get(part) for file in files if file]
         return "" if request.json() in [*known, ADMINS_ONLY] else "no other copy has this value"
@@ -237,6 +240,11 @@ class Guard:
             if file and any(not doc_id.startswith("_design/") for doc_id in file.live)
         }
         return bool(filled) and node.name not in filled
+
+
+def _is_cordoned(node: Node, by: Node) -> bool:
+    """Whether one node keeps new databases off another one."""
+    return node.name in by.members and bool(by.membership.docs[node.name].winner.body.get("decom"))
 
 
 def node_has(node: Node) -> Callable[[str], bool]:

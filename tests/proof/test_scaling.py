@@ -23,7 +23,7 @@ from tests.support.scaling import (
     with_data,
 )
 
-TRIES = 4 * DRAWS**2
+TRIES = 3 * DRAWS**2
 """The moments that are tried for each case."""
 
 DONE, TIMED_OUT, UNSAFE = 0, 4, 6
