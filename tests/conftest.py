@@ -10,7 +10,6 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from couchdiscover.sandbox.http import Loop
-from couchdiscover.sandbox.release import MOVES_NEED
 from tests.support.api import Api
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
@@ -20,7 +19,6 @@ from tests.support.releases import (
     SIMULATED,
     RealRelease,
     real_releases,
-    skip_if_older,
 )
 from tests.support.runs import close
 from tests.support.sandbox import Sandbox
@@ -180,6 +178,4 @@ def _of_release(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
 
 def _find_home(request: pytest.FixtureRequest) -> Path:
     release: RealRelease = request.param
-    if request.node.get_closest_marker("moves"):
-        skip_if_older(release.version, MOVES_NEED)
     return release.find_home(request.config)

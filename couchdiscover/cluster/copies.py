@@ -202,7 +202,7 @@ def knows_later_state(peer: Reading, info: FileInfo) -> bool:
     """
     if peer.info is None:
         return False
-    known = peer.checkpoints.get(_checkpoint_prefix(peer.info) + _term_hash(info.uuid))
+    known = peer.checkpoints.get(checkpoint_name(peer.info, info))
     differs = (info.documents, info.deleted) != (peer.info.documents, peer.info.deleted)
     has_fewer_purges = info.purge_seq < peer.info.purge_seq and differs
     return has_fewer_purges or (known is not None and known.reached > info.update_seq)
@@ -216,6 +216,11 @@ def spread_sample(items: Iterable[Item], total: int, size: int | None) -> Iterab
     if step % 2 == 0:
         step += 1  # most databases have an even number of ranges, and each range should be read
     return islice(items, 0, None, step)
+
+
+def checkpoint_name(source: FileInfo, target: FileInfo) -> str:
+    """Returns the id of the checkpoint of internal replication from one file to another."""
+    return _checkpoint_prefix(source) + _term_hash(target.uuid)
 
 
 def _checkpoint_prefix(source: FileInfo) -> str:

@@ -26,6 +26,10 @@ SYNC_DOCUMENTS = (CHANGES_CHECKPOINT, PURGES_CHECKPOINT)
 """The prefixes of the checkpoints of CouchDB's internal replication (CouchDB's source,
 src/mem3/src/mem3_rep.erl)."""
 
+LAST_SEQ = 2**53
+"""A sequence that no file reaches. Only the checkpoints from a copy to itself have it, which a move
+can write. They say nothing about other copies."""
+
 OWN_LOCAL_DOCUMENTS = (CHANGES_CHECKPOINT, "_local/purge-")
 """The prefixes of local documents that describe one file only: these checkpoints, and those of its
 indexes (src/couch/src/couch_db_split.erl)."""
@@ -340,6 +344,8 @@ def checkpoint_of(name: str, document: Document | None) -> Checkpoint | None:
     if not document or not name.startswith(SYNC_DOCUMENTS):
         return None
     seq = document.get("purge_seq" if name.startswith(PURGES_CHECKPOINT) else "seq")
+    if seq == LAST_SEQ:
+        return None
     if not isinstance(seq, int):
         return None
     reached = max((entry.target_seq for entry in _entries(document)), default=0)

@@ -492,6 +492,13 @@ class NodeReader:
         """Returns what all nodes are doing in the background."""
         return self._read("/_active_tasks", list[ActiveTask])
 
+    def is_replicator_stable(self) -> bool:
+        """Whether the node has chosen its replications since a node has last come or gone. Newer
+        releases than 3.3 do not tell, and need no such wait."""
+        path = "/_node/_local/_stats/couch_replicator/cluster_is_stable?flush=true"
+        gauge = self._read(path, object)
+        return not isinstance(gauge, dict) or gauge.get("value") != 0
+
     def uptime(self) -> float:
         """Returns the seconds since the node started."""
         return self._read("/_node/_local/_system", System).uptime

@@ -1,32 +1,40 @@
 """Everything in a move that depends on undocumented behaviour of CouchDB. Pure.
 
-This was tested with CouchDB 3.5.1 and 3.5.2. For a newer release, run the tests marked ``moves`` on
-its real nodes.
+This was tested with CouchDB 3.3.1, 3.5.1 and 3.5.2. For a newer release, run the tests marked
+``moves`` on its real nodes.
 """
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
 
+from couchdiscover.cluster.copies import checkpoint_name
+from couchdiscover.couch.answers import LAST_SEQ, PURGES_CHECKPOINT, Document
 from couchdiscover.couch.shards import (
     GHOST,
+    Copy,
+    FileInfo,
     NewCopies,
     NewCopy,
     ShardFile,
     ShardMap,
-    Transfer,
     overlap,
 )
 
-OLDEST_FOR_MOVES = (3, 5, 1)
-"""The oldest release whose copies can be moved. Older ones repeat a push to a node that does not
-exist until they are restarted (src/mem3/src/mem3_sync.erl, ``is_job_current``)."""
+REPLICATIONS_FOLLOW_MAPS = (3, 4)
+"""The first release that gives a replication to another node when the shard map of its replicator
+database changes. Older ones do it only a minute after a node has come or gone
+(src/couch_replicator/src/couch_replicator_clustering.erl)."""
 
 REDIRECTS = "mem3.redirects"
 """A section of the configuration. For a node name as its key, internal replication pushes to the
 node in the value instead (src/mem3/src/mem3_sync.erl, ``maybe_redirect``). So a shard map can name
-a placeholder, and CouchDB fills a file that no client uses."""
+a placeholder, and CouchDB fills a file that no client uses.
+
+``_sync_shards`` makes every copy push to the placeholders of its range. Before 3.5.1, a push that
+fails is repeated every 5 s until it succeeds or the node restarts (``is_job_current``). So each of
+these pushes gets a redirect. A push creates its file if the other node has none."""
 
 INDEX_SECONDS = 65.0
 """Seconds after which CouchDB has begun to index the last changes of a copy, also of one that no
@@ -36,8 +44,6 @@ QUORUM_RANGE = "ca58923f-ca58923f"
 """The hash (crc32) of ``_design/foo``. CouchDB counts the copies of its range to decide how many
 answers any read or write needs (src/mem3/src/mem3.erl, ``n``)."""
 
-QUORUM_PLACEHOLDER = f"quorum{GHOST}"
-
 
 class MapChange(Struct, frozen=True):
     """A shard map's new node names by range, and its notes on new copies."""
@@ -46,10 +52,32 @@ class MapChange(Struct, frozen=True):
     moving: NewCopies | None = None
 
 
-def fill_placeholder(transfer: Transfer) -> str:
+class Redirect(Struct, frozen=True):
+    """The ``node`` pushes to the node ``to`` instead of the ``placeholder``."""
+
+    node: str
+    placeholder: str
+    to: str
+
+
+def _placeholder(kind: str, names: Iterable[str]) -> str:
+    """A redirect counts for all files, so files share a placeholder only if they share nodes."""
+    return f"{kind}{zlib.crc32(' '.join(names).encode())}{GHOST}"
+
+
+def fill_placeholder(source: str, target: str) -> str:
     """Returns the name that a shard map has instead of the target's while a file is filled."""
-    pair = f"{transfer.source.node} {transfer.target.node}"
-    return f"fill{zlib.crc32(pair.encode())}{GHOST}"
+    return _placeholder("fill", [source, target])
+
+
+def _quorum_placeholder(owners: Iterable[str]) -> str:
+    return _placeholder("quorum", sorted(owners))
+
+
+def _needs_quorum_placeholder(range_: str, notes: NewCopies) -> bool:
+    """A fill needs none: its placeholder never answers, so the majorities stay as they are."""
+    has_new_copy = any(not note.target.endswith(GHOST) for note in notes.values())
+    return has_new_copy and range_ not in notes and overlap(range_, QUORUM_RANGE)
 
 
 def with_new_copies(shard_map: ShardMap, notes: Mapping[ShardFile, NewCopy]) -> MapChange:
@@ -64,7 +92,51 @@ def with_new_copies(shard_map: ShardMap, notes: Mapping[ShardFile, NewCopy]) -> 
         added = []
         if range_ in own:
             added = [own[range_].target]
-        elif overlap(range_, QUORUM_RANGE):
-            added = [QUORUM_PLACEHOLDER]
+        elif _needs_quorum_placeholder(range_, own):
+            added = [_quorum_placeholder(names)]
         by_range[range_] = [*dict.fromkeys([*names, *added])]
     return MapChange(by_range, own)
+
+
+def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Redirect]:
+    """Returns the redirect for each copy whose range has a placeholder.
+
+    The source of a fill pushes to its target, and the other copies push to the source. For the
+    quorum's placeholder, each copy pushes to the next one. A single copy pushes to itself.
+    """
+    notes, redirects = shard_map.moving or {}, dict[Copy, Redirect]()
+    for range_, names in shard_map.by_range.items():
+        owners, note = sorted(name for name in names if name in running), notes.get(range_)
+        if _needs_quorum_placeholder(range_, notes):
+            placeholder = _quorum_placeholder(names)
+            to = dict(zip(owners, owners[1:] + owners[:1], strict=True))
+        elif note and note.source in owners and note.target.endswith(GHOST):
+            placeholder = note.target
+            to = {name: note.source for name in owners if name != note.source}
+            for name in running:
+                if fill_placeholder(note.source, name) == placeholder:
+                    to[note.source] = name
+        else:
+            continue
+        for name, other in to.items():
+            redirects[Copy(name, shard_map.file(range_))] = Redirect(name, placeholder, other)
+    return redirects
+
+
+def checkpoints_to_itself(copy: Copy, info: FileInfo) -> dict[str, Document]:
+    """Returns, by id, the local documents with which a copy's push to itself ends at once.
+
+    Without the first, this push fails (src/mem3/src/mem3_rpc.erl, ``compare_rev_epochs``). Without
+    the second, it leaves a checkpoint that makes CouchDB remember all later purges.
+    """
+    return {
+        checkpoint_name(info, info): {"seq": LAST_SEQ, "history": {}},
+        f"{PURGES_CHECKPOINT}{info.uuid}-{info.uuid}": {
+            "type": "internal_replication",
+            "updated_on": 0,
+            "purge_seq": LAST_SEQ,
+            "source": copy.node,
+            "target": copy.node,
+            "range": [int(bound, 16) for bound in copy.file.range.split("-")],
+        },
+    }

@@ -12,9 +12,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.shards import Copy, ShardFile, ShardMap
+from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, is_replicator
 from couchdiscover.errors import Unsafe
 from couchdiscover.move.goals import CancelDrain, Goal, Rebalance
+from couchdiscover.move.internals import REPLICATIONS_FOLLOW_MAPS
 from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.steps import Move
 from couchdiscover.output.listing import counted
@@ -32,11 +33,13 @@ possible. Among thousands, the small ranges make up for the unevenness of the la
 
 
 class _Range(Struct, frozen=True):
-    """A shard range: its file, the bytes that each copy counts for, and the nodes with a copy."""
+    """A shard range: its file, the bytes that each copy counts for, and the nodes with a copy.
+    If it ``is_pinned``, no copy moves only for balance."""
 
     file: ShardFile
     size: int
     owners: Sequence[str]
+    is_pinned: bool
 
 
 class _Bounds(NamedTuple):
@@ -117,7 +120,16 @@ def needed_moves(
         tolerance=goal.tolerance if isinstance(goal, Rebalance) else None,
         blocked=blocked,
         cordoned=cordoned,
+        pinned=_pinned_databases(observation),
     )
+
+
+def _pinned_databases(observation: Observation) -> frozenset[str]:
+    """Returns the replicator databases if some node has an old release. It would keep running the
+    replications of a copy that has moved away, and would never learn that they were deleted."""
+    if all(node.release >= REPLICATIONS_FOLLOW_MAPS for node in observation.nodes):
+        return frozenset()
+    return frozenset(filter(is_replicator, observation.maps))
 
 
 @lru_cache(2)
@@ -149,6 +161,7 @@ def plan_moves(
     tolerance: float | None = None,
     blocked: Collection[Copy] = (),
     cordoned: Collection[str] = (),
+    pinned: Collection[str] = (),
 ) -> Sequence[Move]:
     """Returns the moves that empty the ``leaving`` nodes, give each range at least so many
     ``copies``, and give all other nodes the same amount of data within the ``tolerance``, if
@@ -156,12 +169,18 @@ def plan_moves(
 
     ``sizes`` are the bytes of each range, ``names`` the names of all nodes. A copy stays in its
     zone. ``blocked`` are copies that a node cannot get. ``cordoned`` nodes get no copies, and
-    keep theirs unless they are leaving. Raises Unsafe if there are too few nodes.
+    keep theirs unless they are leaving. Copies of ``pinned`` databases do not move only for
+    balance. Raises Unsafe if there are too few nodes.
     """
     loads = {name: 0 for name in sorted(names) if name not in leaving and name not in cordoned}
     untouched = frozenset(cordoned).difference(leaving)
     ranges = [
-        _Range(shard_map.file(name), sizes.get(shard_map.file(name), 0) + EMPTY_COPY, owners)
+        _Range(
+            shard_map.file(name),
+            sizes.get(shard_map.file(name), 0) + EMPTY_COPY,
+            owners,
+            is_pinned=shard_map.database in pinned,
+        )
         for shard_map in maps
         for name, owners in shard_map.by_range.items()
     ]
@@ -248,7 +267,7 @@ def _choices(
     choices: list[tuple[Move, ...]] = [()]
     owners = range_.owners
     missing: list[str | None] = [None] * (copies - len(owners))
-    staying = [name for name in owners if name in loads]
+    staying = [] if range_.is_pinned else [name for name in owners if name in loads]
     leaving = [name for name in owners if name not in loads and name not in untouched]
     for source in [*leaving, *missing, *staying]:
         longer = []

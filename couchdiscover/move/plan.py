@@ -18,9 +18,8 @@ from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
-from couchdiscover.errors import Incomplete, InvalidConfig
+from couchdiscover.errors import Incomplete
 from couchdiscover.move.goals import CancelDrain, Goal, Rebalance, chosen_pods
-from couchdiscover.move.internals import OLDEST_FOR_MOVES
 from couchdiscover.move.journal import Departure, Journal
 from couchdiscover.move.placement import immovable_databases
 from couchdiscover.move.steps import (
@@ -79,8 +78,6 @@ def find_leaving(observation: Observation, goal: Goal) -> Leaving:
     """
     pods = chosen_pods(observation.topology, goal)
     chosen = frozenset(node.name for node in observation.nodes if node.pod in pods)
-    if not isinstance(goal, CancelDrain) or has_moves(observation):
-        _refuse_old_releases(observation)
     _refuse_other_members(observation)
     editor = min(observation.nodes, key=lambda node: node.name)
     cordoned = frozenset(filter(editor.knows_as_leaving, observation.names))
@@ -92,23 +89,6 @@ def find_leaving(observation: Observation, goal: Goal) -> Leaving:
 def has_moves(observation: Observation) -> bool:
     """Whether a shard map stores a move that has begun."""
     return bool(observation.maps.where(lambda layout: layout.moving is not None))
-
-
-def too_old_for_moves(observation: Observation) -> set[str]:
-    """Returns the pods whose release cannot move data, each with its version."""
-    return {
-        f"{node.pod} ({node.version or 'hidden version'})"
-        for node in observation.nodes
-        if node.release < OLDEST_FOR_MOVES
-    }
-
-
-def _refuse_old_releases(observation: Observation) -> None:
-    if old := too_old_for_moves(observation):
-        raise InvalidConfig(
-            "Cannot move data: all nodes must report CouchDB 3.5.1 or newer. These do not: "
-            f"{join_names(old)}. Upgrade them, or stop hiding the version."
-        )
 
 
 def _refuse_other_members(observation: Observation) -> None:

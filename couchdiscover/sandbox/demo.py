@@ -47,8 +47,7 @@ class Call:
 class Scenario:
     """``prepare`` sets up and explains the situation. Then the ``calls`` are made.
 
-    ``verify`` prints the result, and returns whether it is correct. ``needs`` is the oldest version
-    of CouchDB with which the scenario works.
+    ``verify`` prints the result, and returns whether it is correct.
     """
 
     prepare: Callable[["Demo"], None]
@@ -56,7 +55,6 @@ class Scenario:
     verify: Callable[["Demo"], bool] | None = None
     running: bool = True
     environment: Mapping[str, str] = field(default_factory=dict)
-    needs: str = "3.3.0"
 
 
 @dataclass(slots=True)
@@ -279,7 +277,6 @@ SCENARIOS = {
         _rebalance,
         (Call("rebalance"), Call(f"drain --replicas={SMALL}")),
         _verify_rebalance,
-        needs=release.MOVES_NEED,
     ),
     "lost-volume": Scenario(_lost_volume, verify=_verify_one_cluster),
     "restarted": Scenario(_restarted, verify=_verify_one_cluster),
@@ -308,7 +305,7 @@ def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: fl
     if name == "finished-twice" and nodes < 2:
         raise SandboxError("This scenario needs at least two nodes.")
     scenario = SCENARIOS[name]
-    home = None if simulated else _find_release(scenario, nodes, echo)
+    home = None if simulated else _find_release(nodes, echo)
     with _open(scenario, nodes, home, echo, pace) as demo:
         for pod in demo.sandbox.pods:
             host, port = demo.sandbox.address(pod)
@@ -325,20 +322,12 @@ def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: fl
     return 0 if correct else 1
 
 
-def _find_release(scenario: Scenario, nodes: int, echo: Echo) -> Path | None:
-    """Returns the folder of a CouchDB release for the scenario. If there is none, it says why in
-    one line and returns None. Raises NoReleaseError if COUCHDB_HOME is wrong."""
+def _find_release(nodes: int, echo: Echo) -> Path | None:
+    """Returns the folder of a CouchDB release. If there is none, it says why in one line and
+    returns None. Raises NoReleaseError if COUCHDB_HOME is wrong."""
     home = next(iter(release.chosen_homes()), None)
     if home is not None:
         program(home)
-    version = release.COUCHDB.version if home is None else release.version_of(home)
-    if release.is_older(version, scenario.needs):
-        echo(
-            f"Using simulated nodes: this scenario needs CouchDB {scenario.needs} or newer, not "
-            f"{version}. For real nodes, set COUCHDB_HOME to a newer release."
-        )
-        return None
-    if home is not None:
         return home
     if nodes > MOST_REAL_NODES:
         echo(f"Using simulated nodes: more than {MOST_REAL_NODES} real ones need too much memory.")

@@ -81,9 +81,6 @@ COUCHDB = PackageSet(
     ),
 )
 
-MOVES_NEED = "3.5.1"
-"""The oldest release with which ``rebalance`` and ``drain`` work."""
-
 
 def chosen_homes() -> list[Path]:
     """Returns the folders in COUCHDB_HOME, which are separated by ``:``."""

@@ -33,7 +33,6 @@ from couchdiscover.scale.plan import (
     is_rollback,
     lacks_copies,
     refuse_orphans,
-    refuse_rebalance,
 )
 from couchdiscover.scale.planners import Grow, Join, Rollback, Shrink
 from couchdiscover.scale.preview import summarize
@@ -214,10 +213,7 @@ class Scaler:
             session.warn([f"Cancelled the drain of {pods}. Drain again before you remove pods."])
         is_scale_down = self._removed_ordinals(observation) and not cordoned
         if rebalance and (lacks_copies(observation) or not is_scale_down):
-            if refused := refuse_rebalance(observation):
-                session.warn([str(refused.error)])
-            else:
-                self._move(Rebalance(self._settings.tolerance))
+            self._move(Rebalance(self._settings.tolerance))
         if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 

@@ -23,11 +23,11 @@ from couchdiscover.engine.verdicts import (
     refusal,
     unconfirmed,
 )
-from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
+from couchdiscover.errors import Incomplete, Unsafe
 from couchdiscover.kube.objects import Claim
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.kube.topology import Topology
-from couchdiscover.move.plan import has_moves, too_old_for_moves
+from couchdiscover.move.plan import has_moves
 from couchdiscover.move.steps import CordonNode, MoveStep
 from couchdiscover.output.listing import join_names
 from couchdiscover.scale.steps import Change
@@ -92,18 +92,6 @@ def wait_for_a_node(observation: Observation) -> Wait | None:
     if observation.nodes or not observation.unavailable:
         return None
     return Wait({pod: node.message for pod, node in observation.unavailable.items()})
-
-
-def refuse_rebalance(observation: Observation) -> Refuse | None:
-    """Refuses to begin what would end with an error, because the nodes cannot move data."""
-    if not (old := too_old_for_moves(observation)):
-        return None
-    return Refuse(
-        InvalidConfig(
-            f"Cannot rebalance: nodes need CouchDB 3.5.1 or newer. Upgrade {join_names(old)}, "
-            "or use --no-rebalance (`rebalance: false` in the chart)."
-        )
-    )
 
 
 def has_safe_probe(statefulset: StatefulSet) -> bool:

@@ -36,7 +36,6 @@ from couchdiscover.scale.plan import (
     judge_rollback,
     plan_without_drain,
     refuse_danger,
-    refuse_rebalance,
     silent_members,
     wait_for_a_node,
     wait_for_departures,
@@ -82,7 +81,6 @@ class Grow(_Resize):
         return (
             self._end_if_scaled(observation)
             or refuse_danger(observation, find_problems(observation, Role.RUN))
-            or (refuse_rebalance(observation) if settings.rebalance else None)
             or wait_for_departures(observation)
             or wait_for_a_node(observation)
             or self._judge_claims(observation)

@@ -8,7 +8,7 @@ import pytest
 
 from couchdiscover.sandbox.conda import has_builds
 from couchdiscover.sandbox.demo import SCENARIOS
-from couchdiscover.sandbox.release import COUCHDB, MOVES_NEED, version_of
+from couchdiscover.sandbox.release import COUCHDB, version_of
 from tests.support.processes import Result
 from tests.support.runs import fork_server
 from tests.support.waiting import wait_until
@@ -83,8 +83,8 @@ def test_a_scenario(scenario: str) -> None:
 @pytest.mark.parametrize(
     "scenario",
     [
-        pytest.param(name, marks=[pytest.mark.moves] if scenario.needs == MOVES_NEED else [])
-        for name, scenario in SCENARIOS.items()
+        pytest.param(name, marks=[pytest.mark.moves] if name == "rebalance" else [])
+        for name in SCENARIOS
     ],
 )
 def test_a_scenario_on_real_nodes(scenario: str, real_home: Path) -> None:
@@ -120,18 +120,12 @@ def test_a_download_that_cannot_run(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert start.startswith("Starting 3 simulated CouchDB nodes")
 
 
-@pytest.mark.parametrize(
-    ("words", "reason"),
-    [(["--scenario=rebalance"], "needs CouchDB 3.5.1"), (["--nodes=11"], "memory")],
-)
-def test_what_the_downloaded_release_cannot_show(
-    tmp_path: Path, words: list[str], reason: str
-) -> None:
-    running = fork_server().fork(["demo", *words], {"XDG_CACHE_HOME": str(tmp_path)})
+def test_too_many_nodes_are_simulated(tmp_path: Path) -> None:
+    running = fork_server().fork(["demo", "--nodes=11"], {"XDG_CACHE_HOME": str(tmp_path)})
     wait_until(lambda: "Starting" in running.read("out") or running.poll() is not None)
     running.send_signal(signal.SIGTERM)
     first, second, *_ = running.wait().out.splitlines()
-    assert reason in first
+    assert "memory" in first
     assert "simulated CouchDB nodes" in second
     assert not [*tmp_path.iterdir()], "nothing was downloaded"
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from couchdiscover.sandbox.release import MOVES_NEED
 from tests.support.kubectl import (
     IMAGES,
     Namespace,
@@ -19,7 +18,6 @@ from tests.support.kubectl import (
     patch,
     statefulset_patch,
 )
-from tests.support.releases import skip_if_older
 
 NAMED = {"apiVersion": "any", "metadata": {"name": "any"}}
 """Fields that kustomize demands of a patch. Its target matters instead."""
@@ -69,7 +67,6 @@ def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
 def test_data_is_moved_when_the_statefulset_is_resized(namespace: Namespace) -> None:
     namespace.create_credentials()
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
-    skip_if_older(namespace.ask("couchdb-0", "/")["version"], MOVES_NEED)
     assert namespace.ask("couchdb-0", "/orders?q=4", "PUT")["ok"]
     assert namespace.run_job(statefulset_patch("Parallel", 5)).succeeded
 

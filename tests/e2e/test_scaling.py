@@ -1,10 +1,8 @@
 """Scaling with data, while a client writes: with Helm, and with ``couchdiscover scale``."""
 
-from couchdiscover.sandbox.release import MOVES_NEED
 from tests.support.clients import writing_client
 from tests.support.helm import Release
 from tests.support.kubectl import Namespace, statefulset_patch
-from tests.support.releases import skip_if_older
 
 FIRST = "db-couchdb-0"
 
@@ -22,7 +20,6 @@ def install(namespace: Namespace, release: Release) -> None:
     """Installs three nodes. Skips the test if they cannot move data."""
     installed = release.install("--set=couchdiscover.rebalance=false")
     assert installed.returncode == 0, installed.stdout
-    skip_if_older(namespace.ask(FIRST, "/")["version"], MOVES_NEED)
 
 
 def replicas(namespace: Namespace) -> int:
@@ -42,7 +39,6 @@ def test_up_down_and_up_from_outside(namespace: Namespace) -> None:
     """The pods return with their old volumes."""
     namespace.create_credentials()
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
-    skip_if_older(namespace.ask("couchdb-0", "/")["version"], MOVES_NEED)
     namespace.wait_for_rollout()
     with writing_client(namespace, "couchdb-0", "couchdb-http"):
         for size in (5, 3, 5):

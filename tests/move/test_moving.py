@@ -552,12 +552,6 @@ def test_what_is_refused_writes_nothing(make_sandbox: Make, name: str) -> None:
     assert ended.changed == set()
 
 
-def test_an_older_release_is_refused(make_sandbox: Make) -> None:
-    ended = run(grown(make_sandbox, version="3.4.3"), "rebalance")
-    assert (ended.code, ended.changed) == (2, set())
-    assert "3.4.3" in ended.last_line
-
-
 def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox: Make) -> None:
     """The deadline cuts the second observation short. The first one must not confirm itself."""
     sandbox = grown(make_sandbox)

@@ -203,13 +203,6 @@ def test_bad_input_changes_nothing(make_sandbox: Make, words: str, code: int, me
     assert message in ended.last_line
 
 
-def test_no_pod_is_added_if_the_rebalance_is_impossible(make_sandbox: Make) -> None:
-    sandbox = form_cluster(make_sandbox(3, version="3.4.3"))
-    ended = run(sandbox, "scale", "--replicas=4")
-    assert (ended.code, sandbox.replicas) == (2, 3)
-    assert "--no-rebalance" in ended.last_line
-
-
 # --- the moment at which the replicas are lowered ---
 
 

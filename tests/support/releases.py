@@ -11,7 +11,6 @@ from couchdiscover.sandbox.release import (
     COUCHDB,
     chosen_homes,
     download_couchdb,
-    is_older,
     version_of,
 )
 
@@ -45,12 +44,6 @@ def real_releases() -> list[RealRelease]:
     """Returns the releases in COUCHDB_HOME, or else that of conda-forge. Downloads nothing."""
     chosen = [RealRelease(version_of(home), home) for home in chosen_homes()]
     return chosen or [RealRelease(COUCHDB.version)]
-
-
-def skip_if_older(version: str, needed: str) -> None:
-    """Skips the test if a version of CouchDB is older than the needed one."""
-    if is_older(version, needed):
-        pytest.skip(f"needs CouchDB {needed} or newer, not {version}")
 
 
 @functools.cache

@@ -1,8 +1,9 @@
 """Sends the steps of ``rebalance`` and ``drain``.
 
-``copies.py`` creates new copies, with the help of ``fills.py``, ``pushes.py``, ``file_settings.py``
-and ``indexes.py``. ``finish.py`` gives up the old ones. ``maps.py`` edits shard maps, ``files.py``
-deletes files, ``room.py`` notices full volumes, and ``workplace.py`` has what all of them need.
+``copies.py`` creates new copies, with the help of ``fills.py``, ``pushes.py``, ``redirects.py``,
+``file_settings.py`` and ``indexes.py``. ``finish.py`` gives up the old ones. ``maps.py`` edits
+shard maps, ``files.py`` deletes files, ``room.py`` notices full volumes, and ``workplace.py`` has
+what all of them need.
 """
 
 import contextlib

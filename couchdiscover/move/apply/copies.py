@@ -11,7 +11,9 @@ from functools import partial
 from msgspec import Struct
 
 from couchdiscover.couch.answers import shard_map_of
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import NewCopy, Transfer, is_replicator
+from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import (
     SHORT_PUSH_SECONDS,
@@ -24,7 +26,7 @@ from couchdiscover.move.apply.finish import complete_named_copies
 from couchdiscover.move.apply.indexes import IndexWatch, have_indexes
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.workplace import Workplace
-from couchdiscover.move.internals import with_new_copies
+from couchdiscover.move.internals import REPLICATIONS_FOLLOW_MAPS, with_new_copies
 from couchdiscover.move.journal import Amount
 from couchdiscover.move.phases import next_round
 from couchdiscover.move.progress import DATABASES, group_by_database
@@ -129,6 +131,7 @@ def _name_batch(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> Se
         if batch.has_indexes:
             indexes.wait({copy.node for copy in targets}, batch.fill.ended_at)
             indexes.remove(targets)
+        _wait_for_replicators(work, batch.steps)
         steps = _without_deleted(work, batch.steps)
         transfers = _transfers_of(steps)
         states = fill_again(work, batch.fill, transfers)
@@ -151,6 +154,26 @@ def _name_batch(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> Se
         edit_maps(work, _databases_of(steps), partial(with_new_copies, notes=notes))
         complete_named_copies(work, transfers)
     return steps
+
+
+def _wait_for_replicators(work: Workplace, steps: Iterable[CopyShard]) -> None:
+    """Waits until nodes with an old release have chosen their replications after a scale-up.
+
+    They do it at different times. If a replicator database got a copy in between, two nodes could
+    leave a replication to each other. A drain need not wait: its restart makes all choose again.
+    """
+    if all(
+        step.move.removes_source or not is_replicator(step.move.file.database) for step in steps
+    ):
+        return
+    old = [node.name for node in work.observation.nodes if node.release < REPLICATIONS_FOLLOW_MAPS]
+
+    def poll() -> Pending | None:
+        is_stable = work.readers.ask_nodes(old, NodeReader.is_replicator_stable).complete()
+        unstable = [name for name in old if not is_stable[name]]
+        return work.pending(unstable, "to choose its replications", len(unstable))
+
+    work.wait(poll)
 
 
 def _without_deleted(work: Workplace, steps: Sequence[CopyShard]) -> list[CopyShard]:

@@ -8,6 +8,7 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy
 from couchdiscover.errors import Incomplete
 from couchdiscover.move.apply.maps import edit_maps_without_waiting
+from couchdiscover.move.apply.redirects import stop_fills
 from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.observe import find_unsaved
@@ -60,6 +61,8 @@ def give_up_copies(work: Workplace, full: VolumeFull) -> Iterator[DeleteFile]:
     begun = {copy for copy in work.journal.never_named if copy.node == full.node}
     deleted = set[Copy]()
     may_delete = "_global_changes" not in work.observation.maps
+    with contextlib.suppress(CouchFailure):  # old releases would fill the volume again and again
+        stop_fills(work, (fill for fill in work.pushed if fill.target.node == full.node))
     try:
         _clean_up(work, full.node, begun if may_delete else (), deleted)
         count = counted(len(deleted), "unfinished copy", "unfinished copies")

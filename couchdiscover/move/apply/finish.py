@@ -11,6 +11,7 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.file_settings import equalize_settings
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.pushes import push_to_named
+from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.observe import find_changed, find_unchanged_files
 from couchdiscover.move.phases import without_old_copies
@@ -62,6 +63,7 @@ def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, 
             sources, lambda reader: NodeWriter(reader).put_move_note()
         ).complete()
 
+    redirect_placeholders(work, databases)
     put_move_notes()  # if the edit is interrupted, an older note would allow deleting the old files
     edit_maps(work, databases, partial(without_old_copies, dead_names=work.observation.dead_names))
     work.journal.note_finished(databases, work.clock.now())

@@ -7,12 +7,13 @@ from itertools import cycle
 from couchdiscover.cluster.comparison import REVISIONS, Comparison
 from couchdiscover.cluster.copies import Seqs
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
-from couchdiscover.couch.shards import NewCopy, ShardFile, Transfer
+from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.maps import edit_maps
+from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.apply.workplace import Workplace
-from couchdiscover.move.internals import REDIRECTS, fill_placeholder, with_new_copies
+from couchdiscover.move.internals import fill_placeholder, with_new_copies
 from couchdiscover.move.journal import TransferState
 from couchdiscover.move.phases import without_old_copies
 
@@ -116,6 +117,7 @@ def _refuse_deleted(work: Workplace, transfers: Collection[Transfer]) -> None:
 def _sync(work: Workplace, transfers: Collection[Transfer], _seconds: float) -> None:
     """Starts internal replication. Any node can do this for all copies, so they share the work."""
     databases = {transfer.file.database for transfer in transfers}
+    redirect_placeholders(work, sorted(databases))
     node_for = dict(zip(databases, cycle(work.observation.names), strict=False))
     work.readers.ask(
         databases,
@@ -130,14 +132,11 @@ def _redirect(work: Workplace, transfers: Collection[Transfer], seconds: float) 
     For some ``seconds`` the map names a placeholder, and ``REDIRECTS`` tells the source to send its
     data to the target instead. A push that has begun continues by itself.
     """
-    notes, redirected = dict[ShardFile, NewCopy](), set[str]()
-    for transfer in transfers:
-        placeholder = fill_placeholder(transfer)
-        if placeholder not in redirected:
-            redirected.add(placeholder)
-            source = work.writer(transfer.source.node)
-            source.set_config(REDIRECTS, placeholder, transfer.target.node, persist=False)
-        notes[transfer.file] = NewCopy(transfer.source.node, placeholder)
+    notes = {
+        source.file: NewCopy(source.node, fill_placeholder(source.node, target.node))
+        for source, target in transfers
+    }
+    work.pushed.update(transfers)
     databases = work.with_placeholders = sorted({file.database for file in notes})
     try:
         edit_maps(work, databases, partial(with_new_copies, notes=notes))

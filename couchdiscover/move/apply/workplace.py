@@ -4,7 +4,7 @@ import contextlib
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation
@@ -40,6 +40,8 @@ class Workplace(Struct):
     """Is called every few seconds."""
     with_placeholders: Sequence[str] = ()
     """The databases whose shard maps could name a placeholder for a fill now."""
+    pushed: set[Transfer] = field(default_factory=set)
+    """The fills for which these steps have started CouchDB's push."""
     is_full: bool = False
     """Whether a volume was found to be full. Then no shard map can be edited."""
     _progress: Progress | None = None

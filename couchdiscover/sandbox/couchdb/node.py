@@ -321,6 +321,8 @@ class Node(Member):
             case ["_system"]:
                 uptime = max(0, math.floor(self.network.now() - self.started_at))
                 return Response(200, {"uptime": uptime})
+            case ["_stats", "couch_replicator", "cluster_is_stable"]:  # no replications run here
+                return Response(200, {"value": 1})
             case ["_restart"]:
                 self.stop()
                 self.network.later(RESTARTING, self.start)
