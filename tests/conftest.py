@@ -66,7 +66,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests in ``PROOFS`` as proofs."""
+    """Marks the tests in ``PROOFS`` as proofs. The longest test of CI starts first."""
+    items.sort(key=lambda item: item.get_closest_marker("in_ci") is None)
     for item in items:
         if item.path.relative_to(Path(__file__).parent).parts[0] in PROOFS:
             item.add_marker(pytest.mark.proof)

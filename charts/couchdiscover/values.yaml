@@ -18,7 +18,7 @@ otherSecrets: []
 configMaps: []
 
 # Whether to even out the data after each upgrade, and so to give new nodes their share. It also adds copies to
-# databases that have fewer than `[cluster] n`. It needs CouchDB 3.5.1 or newer.
+# databases that have fewer than `[cluster] n`.
 rebalance: false
 # Whether a drained pod that an upgrade keeps stays drained. Set it to false if the parent chart has the hook that drains:
 # then keeping the old size takes back a scale-down that has failed halfway.
