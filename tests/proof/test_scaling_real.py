@@ -26,7 +26,7 @@ BULK = 400
 """So many documents that CouchDB pushes them. couchdiscover copies only tiny files itself."""
 RETRY_SECONDS = 5
 """Seconds after which CouchDB repeats a failed push."""
-FAILED_PUSH = re.compile(r"mem3_sync shards/\S+ \S+@255\.255\.255\.255 .{0,200}")
+FAILED_PUSH = re.compile(r"mem3_sync shards/\S+ \S+@255\.255\.255\.255 (?!\{pending_changes).*")
 
 
 def create(sandbox: Sandbox, database: str, query: str) -> None:
@@ -48,11 +48,15 @@ def start_replications(sandbox: Sandbox) -> None:
 
 
 def assert_replications_run(sandbox: Sandbox) -> None:
+    def revision(path: str) -> str | None:
+        return send_request(sandbox, FIRST, path).headers.get("ETag")
+
     for job in JOBS:
-        put(sandbox, FIRST, f"/inbox/{job}", {})
-    wait_until(
-        lambda: all(send_request(sandbox, FIRST, f"/outbox/{job}").ok for job in JOBS), seconds=180
-    )
+        document = send_request(sandbox, FIRST, f"/inbox/{job}")
+        put(sandbox, FIRST, f"/inbox/{job}", document.json() if document.ok else {})
+    wanted = {f"/outbox/{job}": revision(f"/inbox/{job}") for job in JOBS}
+    assert all(wanted.values())
+    wait_until(lambda: all(revision(path) == wanted[path] for path in wanted), seconds=180)
 
 
 @contextmanager
@@ -113,15 +117,15 @@ def files(sandbox: Sandbox) -> set[tuple[str, str]]:
     }
 
 
-def scale(sandbox: Sandbox, replicas: int) -> None:
-    ended = start(sandbox, "scale", f"--replicas={replicas}").wait(900)
+def run_to_end(sandbox: Sandbox, *words: str) -> None:
+    ended = start(sandbox, *words).wait(900)
     assert ended.code == 0, ended.err[-5000:]
 
 
-def scale_and_kill(sandbox: Sandbox, replicas: int) -> None:
-    """Kills the command while a shard map names the placeholder of a fill."""
-    process = start(sandbox, "scale", f"--replicas={replicas}")
-    wait_until(lambda: any(name.startswith("fill") for name, _ in copies(sandbox)), seconds=300)
+def run_and_kill(sandbox: Sandbox, *words: str, placeholder: str) -> None:
+    """Kills the command while a shard map of ``orders`` names this kind of placeholder."""
+    process = start(sandbox, *words)
+    wait_until(lambda: f"'{placeholder}" in str(ask(sandbox, FIRST, "/orders/_shards")))
     process.kill()
     process.wait()
 
@@ -133,36 +137,35 @@ def test_up_and_down_with_a_kill(real_sandbox: Make) -> None:
     start_replications(sandbox)
     named = copies(sandbox)
     with writing_client(sandbox, "orders"):
-        scale_and_kill(sandbox, 4)
-        scale(sandbox, 4)
+        run_and_kill(sandbox, "scale", "--replicas=4", placeholder="fill")
+        run_to_end(sandbox, "scale", "--replicas=4")
         assert {name for name, _ in copies(sandbox)} == {n.name for n in sandbox.nodes.values()}
         assert_no_push_is_repeated(sandbox)
         named |= copies(sandbox)
         put(sandbox, FIRST, "/orders/_design/by", VIEW)  # only now: an index costs a minute
-        scale(sandbox, 3)
+        run_to_end(sandbox, "scale", "--replicas=3")
     assert_no_push_is_repeated(sandbox)
     assert copies(sandbox) <= files(sandbox) <= named | copies(sandbox)  # old files stay
     assert ask(sandbox, FIRST, "/orders/_design/by/_view/all?limit=0")["total_rows"] > BULK
     assert_replications_run(sandbox)
-    assert run(sandbox, "check").problems == {}
+    assert run(sandbox, "check").code == 0
 
 
 def test_one_node_becomes_three(real_sandbox: Make) -> None:
-    """Each range gets more copies. Then a database with single copies moves in part."""
+    """Each range gets more copies. The new nodes choose their replications before the old one."""
     sandbox = form_cluster(real_sandbox(1))
     create(sandbox, "orders", "q=2")
     start_replications(sandbox)
+    time.sleep(65)  # in its first minute, a node chooses sooner
     with writing_client(sandbox, "orders"):
-        scale(sandbox, 3)
-    assert {len(names) for names in ask(sandbox, FIRST, "/orders/_shards")["shards"].values()} == {
-        3
-    }
+        run_to_end(sandbox, "scale", "--replicas=3")
+    assert len(copies(sandbox)) == 3 * len({path for _, path in copies(sandbox)})
     assert files(sandbox) == copies(sandbox)
     assert_replications_run(sandbox)
     assert failed_pushes(sandbox) == []
 
 
-def test_a_drain_of_single_copies_and_of_replications(real_sandbox: Make) -> None:
+def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox: Make) -> None:
     """The range with the quorum's placeholder has one copy, which can push to no other node."""
     sandbox = form_cluster(real_sandbox(4))
     create(sandbox, "orders", "q=4&n=1")
@@ -171,16 +174,19 @@ def test_a_drain_of_single_copies_and_of_replications(real_sandbox: Make) -> Non
         ask(sandbox, FIRST, "/orders/_purge", "POST", {f"d{number}": [revision]})
     start_replications(sandbox)
     named = copies(sandbox)
-    shards = ask(sandbox, FIRST, "/orders/_shards")["shards"]
-    pod = next(
-        pod
-        for pod in reversed(sandbox.pods)
-        if [sandbox.nodes[pod].name] != shards["c0000000-ffffffff"]
-    )
+    [name] = ask(sandbox, FIRST, "/orders/_shards")["shards"]["c0000000-ffffffff"]
+    owner = next(pod for pod in sandbox.pods if sandbox.nodes[pod].name == name)
+    drained = max({*sandbox.pods} - {owner})
     with writing_client(sandbox, "orders"):
-        ended = start(sandbox, "drain", f"--pod={pod}").wait(900)
-        assert ended.code == 0, ended.err[-5000:]
+        run_and_kill(sandbox, "drain", f"--pod={drained}", placeholder="quorum")
+        sandbox.stop(owner)  # it forgets its redirects
+        sandbox.start(owner)
+        ask(sandbox, owner, "/orders/_sync_shards", "POST")
+        wait_until(lambda: bool(failed_pushes(sandbox)), seconds=30)
+        run_to_end(sandbox, "drain", f"--pod={drained}")
+    assert_no_push_is_repeated(sandbox)
+    print(f"{len(failed_pushes(sandbox))} failed pushes")  # noqa: T201
     assert files(sandbox) == named | copies(sandbox)
-    assert failed_pushes(sandbox) == []
-    sandbox.stop(pod)
+    assert_replications_run(sandbox)
+    sandbox.stop(drained)
     assert_replications_run(sandbox)
