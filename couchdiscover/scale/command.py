@@ -34,7 +34,6 @@ from couchdiscover.scale.plan import (
     lacks_copies,
     refuse_orphans,
     refuse_other_name,
-    refuse_rebalance,
 )
 from couchdiscover.scale.planners import (
     EarlierDrains,
@@ -271,10 +270,7 @@ class Scaler:
             session.warn([STILL_DRAINED.format(pods=join_names(join.cordoned))])
         is_scale_down = self._has_removed_pods(observation) and not cordoned
         if rebalance and (lacks_copies(observation) or not is_scale_down):
-            if refused := refuse_rebalance(observation):
-                session.warn([str(refused.error)])
-            else:
-                self._move(Rebalance(self._settings.tolerance))
+            self._move(Rebalance(self._settings.tolerance))
         if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 

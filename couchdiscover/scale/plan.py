@@ -24,7 +24,6 @@ from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.objects import Claim
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.kube.topology import Topology
-from couchdiscover.move.plan import too_old_for_moves
 from couchdiscover.output.listing import join_names
 from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
@@ -88,18 +87,6 @@ def wait_for_a_node(observation: Observation) -> Wait | None:
     if observation.nodes or not observation.unavailable:
         return None
     return Wait({pod: node.message for pod, node in observation.unavailable.items()})
-
-
-def refuse_rebalance(observation: Observation) -> Refuse | None:
-    """Refuses to begin what would end with an error, because the nodes cannot move data."""
-    if not (old := too_old_for_moves(observation)):
-        return None
-    return Refuse(
-        InvalidConfig(
-            f"Cannot rebalance: nodes need CouchDB 3.5.1 or newer. Upgrade {join_names(old)}, "
-            "or use --no-rebalance (`rebalance: false` in the chart)."
-        )
-    )
 
 
 def could_meet_old_volumes(change: Change, statefulset: StatefulSet) -> bool:

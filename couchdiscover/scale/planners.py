@@ -34,7 +34,6 @@ from couchdiscover.scale.plan import (
     judge_old_claims,
     judge_rollback,
     refuse_danger,
-    refuse_rebalance,
     wait_for_a_node,
     wait_for_departures,
 )
@@ -107,7 +106,6 @@ class Grow(_Resize):
         return (
             self._end_if_scaled(observation)
             or refuse_danger(observation, find_problems(observation, Role.RUN))
-            or (refuse_rebalance(observation) if settings.rebalance else None)
             or wait_for_departures(observation)
             or wait_for_a_node(observation)
             or judge_old_claims(observation, read_old_claims(self.session, self._change))
