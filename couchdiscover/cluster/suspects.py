@@ -20,6 +20,7 @@ from couchdiscover.cluster.search import SAMPLE, SEARCH_SECONDS, Findings, Limit
 from couchdiscover.cluster.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.cluster.volumes import lost_volumes
 from couchdiscover.couch.file_sets import CopySet, FileSet, file_of, partition
+from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, count_copies, overlap
 from couchdiscover.net.workers import batches
 from couchdiscover.output.progress import ProgressDisplay
@@ -91,6 +92,7 @@ class CopyWatch(Struct):
     _unequal_security: set[str] = field(default_factory=set)
     _unnamed: UnnamedFiles = UnnamedFiles()
     _stalls: _Stalls = field(default_factory=_Stalls)
+    _maps: ShardMaps = field(default_factory=ShardMaps)
     _behind_since: float = math.inf
     _reachable: NodeNames = frozenset()
     """The nodes whose files can be read now, also through another node."""
@@ -103,6 +105,8 @@ class CopyWatch(Struct):
         self._reachable = readers.names
         self._forget_outdated(readers)
         self._suspect_new_files(observation)
+        if depth is Depth.CATCH_UP:
+            self._suspect_added_copies(observation)
         names, search = _nodes_to_search(observation, depth), self._search
         if names - search.names or (names and readers.names - search.available):
             self._search = Search(names, readers.names, _limit(readers, depth))
@@ -180,6 +184,14 @@ class CopyWatch(Struct):
             files = named if node.name in lost_volumes(observation) else named - node.files
             self._refilled.add_files(node.name, files)
             self._suspects.add_files(node.name, files)
+
+    def _suspect_added_copies(self, observation: Observation) -> None:
+        """Suspects the copies that ranges have got since the last observation. The search could
+        have read these ranges before, and CouchDB can lose the push that fills a new copy."""
+        before, self._maps = self._maps, observation.maps
+        for node in observation.target_nodes:
+            added = observation.named_on(node.name) - before.files_by_node.get(node.name, ())
+            self._suspects.add_files(node.name, added & before.files)
 
     def _suspect(self, readers: Readers, findings: Findings) -> None:
         self._older.update(findings.older)

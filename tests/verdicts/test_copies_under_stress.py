@@ -198,3 +198,24 @@ def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(
 
     intercept(sandbox, update)
     assert run(sandbox, pod="couchdb-2").code == 0
+
+
+def test_the_push_to_an_added_copy_is_lost(make_sandbox: Make) -> None:
+    """CouchDB creates the file all the same. A move after this run would wait for ever."""
+    sandbox, lost = form_cluster(make_sandbox(1)), list[str]()
+    sandbox.scale(2)
+
+    def lose_push(_pod: str, request: Request) -> Response | None:
+        if request.path != "/_users/_sync_shards" or lost:
+            return None
+        lost.append(request.path)
+        sandbox.pause_replication("couchdb-1")
+        for pod, path in paths_by_pod(sandbox, "_users"):
+            send_request(sandbox, pod, path, "PUT")
+        return Response(202, {"ok": True})
+
+    intercept(sandbox, lose_push)
+    ended = run(sandbox, "--timeout=10s")
+    assert (ended.code, "sync_shards" in ended.step_kinds) == (4, True)
+    sandbox.resume_replication("couchdb-1")
+    assert run(sandbox).code == 0
