@@ -25,6 +25,8 @@ _OFFICIAL_IMAGE = re.compile(
 )
 """The official image of CouchDB, also from a mirror."""
 
+COUCHDB_PORT = 5984
+
 IMAGE_USER = 5984
 """The user ID of ``couchdb``, which owns the files in the official image."""
 
@@ -208,9 +210,11 @@ class StatefulSet(Object):
 
     @property
     def has_couchdb(self) -> bool:
-        """Whether a container has the name or an image of CouchDB."""
+        """Whether a container has the name, an image or the port of CouchDB."""
         return any(
-            container.name == "couchdb" or _COUCHDB_IMAGE.fullmatch(container.image)
+            container.name == "couchdb"
+            or _COUCHDB_IMAGE.fullmatch(container.image)
+            or any(port.container_port == COUCHDB_PORT for port in container.ports)
             for container in self.spec.template.spec.long_running
             if not _SEARCH_IMAGE.fullmatch(container.image)
         )

@@ -258,8 +258,16 @@ def _undeleted_among(editor: NodeReader, journal: Journal, leaves: Revisions) ->
 
 
 def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> Copy | None:
-    """Returns a file on one of these nodes whose database has no shard map, not even a deleted."""
+    """Returns a file on one of these nodes that no shard map names anywhere, unless a client has
+    deleted its database."""
     observation = readers.observation
+
+    def is_replaced(copy: Copy) -> bool:
+        """A newer database has its name, and the file had no changes of its own."""
+        shard_map = observation.maps.get(copy.file.database)
+        is_older = shard_map is not None and "" < copy.file.suffix < shard_map.suffix
+        return is_older and copy not in observation.copies.doubtful
+
     copies = {
         Copy(node.name, file)
         for node in observation.nodes
@@ -270,6 +278,6 @@ def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> C
     unknown = (
         copy
         for copy in sorted(copies - journal.kept)
-        if not editor.is_deleted("_dbs", copy.file.database)
+        if not (is_replaced(copy) or editor.is_deleted("_dbs", copy.file.database))
     )
     return next(unknown, None)

@@ -20,7 +20,7 @@ from couchdiscover.kube.discovery import SIZE_VARIABLE
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.move.apply import apply_moves
 from couchdiscover.move.command import Mover, move_data
-from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
+from couchdiscover.move.goals import CancelDrain, Drain, Rebalance
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import holding_lease
 from couchdiscover.output.listing import counted, join_names
@@ -34,6 +34,7 @@ from couchdiscover.scale.plan import (
     lacks_copies,
     refuse_orphans,
     refuse_other_name,
+    start_warnings,
 )
 from couchdiscover.scale.planners import (
     EarlierDrains,
@@ -57,6 +58,10 @@ STILL_DRAINED = (
     "These pods get no new databases because of a drain: {pods}. If they are to stay, run "
     "`couchdiscover drain --cancel`."
 )
+
+CANCEL_SECONDS = 45.0
+"""Seconds without progress after which the first hook goes on without cancelling a drain. The
+upgrade could be what the cluster lacks, and Helm waits for only five minutes by default."""
 
 RELEASE_VARIABLE = "COUCHDISCOVER_RELEASE"
 """The chart sets it to the name of its Helm release."""
@@ -112,7 +117,10 @@ class Scaler:
             session.begin(self._settings)
             LOGGER.info(inspect(session, Rollback(session, version)))
         change = Change.of(statefulset, replicas)
-        if replicas == 0 < change.old:
+        if change.old == 0:
+            ask_kubernetes(session, partial(self._warn_of_smaller_start, change))
+            return f"No drain is needed: StatefulSet {change.statefulset} has no pods."
+        if replicas == 0:
             raise Unsafe(
                 "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
                 "sure that its claims stay (`whenScaled: Retain`), and use Helm's --no-hooks."
@@ -158,7 +166,8 @@ class Scaler:
         discovery = self._session.discovery
         name = discovery.target.statefulset
         claims = discovery.kube.claims(discovery.target.namespace)
-        if error := refuse_orphans(name, replicas, claims):
+        others = discovery.kube.statefulsets(discovery.target.namespace)
+        if error := refuse_orphans(name, replicas, claims, others):
             raise error
         return f"No drain is needed: StatefulSet {name} does not exist yet."
 
@@ -183,10 +192,18 @@ class Scaler:
         manager = find_manager(statefulset.metadata, autoscalers)
         if manager is not None and not self._settings.force_replicas:
             raise refusal_for(manager, change.statefulset)
+        if change.old == 0:
+            self._warn_of_smaller_start(change)
         if not self._settings.dry_run:
             try_permission(session, statefulset, change)
         session.warn(manifest_warnings(statefulset.metadata, manager, replicas))
         return change
+
+    def _warn_of_smaller_start(self, change: Change) -> None:
+        discovery = self._session.discovery
+        with contextlib.suppress(Forbidden):  # a start needs no permission for claims
+            claims = discovery.kube.claims(discovery.target.namespace)
+            self._session.warn(start_warnings(change, discovery.read_statefulset(), claims))
 
     def _refuse_fixed_size(self) -> None:
         if self._session.discovery.fixed_size() is not None:
@@ -206,12 +223,13 @@ class Scaler:
             session.begin(self._for_moves)
             inspect(session, planner)
             if staying := tuple(pod for pod in planner.cordoned if pod not in change.pods):
-                self._cancel_drains(staying)
+                self._cancel_drains(staying, min(self._settings.timeout, CANCEL_SECONDS))
         except CouchdiscoverError as error:
             session.warn([f"Earlier drains, if any, were not cancelled. {error}"])
 
-    def _cancel_drains(self, pods: tuple[str, ...]) -> None:
-        self._move(CancelDrain(pods, None))
+    def _cancel_drains(self, pods: tuple[str, ...], timeout: float) -> None:
+        self._session.begin(replace(self._for_moves, timeout=timeout))
+        LOGGER.info(move_data(self._session, CancelDrain(pods, None)))
         names = join_names(pods)
         self._session.warn([f"Cancelled the drain of {names}. Drain again before you remove pods."])
 
@@ -265,12 +283,13 @@ class Scaler:
         keeps_drains = self._settings.keep_drains or self._settings.phase is not None
         cordoned = () if keeps_drains else join.cordoned
         if cordoned:
-            self._cancel_drains(cordoned)
+            self._cancel_drains(cordoned, self._settings.timeout)
         elif join.cordoned:
             session.warn([STILL_DRAINED.format(pods=join_names(join.cordoned))])
         is_scale_down = self._has_removed_pods(observation) and not cordoned
         if rebalance and (lacks_copies(observation) or not is_scale_down):
-            self._move(Rebalance(self._settings.tolerance))
+            session.begin(self._for_moves)
+            LOGGER.info(move_data(session, Rebalance(self._settings.tolerance)))
         if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 
@@ -289,10 +308,6 @@ class Scaler:
         else:
             converge(session, planner, partial(apply_steps, session))
         return planner
-
-    def _move(self, goal: Goal) -> None:
-        self._session.begin(self._for_moves)
-        LOGGER.info(move_data(self._session, goal))
 
     def _describe(self) -> str:
         observation = self._session.history.observation

@@ -159,17 +159,44 @@ def refuse_other_name(
     )
 
 
-def refuse_orphans(statefulset: str, replicas: int, claims: Sequence[Claim]) -> Unsafe | None:
+def refuse_orphans(
+    name: str, replicas: int, claims: Sequence[Claim], others: Sequence[StatefulSet]
+) -> Unsafe | None:
     """Refuses to create a StatefulSet again with fewer pods than have claims. After `kubectl delete
     --cascade=orphan`, it would adopt the other pods, and remove them without a drain."""
-    pattern = re.compile(rf".+-{re.escape(statefulset)}-([0-9]+)")
-    pods = {match[1] for claim in claims if (match := pattern.fullmatch(claim.metadata.name))}
+    foreign = {claim for other in others for claim in _ordinals_by_claim(other, claims)}
+    pattern = re.compile(rf".+-{re.escape(name)}-([0-9]+)")
+    names = {claim.metadata.name for claim in claims if not claim.is_empty} - foreign
+    pods = {match[1] for claim in names if (match := pattern.fullmatch(claim))}
     if len(pods) <= replicas:
         return None
     return Unsafe(
-        f"StatefulSet {statefulset} does not exist, but {len(pods)} of its pods have claims. With "
-        f"{replicas} replicas, their data could be lost. Use {len(pods)} replicas first."
+        f"StatefulSet {name} does not exist, but {len(pods)} of its pods have claims. With "
+        f"{replicas} replicas, their data could be lost. Use {len(pods)} replicas first, or delete "
+        "the claims of pods that were drained."
     )
+
+
+def start_warnings(change: Change, statefulset: StatefulSet, claims: Sequence[Claim]) -> list[str]:
+    """Warns if a stopped StatefulSet starts with fewer pods than have volumes. It is not refused:
+    no node can tell whether they were drained, and a refusal would keep the database down."""
+    ordinals = _ordinals_by_claim(statefulset, claims)
+    if not (unused := [name for name in ordinals if ordinals[name] not in change.ordinals]):
+        return []
+    return [
+        f"No pod starts with these claims: {join_names(unused, shown=3)}. If their pods were not "
+        "drained, databases lack their data. Start with the former size in this case."
+    ]
+
+
+def _ordinals_by_claim(statefulset: StatefulSet, claims: Sequence[Claim]) -> dict[str, int]:
+    """Returns the ordinal of each claim of this StatefulSet that has a volume, by its name."""
+    found = {}
+    for name in (claim.metadata.name for claim in claims if not claim.is_empty):
+        ordinal = name.rpartition("-")[2]
+        if ordinal.isdecimal() and name in statefulset.claims_of(int(ordinal)):
+            found[name] = int(ordinal)
+    return found
 
 
 # --- another release of CouchDB ---

@@ -41,7 +41,7 @@ from couchdiscover.scale.removal import (
     Evidence,
     Reason,
     absent_members,
-    connected_pods,
+    connected_members,
     data_claim,
     may_go,
     outside_of_drain,
@@ -73,7 +73,7 @@ def _read_cordoned(session: Session, observation: Observation) -> tuple[str, ...
         return ()
     reader = session.readers(observation).of_pod(observation.nodes[0].pod)
     leaving = read_member_settings(reader).leaving
-    return tuple(node.pod for node in observation.nodes if node.name in leaving)
+    return tuple(pod for name, pod in observation.pods.items() if name in leaving)
 
 
 class _Resize(Planner[ScaleStep]):
@@ -161,7 +161,7 @@ class Shrink(_Resize):
         return without_members(observation, absent_members(observation, self._ignored))
 
     def _plan_removal(self, observation: Observation) -> Verdict[MoveStep]:
-        connected = connected_pods(observation, self._change.pods)
+        connected = connected_members(observation, self._change.pods)
         self._unread -= connected  # a member that runs is always drained
         if not self._ignored.isdisjoint(connected):
             self._is_draining = False
@@ -169,7 +169,7 @@ class Shrink(_Resize):
             return verdict
         verdict = self._mover.plan(self.for_moves(observation))
         if not isinstance(verdict, Done):
-            return with_advice(verdict, self._change.pods)
+            return with_advice(observation, verdict, self._change.pods)
         self._is_draining, self._verified = False, verdict.verified
         self._drained = frozenset(n.uuid for n in observation.nodes if n.pod in self._change.pods)
         return self._judge(observation) or Wait(reason="Shard maps still name pods that go.")
@@ -243,8 +243,7 @@ class EarlierDrains(Planner[Never]):
         return f"Looking for earlier drains in {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[Never]:
-        if not observation.unavailable:  # a cancel needs all nodes
-            self.cordoned = _read_cordoned(self.session, observation)
+        self.cordoned = _read_cordoned(self.session, observation)
         return Done("")
 
 

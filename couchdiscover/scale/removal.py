@@ -47,7 +47,7 @@ def may_go(observation: Observation, pod: str, evidence: Evidence) -> Reason | N
     """Returns why a pod may go once it is cordoned, None if it must stay."""
     node = observation.node(pod)
     if node is None:
-        if pod in connected_pods(observation, [pod]):
+        if pod in connected_members(observation, [pod]):
             return None
         if pod in evidence.unread:
             return Reason.UNREAD
@@ -71,7 +71,7 @@ def plan_removal(
         pod: node.message for pod, node in observation.unavailable.items() if not reasons.get(pod)
     }
     if silent:
-        return with_advice(Wait(silent), reasons)
+        return with_advice(observation, Wait(silent), reasons)
     members = _members_among(observation, reasons)
     absent = absent_members(observation, reasons)
     if None in reasons.values() or absent.keys() & observation.named.keys():
@@ -103,18 +103,21 @@ def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | No
     return warnings
 
 
-def with_advice(verdict: Verdict[MoveStep], pods: Collection[str]) -> Verdict[MoveStep]:
+def with_advice(
+    observation: Observation, verdict: Verdict[MoveStep], pods: Collection[str]
+) -> Verdict[MoveStep]:
     """Says why pods that are about to go must run first. Repeating the command does not help."""
-    if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= set(pods):
+    down = set(pods) - connected_members(observation, pods)
+    if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= down:
         advice = "Start these pods: they could have data. Or give it up with --remove-unread POD."
         return replace(verdict, advice=advice)
     return verdict
 
 
-def connected_pods(observation: Observation, going: Collection[str]) -> set[str]:
-    """Returns the pods that certainly run, because a node that is not ``going`` is connected to
-    them."""
-    names = {name for node in observation.nodes if node.pod not in going for name in node.connected}
+def connected_members(observation: Observation, going: Collection[str]) -> set[str]:
+    """Returns the pods that a node which is not ``going`` lists, and to which it is connected."""
+    staying = (node for node in observation.nodes if node.pod not in going)
+    names = {name for node in staying for name in node.members & node.connected}
     return {pod for name, pod in observation.pods.items() if name in names}
 
 

@@ -73,6 +73,15 @@ def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
         assert (cancelled.code, cancelled.steps) == (0, [f"uncordon_node {pod}"])
 
 
+def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(4)
+    assert run(form_cluster(sandbox), *BEFORE, "--replicas=3").code == 0
+    sandbox.stop("couchdb-3")
+    ended = run(sandbox, *BEFORE, "--replicas=4")
+    assert (ended.code, "were not cancelled" in ended.json["warnings"][0]) == (0, True)
+
+
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
@@ -118,7 +127,9 @@ def test_claims_that_may_return(make_sandbox: Make) -> None:
     sandbox.scale_with_claims(2)  # couchdb-2 is still a member
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
     sandbox.scale_with_claims(0)
-    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    assert run(sandbox, *BEFORE, "--replicas=3").json["warnings"] == []
+    smaller = run(sandbox, *BEFORE, "--replicas=2")
+    assert (smaller.code, "claims: data-couchdb-2." in smaller.json["warnings"][0]) == (0, True)
 
 
 # --- the name of the StatefulSet ---
@@ -145,6 +156,14 @@ def test_couchdb_runs_under_another_name(
     assert ("StatefulSet couchdb, not in db-couchdb" in ended.last_line) == bool(code)
     sandbox.api.forbid("list", "statefulsets")
     assert run(sandbox, *words, COUCHDISCOVER_RELEASE=release).code == 5
+
+
+def test_a_first_installation_beside_a_longer_name(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4, statefulset="my-db-couchdb", running=False)
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod)
+    words = (*BEFORE, "--replicas=3", "--statefulset=db-couchdb")
+    assert run(sandbox, *words, COUCHDISCOVER_RELEASE="db").code == 0
 
 
 def test_the_name_is_that_of_another_release(make_sandbox: Make) -> None:

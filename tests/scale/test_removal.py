@@ -260,6 +260,15 @@ def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Ma
     assert_data_on(sandbox, 3)
 
 
+@pytest.mark.proof
+def test_a_drained_pod_has_returned_with_its_old_volume(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    assert run(sandbox, "scale", "--replicas=3").code == 0
+    sandbox.scale_with_claims(4)
+    assert run(sandbox, *BEFORE, "--timeout=5s").code == 4
+    assert run(sandbox, *BEFORE, UNREAD).code == 0
+
+
 # --- each file of a drained pod is verified ---
 
 
@@ -275,3 +284,17 @@ def test_late_writes_are_saved(make_sandbox: Make, count: int, split: str) -> No
     assert run(sandbox, *BEFORE).code == 0
     files = [sandbox.node(pod).volume.shards[path] for pod in sandbox.pods]
     assert all(file.docs.keys() == files[-1].docs.keys() for file in files)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("late_writes", "code"), [(0, 0), (1, 3)])
+def test_an_old_file_of_a_database_that_was_created_again(
+    make_sandbox: Make, late_writes: int, code: int
+) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    ask(sandbox, "couchdb-0", "/orders", "DELETE")
+    sandbox.network.skip(60)
+    add_data(sandbox)
+    add_late_writes(sandbox, "couchdb-3", late_writes)
+    assert run(sandbox, *BEFORE).code == code
