@@ -363,6 +363,7 @@ class Rehearsal:
         variables["COUCHDISCOVER_TERMINATION_LOG"] = os.devnull
         variables["COUCHDISCOVER_REHEARSAL"] = "1"  # placeholders in credentials are errors
         variables["KUBECONFIG"] = str(self.sandbox.kubeconfig)
+        variables["COUCHDISCOVER_VIA"] = "direct"  # as in a pod, which has no kubeconfig
         if (domain := self.sandbox.deployment.domain) != "cluster.local":
             variables["COUCHDISCOVER_CLUSTER_DOMAIN"] = domain
         return variables
