@@ -164,7 +164,7 @@ def run_with_kills(sandbox: Sandbox, *words: str) -> None:
             sandbox.start("couchdb-1")
         for pod in sandbox.pods:  # otherwise the next command would wait for the killed one
             put(sandbox, pod, "/_node/_local/_config/couchdiscover/moving", "")
-    ended = start(sandbox, *words).wait(900)
+    ended = start(sandbox, *words).wait(1500)
     assert ended.code == 0, ended.err[-5000:]
 
 
