@@ -83,12 +83,13 @@ class Case:
     prepare: Callable[[Make], Sandbox]
     replicas: int
     code: int
+    late_writes: int = 0
 
 
 CASES = [
     Case(three, 4, DONE),
     Case(four, 3, DONE),
-    Case(late_write, 3, DONE),
+    Case(late_write, 3, DONE, late_writes=1),
     Case(not_joined, 3, DONE),
     Case(empty_member_and_pending_pod, 3, DONE),
     Case(own_database, 3, UNSAFE),
@@ -148,7 +149,7 @@ def assert_result(case: Case, guard: Guard, code: int, moment: int) -> None:
     assert (code, guard.harmful) == (case.code, []), moment
     assert (guard.sandbox.replicas == case.replicas) == (code == DONE), moment
     if code == DONE:
-        assert_data_on(guard.sandbox, case.replicas)
+        assert_data_on(guard.sandbox, case.replicas, case.late_writes)
     guard.sandbox.close()
 
 

@@ -33,7 +33,7 @@ def add_data(sandbox: Sandbox) -> None:
         put(sandbox, "couchdb-0", f"/orders/d{number}", {})
 
 
-def assert_data_on(sandbox: Sandbox, size: int) -> None:
+def assert_data_on(sandbox: Sandbox, size: int, late_writes: int = 0) -> None:
     """Asserts that there are so many members, that each has data, and that all is there thrice."""
     assert len(sandbox.existing) == size
     assert_ready(sandbox)
@@ -43,7 +43,7 @@ def assert_data_on(sandbox: Sandbox, size: int) -> None:
     counts = count_documents(sandbox, "orders")
     shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]
     total = sum(counts[range_][pods[name]] for range_, names in shards.items() for name in names)
-    assert total == 3 * DOCUMENTS
+    assert total == 3 * (DOCUMENTS + late_writes)
 
 
 def add_pending_pods(sandbox: Sandbox, size: int) -> None:
