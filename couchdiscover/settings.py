@@ -93,6 +93,7 @@ class Policy(Struct, frozen=True):
     ``docs/options.md`` describes the other fields.
     """
 
+    timeout: float = TIMEOUT
     sync_settings: bool = True
     sync_settings_from: str | None = None
     allow_one_copy: bool = False
@@ -120,7 +121,6 @@ class Settings(Confidential, Policy, frozen=True):
     container: str | None = None
     scope: Scope = Scope.AUTO
     size: int | None = None
-    timeout: float = TIMEOUT
     request_timeout: float = REQUEST_TIMEOUT
     scheme: Scheme = Scheme.HTTP
     port: int | None = None

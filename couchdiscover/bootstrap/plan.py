@@ -274,7 +274,9 @@ def _may_copy_all_settings(observation: Observation) -> bool:
     cluster that was finished before, and has lost a system database, keeps its settings."""
     has_system_database = not observation.maps.keys().isdisjoint(DEFAULT_DATABASES)
     was_finished = has_system_database or any(node.kept_uuid for node in observation.nodes)
-    return not was_finished and not compare_administrators(observation.nodes, observation.user)
+    if was_finished or any(node.has_former_login for node in observation.nodes):
+        return False
+    return not compare_administrators(observation.nodes, observation.user)
 
 
 def _wait_before_finishing(observation: Observation) -> Wait | None:
@@ -419,7 +421,8 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Set
         for node in incomplete:  # one after the other, because each step reads from all nodes
             lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
             yield Stage([CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else [])
-    if policy.all_copies and (unread := copies.tally.unread):
+    if copies.is_searching:
+        unread = copies.tally.unread
         reason = f"Not all shard copies are read yet ({unread:,} left)."
         yield Stage(wait=Wait(reason=reason, remaining=Remaining(unread, Unit.UNREAD_COPIES)))
     if policy.wait_for_copies:

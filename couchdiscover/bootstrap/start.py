@@ -23,6 +23,7 @@ from couchdiscover.cluster.problems import (
     sentence,
     warnings_of,
 )
+from couchdiscover.cluster.volumes import incomplete_databases, unmapped_databases
 from couchdiscover.engine.verdicts import (
     Apply,
     Done,
@@ -33,7 +34,8 @@ from couchdiscover.engine.verdicts import (
     next_stage,
     unconfirmed_conflict,
 )
-from couchdiscover.errors import Unsafe
+from couchdiscover.errors import Denied, Unsafe
+from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.settings import ClusterState
 
@@ -80,7 +82,10 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
 
     # 2. The time is over. Some pods start anyway.
     earlier_cluster = _wait_for_earlier_cluster(seen)
+    unread_copy = _describe_unread_copy(seen)
     if timed_out is not None:
+        if unread_copy:
+            return Refuse(Denied(unread_copy, "credentials_refused"))
         return earlier_cluster or _after_timeout(seen, timed_out, problems)
 
     # 3. The pod starts when nothing is left to do for its node. A node that was in the cluster
@@ -91,8 +96,9 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
         return left
     return (
         earlier_cluster
+        or (Wait(reason=unread_copy) if unread_copy else None)
         or left
-        or final_check(seen, problems, _silent_peers(seen))
+        or final_check(seen, problems, [*_silent_peers(seen), *_torn_databases(seen)])
         or _start(seen, problems)
     )
 
@@ -138,6 +144,32 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
     return None
 
 
+def _describe_unread_copy(observation: Observation) -> str:
+    """Returns why the pod must not start, if a node that refuses the login has the only other copy
+    of a range. A rollout would stop that node next, and leave an outdated copy alone."""
+    node = observation.node(observation.own_pod)
+    if node is None or not observation.policy.wait_for_copies:
+        return ""
+    refusing = {pod for pod, unavailable in observation.unavailable.items() if unavailable.refusal}
+    pods = {
+        pod
+        for name, pod in observation.pods.items()
+        if pod in refusing and _are_a_pair(observation, {node.name, name})
+    }
+    if not pods:
+        return ""
+    return (
+        "This pod could lack documents. The only other copy of some is on "
+        f"{join_names(pods, shown=2)}, where the login is refused. If the login was changed, set "
+        f"{FORMER_PASSWORD} or {FORMER_USER} to the old value. Or use --no-wait-for-copies."
+    )
+
+
+def _are_a_pair(observation: Observation, names: set[str]) -> bool:
+    """Whether exactly these nodes have the copies of some range."""
+    return bool(observation.maps.files_where(lambda owners: {*owners} == names))
+
+
 def _silent_peers(observation: Observation) -> list[str]:
     """Returns the pods whose nodes run but have not answered, if copies were not compared because
     of this. They get a second chance: a busy node misses single requests."""
@@ -145,6 +177,12 @@ def _silent_peers(observation: Observation) -> list[str]:
         return []
     running = {observation.pods.get(name) for name in observation.connected}
     return [pod for pod in observation.unseen_pods if pod in running]
+
+
+def _torn_databases(observation: Observation) -> list[str]:
+    """Returns the databases whose shard maps and files do not match. They get a second look before
+    the warning: a client could just be creating or deleting them."""
+    return [*incomplete_databases(observation), *unmapped_databases(observation)]
 
 
 def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProblem:

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from msgspec import Struct
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
+from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.couch.wire import Server
@@ -170,7 +170,7 @@ def _ask_in_turn(
             answers.values[item] = question(reader, item)
         except CouchFailure as failure:
             note(failure)
-            if not isinstance(failure, ErrorAnswer) or _is_refusal(failure):
+            if not isinstance(failure, ErrorAnswer | BrokenAnswer) or _is_refusal(failure):
                 answers.failures.update(dict.fromkeys(items[index:], str(failure)))
                 break
             answers.failures[item] = str(failure)

@@ -44,6 +44,8 @@ class Comparison(Struct):
     """
 
     purges: bool = False
+    failed: Seqs = field(default_factory=dict)
+    """The transfers whose revisions the last comparison could not read, each with the sequence."""
     _update_goals: Seqs = field(default_factory=dict)
     _purge_goals: Seqs = field(default_factory=dict)
     _verified: TransferSet = field(default_factory=TransferSet)
@@ -139,7 +141,7 @@ class Comparison(Struct):
         pages: int | None,
     ) -> Seqs:
         """Does the same with copies that were just read, and at most so many ``pages``."""
-        behind = self.judge(transfers, readings)
+        behind, self.failed = self.judge(transfers, readings), {}
         left = {
             transfer: max(seq, self._compared_seq(transfer, readings))
             for transfer, seq in behind.items()
@@ -221,6 +223,7 @@ class Comparison(Struct):
 
         read = [transfer for transfer, start in starts.items() if start in pages]
         answers = readers.ask(read, lambda transfer: transfer.target.node, has_all).values
+        self.failed |= {transfer: behind[transfer] for transfer in behind.keys() - answers.keys()}
         left = Seqs()
         for transfer, has_page in answers.items():
             page = pages[starts[transfer]]

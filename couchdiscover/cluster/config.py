@@ -9,6 +9,18 @@ from collections.abc import Mapping
 from couchdiscover.cluster.nodes import SECRET, UNSAVED, UUID, Config
 from couchdiscover.couch.answers import plain
 
+OWN_SECTIONS = {"admins", "couchdiscover", "mem3.redirects"}
+OWN_KEYS = {
+    # They describe one node.
+    *("bind_address", "port", "file", "uri_file", "database_dir", "view_index_dir", "index_dir"),
+    *("state_dir", "cert_file", "key_file", "syslog_appid"),
+    # They have problems of their own.
+    *("couchdb/uuid", "couchdb/maintenance_mode", "chttpd_auth/secret", "couch_httpd_auth/secret"),
+    *("cluster/n", "cluster/seedlist", "couch_peruser/enable"),
+}
+"""The settings that are not compared between nodes: whole sections, keys in any section, and keys
+with their section."""
+
 _SALT = secrets.token_bytes(16)
 
 
@@ -37,6 +49,12 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         ),
         uuid=uuid if re.fullmatch("[!-~]{1,128}", uuid) else "",
         unsaved=plain(sections.get(UNSAVED[0], {}).get(UNSAVED[1], ""), 40),
+        common={
+            plain(f"[{section}] {key}", 100): _fingerprint(value)
+            for section in sections.keys() - OWN_SECTIONS
+            for key, value in sections[section].items()
+            if OWN_KEYS.isdisjoint((key, f"{section}/{key}"))
+        },
     )
 
 

@@ -95,12 +95,17 @@ class Copies(Struct, frozen=True, dict=True):
     unequal_security: frozenset[str] = frozenset()
     """Databases whose copies have different security objects."""
     tally: Tally = Tally()
+    is_searching: bool = False
+    """Whether the search for copies that are behind goes on in the next observation."""
+    could_lag: bool = False
+    """Whether the search has found copies that were behind, and had no time for all other ones."""
     is_recent: bool = False
     """Whether the incomplete copies were found so recently that writes could be on their way."""
     progress: int = 0
     """A number that grows whenever a copy in doubt gets nearer to being verified."""
     stalls: int = 0
-    """How often it has not grown for a while."""
+    """How often CouchDB has needed a reminder: ``progress`` had not grown for a while, or a long
+    search had found more copies."""
     equalizing: Equalizing | None = None
 
     def _in_state(self, state: CopyState) -> CopySet:

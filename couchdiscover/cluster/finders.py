@@ -29,7 +29,7 @@ from couchdiscover.cluster.volumes import (
     unmapped_databases,
 )
 from couchdiscover.couch.file_sets import FileSet
-from couchdiscover.couch.shards import is_replicator
+from couchdiscover.couch.shards import ShardFile, ShardMap, is_replicator
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.settings import ClusterState
 
@@ -198,8 +198,11 @@ def _zones(observation: Observation) -> Mapping[str, _Zone]:
             continue  # they are read if there is a placement
         zone_of = node.member_settings.zones
         members = Counter(zone_of[name] for name in node.members & zone_of.keys())
-        for name, copies in re.findall(r"([^,:]+):\s*([0-9]{1,3})", node.config.placement):
-            zones[name.strip()] = _Zone(int(copies), members[name.strip()])
+        # Like CouchDB, this strips no space (src/mem3/src/mem3.erl, ``decode_placement_string``).
+        for rule in filter(None, node.config.placement.split(",")):
+            match = re.fullmatch(r"([^:]+):([0-9]{1,3})", rule)
+            name, copies = match.groups() if match else (rule, "1")
+            zones[name] = _Zone(int(copies), members[name])
     return zones
 
 
@@ -248,7 +251,10 @@ def way_back_to_volumes(observation: Observation) -> str:
     """Returns how to get the volumes back that have missing parts of databases."""
     if _missing_ordinals(observation) - {pod.ordinal for pod in observation.topology.expected}:
         return f"{way_back(observation)}, then run this command again"
-    return "Start the pods that have the missing volumes, then run `couchdiscover adopt`"
+    return (
+        "Start the pods that have the missing volumes, then run `couchdiscover adopt`. If a "
+        "database was created after a restore, save its documents and delete it"
+    )
 
 
 def way_back(observation: Observation) -> str:
@@ -294,6 +300,34 @@ def settings_differ(observation: Observation) -> Subjects:
         observation,
         lambda node: len(observation.cluster_of(node).names) > 1 and settings.get(node.pod),
     )
+
+
+def configuration_differs(observation: Observation) -> Subjects:
+    """Settings and features that differ between members with the same release, each with the pods
+    that differ from most. During a rollout, a difference is expected."""
+    subjects = dict[str, str]()
+    members = [] if observation.topology.rollout else _members(observation)
+    for version in {node.version for node in members}:
+        nodes = [node for node in members if node.version == version]
+        features = {
+            node.pod: {f"feature {name}": "" for name in node.features}
+            for node in nodes
+            if node.features is not None
+        }
+        subjects |= _differences({node.pod: node.config.common for node in nodes})
+        subjects |= _differences(features)
+    return subjects
+
+
+def _differences(by_pod: Mapping[str, Mapping[str, str]]) -> Subjects:
+    """Returns the keys whose values differ, each with the pods that lack the most common value."""
+    subjects = {}
+    for key in sorted({key for values in by_pod.values() for key in values}):
+        values = {pod: by_pod[pod].get(key) for pod in by_pod}
+        ((usual, _),) = Counter(values.values()).most_common(1)
+        if pods := [pod for pod in values if values[pod] != usual]:
+            subjects[key] = join_names(pods, shown=2)
+    return subjects
 
 
 def members_external(observation: Observation) -> Subjects:
@@ -454,22 +488,34 @@ def databases_unavailable(observation: Observation) -> Subjects:
 
 
 def copies_incomplete(observation: Observation) -> Subjects:
-    """Pods with shard copies that are not verified as complete."""
-    states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
-    return {
-        node.pod: counted(len(files), "shard copy", "shard copies")
-        for node in observation.nodes
-        if (files := observation.copies.files_on(node.name, *states))
-    }
+    """Pods with shard copies that are not verified as complete, unless an unreadable copy is the
+    reason why they were not checked."""
+    copies, subjects = observation.copies, {}
+    unreadable = [copies.files_on(name, CopyState.UNREADABLE) for name in observation.names]
+    for node in observation.nodes:
+        unchecked = copies.files_on(node.name, CopyState.NOT_CHECKED).difference(*unreadable)
+        if files := copies.files_on(node.name, CopyState.INCOMPLETE) | unchecked:
+            subjects[node.pod] = counted(len(files), "shard copy", "shard copies")
+    return subjects
+
+
+def copies_unread(observation: Observation) -> Subjects:
+    """The pods of this run, if it had to give up the search for copies that are behind."""
+    nodes = observation.target_nodes if observation.copies.could_lag else ()
+    return without_details(node.pod for node in nodes)
 
 
 def copies_unreadable(observation: Observation) -> Subjects:
     """Pods with shard files for which their nodes keep answering with errors."""
     return {
-        node.pod: join_names([file.path for file in files], shown=1)
+        node.pod: join_names([*map(_describe_file, files)], shown=1)
         for node in observation.nodes
         if (files := observation.copies.files_on(node.name, CopyState.UNREADABLE))
     }
+
+
+def _describe_file(file: ShardFile) -> str:
+    return f"database {file.database}, file {file.path}.couch"
 
 
 def copies_not_compared(observation: Observation) -> Subjects:
@@ -480,8 +526,10 @@ def copies_not_compared(observation: Observation) -> Subjects:
 
 
 def how_to_refill(observation: Observation) -> str:
-    """Returns the command that finds the incomplete copies which this run has found."""
-    return f"`couchdiscover run{' --all-copies' if observation.policy.all_copies else ''}`"
+    """Returns the command that finds the incomplete copies which this run has found. The sample of
+    the next run is another one."""
+    is_sampled = observation.policy.all_copies or observation.copies.tally.unread
+    return f"`couchdiscover run{' --all-copies' if is_sampled else ''}`"
 
 
 def documents_lost(observation: Observation) -> Subjects:
@@ -531,14 +579,23 @@ def nodes_empty(observation: Observation) -> Subjects:
 
 
 def copies_too_few(observation: Observation) -> Subjects:
-    """Databases on fewer nodes than ``[cluster] n``, although a member could take another copy."""
-    if observation.maps.keys() <= SYSTEM_DATABASES:
+    """Databases with a range on fewer nodes than ``[cluster] n``, although a member could take
+    another copy. With a placement, CouchDB ignores this setting."""
+    if observation.maps.keys() <= SYSTEM_DATABASES or observation.nodes[0].config.placement:
         return {}
     wanted = min(len(observation.nodes), observation.nodes[0].config.copies)
     staying = {node.name for node in _members(observation)} - observation.leaving
+    accepted = 1 if observation.policy.allow_one_copy else wanted
+
+    def fewest(layout: ShardMap) -> int:
+        return layout.count_copies(layout.names)
+
+    def has_too_few(layout: ShardMap) -> bool:
+        has_room = any(staying.difference(names) for names in layout.by_range.values())
+        return has_room and 0 < fewest(layout) < wanted and fewest(layout) != accepted
+
     maps = observation.maps
-    too_few = maps.where(lambda layout: len(layout.names) < wanted and staying - layout.names)
-    return {database: f"{len(maps[database].names)} of {wanted}" for database in too_few}
+    return {name: f"{fewest(maps[name])} of {wanted}" for name in maps.where(has_too_few)}
 
 
 def _members(observation: Observation) -> list[Node]:

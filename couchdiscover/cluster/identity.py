@@ -78,7 +78,8 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     )
     repairs: dict[Repair, list[str]] = {}
     for key in sorted(keys - {UUID} if is_uuid_lost else keys):
-        for group in [nodes] if takes_any_hash else _groups_by_scheme(nodes, key):
+        sharing = _with_present_login(nodes) if key.startswith("admins/") else nodes
+        for group in [sharing] if takes_any_hash else _groups_by_scheme(sharing, key):
             for repair in _repairs(observation, group, key):
                 repairs.setdefault(repair, []).append(key)
     return SettingsDifferences(
@@ -87,6 +88,11 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
         len(nodes) > 1 and not any(secrets.values()),
         tuple(node.pod for node in nodes) if is_uuid_lost else (),
     )
+
+
+def _with_present_login(nodes: Iterable[Node]) -> list[Node]:
+    """A node with the former login neither gives nor gets a hash: only its restart changes it."""
+    return [node for node in nodes if not node.has_former_login]
 
 
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
@@ -154,7 +160,7 @@ def differing_administrators(observation: Observation) -> Mapping[str, str]:
     """Returns the administrators that differ between the members of a finished cluster, each with
     how it differs. couchdiscover's own administrator is left out."""
     members = [node for node in observation.joined_nodes if node.finished]
-    return compare_administrators(members, observation.user)
+    return compare_administrators(_with_present_login(members), observation.user)
 
 
 def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str, str]:

@@ -5,16 +5,19 @@ import math
 
 from msgspec import Struct, field
 
-from couchdiscover.cluster.nodes import Refusal, Unavailability, UnavailableNode
+from couchdiscover.cluster.config import config_of
+from couchdiscover.cluster.nodes import Node, Refusal, Unavailability, UnavailableNode
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.passwords import is_hash_of_another
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.kube.topology import Pod
-from couchdiscover.net.address import Address
+from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock
 
 LOGIN_TRIES = 3
-"""The highest number of refused logins at one node in one run."""
+"""The refused logins after which one run gives up on a node. With a former login, each try has two,
+so there can be four."""
 
 LOGIN_PAUSE = 1.0
 """Seconds between two logins: at its first start, a node refuses the right password for a
@@ -62,10 +65,7 @@ class Logins(Struct):
         the password may change from pod to pod, so it is not final.
         """
         is_locked = failure.status == 403
-        self.times = [
-            *(time for time in self.times if self.clock.now() - time < LOCKOUT_SECONDS),
-            self.clock.now(),
-        ]
+        self.count_refusal()
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
         message = f"to accept the login: {refusal.reason}"
         self.last_refusal = UnavailableNode(message, address, refusal=refusal)
@@ -77,10 +77,51 @@ class Logins(Struct):
             self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED, refusal)
         return self.last_refusal
 
+    def count_refusal(self) -> None:
+        """Records that a login was refused now."""
+        now = self.clock.now()
+        self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
+
     def allow_others(self) -> None:
         """Allows a login at once, because the credentials have changed."""
         if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
             self.last_refusal = None
+
+
+def possible_logins(
+    reader: NodeReader, own: Node, member: str, credentials: Credentials
+) -> list[Credentials]:
+    """Returns the logins that a member could accept, judged by its password hashes. ``own`` is a
+    node that is connected to the member, and ``reader`` is its reader.
+
+    This costs no refused login. A pod keeps its address when Kubernetes repeats its container, so
+    the refusals of all tries would add up.
+    """
+    try:
+        hashes = reader.administrators_of(member)
+    except CouchFailure:
+        return credentials.logins
+    fingerprints = config_of({"admins": hashes}).hashes
+
+    def is_possible(login: Credentials) -> bool:
+        key, is_own = f"admins/{login.user}", (login is credentials) != own.has_former_login
+        if key not in fingerprints:  # a user in `_users` can be an administrator, too
+            return key not in own.config.hashes
+        is_same = is_own and fingerprints[key] == own.config.hashes.get(key)
+        return is_same or not is_hash_of_another(login.password, hashes[login.user])
+
+    return [*filter(is_possible, credentials.logins)]
+
+
+def wrong_login(pod: Pod, credentials: Credentials) -> UnavailableNode:
+    """Returns the result for a pod whose hashes match no login."""
+    refusal = Refusal("Name or password is incorrect", (_correct_login(credentials),))
+    message = f"to accept the login: {refusal.reason}"
+    return UnavailableNode(message, pod.addresses[0], Unavailability.DENIED, refusal)
+
+
+def _correct_login(credentials: Credentials) -> str:
+    return f"Correct user {credentials.user!r} or the password from {credentials.source}"
 
 
 def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAccess) -> Refusal:
@@ -91,8 +132,7 @@ def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAcces
             "`[chttpd] authentication_handlers`, and restart the pods"
         )
         return Refusal("basic authentication is off", (fix,))
-    credentials = access.credentials
-    fix = f"Correct user {credentials.user!r} or the password from {credentials.source}"
+    fix = _correct_login(access.credentials)
     fixes = (fix, "Then wait 5 minutes") if failure.status == 403 else (fix,)
     return Refusal(failure.reason.rstrip("."), fixes)
 

@@ -45,7 +45,8 @@ class Config(Struct, frozen=True):
     ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
     is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
     ``[couchdb] write_xxhash_checksums``. ``uuid`` is ``[couchdb] uuid`` if it is short and
-    printable. ``unsaved`` is the note ``UNSAVED``.
+    printable. ``unsaved`` is the note ``UNSAVED``. ``common`` has fingerprints of the other
+    settings that should be the same on all nodes, by section and key.
     """
 
     identity: Mapping[str, str]
@@ -59,6 +60,7 @@ class Config(Struct, frozen=True):
     xxhash: str = ""
     uuid: str = ""
     unsaved: str = ""
+    common: Mapping[str, str] = {}
 
     @property
     def hashes(self) -> Mapping[str, str]:
@@ -117,6 +119,10 @@ class Node(Struct, frozen=True, eq=False):
     """None if they were not read, because neither zones nor drained members could matter."""
     connection_errors: Mapping[str, str] = {}
     """Why it cannot connect to members, by their node names."""
+    has_former_login: bool = False
+    """Whether it has accepted only the former user or password."""
+    features: frozenset[str] | None = None
+    """What it can do, such as "search". None if this was not read."""
     lacked_uuid: bool = False
     """Whether this run has seen it without ``[couchdb] uuid``, so that none is configured."""
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from couchdiscover.cluster.copies import Copies
 from couchdiscover.cluster.nodes import LOOPBACK, Node, UnavailableNode, host_of, is_address
@@ -101,6 +101,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     """The members of a finished cluster before this run. Only they vote on shared settings."""
     peruser: frozenset[str] = frozenset()
     """The pods with ``[couch_peruser] enable = true`` before ``_users`` existed."""
+    new_files: FileSet = field(default_factory=FileSet)
+    """The files of databases that clients have created during this run (``new_databases.py``)."""
     overdue: frozenset[Unaware] = frozenset()
     """Members of which replication should have told a node by now."""
 

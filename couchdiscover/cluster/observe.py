@@ -1,7 +1,8 @@
 """Asks all nodes the same questions at once. A node that does not answer one is unavailable."""
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -13,7 +14,14 @@ from couchdiscover.cluster.config import config_of
 from couchdiscover.cluster.connectivity import Connector
 from couchdiscover.cluster.identity import uuid_seems_generated
 from couchdiscover.cluster.join_conflicts import find_join_conflicts
-from couchdiscover.cluster.logins import LOGIN_TRIES, Logins, explain_refusal
+from couchdiscover.cluster.logins import (
+    LOGIN_TRIES,
+    Logins,
+    explain_refusal,
+    possible_logins,
+    wrong_login,
+)
+from couchdiscover.cluster.new_databases import NewDatabases
 from couchdiscover.cluster.nodes import (
     SECRET,
     SYSTEM_DATABASES,
@@ -34,7 +42,7 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames
 from couchdiscover.couch.wire import Server
 from couchdiscover.kube.topology import POD_HOST, Pod, Topology
-from couchdiscover.net.address import Address
+from couchdiscover.net.address import Address, Credentials
 from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Policy
 
@@ -54,6 +62,7 @@ class Observer(Struct):
     pool: ReaderPool
     copies: CopyWatch
     _connector: Connector = field(default_factory=Connector)
+    _new_databases: NewDatabases = field(default_factory=NewDatabases)
     _logins: dict[str, Logins] = field(default_factory=dict)
     _unaware_since: dict[Unaware, float] = field(default_factory=dict)
 
@@ -76,6 +85,7 @@ class Observer(Struct):
             has_replications=self._read_replications(observation, previous),
             prior=previous.prior | _prior_members(observation),
             peruser=previous.peruser | _pods_with_early_peruser(observation),
+            new_files=self._new_databases.find_files(observation, previous),
             overdue=self._find_overdue(observation),
         )
         observation = find_join_conflicts(Readers(observation, self.pool))
@@ -98,17 +108,21 @@ class Observer(Struct):
     # --- each node by itself ---
 
     def _ask_all(self, blank: Observation, previous: Observation, depth: Depth) -> Observation:
-        pods = blank.topology.expected
-        answers = self.pool.runtime.for_each(
-            pods,
-            lambda pod: self._ask(blank, pod, previous.node(pod.name), depth),
-            self.pool.patience,
-        )
+        pods, credentials = blank.topology.expected, self.pool.access.credentials
+        logins = dict.fromkeys(pods, credentials.logins)
         answer_of = dict[str, Node | UnavailableNode]()
-        for pod, answer in zip(pods, answers, strict=True):
-            if answer is None:
-                self.pool.forget(pod.name)
-            answer_of[pod.name] = answer or UnavailableNode("to answer in time")
+        untried = [pod for pod in pods if pod.addresses and previous.node(pod.name) is None]
+        first = _first_to_ask(blank, credentials)
+        if first is not None and (peers := [pod for pod in untried if pod is not first]):
+            answer_of = self._ask_pods(blank, previous, depth, {first: logins.pop(first)})
+            if isinstance(node := answer_of[first.name], Node):
+                logins |= self._possible_logins(first, node, peers)
+            elif blank.own_pod is not None:  # the pod cannot start without its node anyway
+                later = UnavailableNode(f"to be asked once {first.name} answers")
+                answer_of |= {pod.name: later for pod in peers}
+                logins = {pod: logins[pod] for pod in logins if pod not in peers}
+        answer_of |= self._ask_pods(blank, previous, depth, logins)
+        answer_of = {pod.name: answer_of[pod.name] for pod in pods}
         _exclude_misplaced_nodes(blank.topology, answer_of)
         return replace(
             blank,
@@ -119,11 +133,49 @@ class Observer(Struct):
             },
         )
 
+    def _possible_logins(
+        self, own: Pod, node: Node, peers: Sequence[Pod]
+    ) -> dict[Pod, list[Credentials]]:
+        reader = self.pool.reader(Server(own.name, own.host_name, node.address))
+        members = {host_of(name).partition(".")[0]: name for name in node.members & node.connected}
+        return {
+            pod: possible_logins(reader, node, members[pod.name], self.pool.access.credentials)
+            for pod in peers
+            if pod.name in members
+        }
+
+    def _ask_pods(
+        self,
+        blank: Observation,
+        previous: Observation,
+        depth: Depth,
+        logins: Mapping[Pod, Sequence[Credentials]],
+    ) -> dict[str, Node | UnavailableNode]:
+        """Asks these pods at once, each with the logins that it could accept."""
+        answers = self.pool.runtime.for_each(
+            [*logins],
+            lambda pod: self._ask(blank, pod, previous.node(pod.name), depth, logins[pod]),
+            self.pool.patience,
+        )
+        answer_of = dict[str, Node | UnavailableNode]()
+        for pod, answer in zip(logins, answers, strict=True):
+            if answer is None:
+                self.pool.forget(pod.name)
+            answer_of[pod.name] = answer or UnavailableNode("to answer in time")
+        return answer_of
+
     def _ask(
-        self, blank: Observation, pod: Pod, known: Node | None, depth: Depth
+        self,
+        blank: Observation,
+        pod: Pod,
+        known: Node | None,
+        depth: Depth,
+        possible: Sequence[Credentials],
     ) -> Node | UnavailableNode:
         """Asks the node of a pod, at one address after the other. ``known`` is the node as it was
         observed before."""
+        if not possible:
+            return wrong_login(pod, self.pool.access.credentials)
         logins = self._logins.setdefault(pod.name, Logins(self.pool.runtime.clock))
         if refusal := logins.refusal(pod):
             return refusal
@@ -132,25 +184,17 @@ class Observer(Struct):
             f"to get an address from Kubernetes{f': {reason}' if reason else ''}"
         )
         for address in pod.addresses:
-            reader = self.pool.reader(Server(pod.name, pod.host_name, address))
+            server = Server(pod.name, pod.host_name, address)
+            ask = partial(self._ask_at, server, known, pod, blank.policy, depth)
             try:
-                if known is None:
-                    reader.greet()
-                if () < release_of(reader.version) < OLDEST:
-                    return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
-                if known is None and finds_rollback(reader):
-                    return _rolled_back(address)
-                node = self._read(reader, known, pod, blank.policy, depth)
-                # The pod can have been replaced since the previous observation.
-                is_hidden = node.has_checksum_marker and reads_only_md5(node.version)
-                return _rolled_back(address) if is_hidden else node
+                return self._with_any_login(pod, possible, ask)
             except ErrorAnswer as failure:
                 if failure.status in (401, 403):
                     may_wait = self.pool.deadline.allows_waiting
                     return logins.refuse(
                         address,
                         failure,
-                        explain_refusal(reader, failure, self.pool.access),
+                        explain_refusal(self.pool.reader(server), failure, self.pool.access),
                         tries=LOGIN_TRIES if may_wait else 1,
                         rollout=blank.topology.rollout and may_wait,
                     )
@@ -158,6 +202,40 @@ class Observer(Struct):
             except CouchFailure as failure:
                 result = UnavailableNode(f"to answer: {failure}", address)
         return result
+
+    def _with_any_login(
+        self, pod: Pod, possible: Sequence[Credentials], ask: Callable[[], Node | UnavailableNode]
+    ) -> Node | UnavailableNode:
+        """Asks with one login after the other, first with the one that the pod has last accepted.
+        Raises the failure of the last one."""
+        accepted = self.pool.login_for(pod.name)
+        *first, last = sorted(possible, key=lambda login: login != accepted)
+        for login in first:
+            self.pool.logins[pod.name] = login
+            try:
+                return ask()
+            except ErrorAnswer as failure:
+                if failure.status != 401:
+                    raise
+                self._logins[pod.name].count_refusal()
+        self.pool.logins[pod.name] = last
+        return ask()
+
+    def _ask_at(
+        self, server: Server, known: Node | None, pod: Pod, policy: Policy, depth: Depth
+    ) -> Node | UnavailableNode:
+        """Asks the node at one address, unless its release forbids it. Raises CouchFailure."""
+        reader, address = self.pool.reader(server), server.address
+        if known is None:
+            reader.greet()
+        if () < release_of(reader.version) < OLDEST:
+            return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
+        if known is None and finds_rollback(reader):
+            return _rolled_back(address)
+        node = self._read(reader, known, pod, policy, depth)
+        # The pod can have been replaced since the previous observation.
+        is_hidden = node.has_checksum_marker and reads_only_md5(node.version)
+        return _rolled_back(address) if is_hidden else node
 
     def _read(
         self, reader: NodeReader, known: Node | None, pod: Pod, policy: Policy, depth: Depth
@@ -194,12 +272,16 @@ class Observer(Struct):
             marker=history.marker if is_own_marker else None,
             has_checksum_marker=CHECKSUM_MARKER in files,
             traces=history.traces,
+            has_former_login=self.pool.login_for(pod.name) != self.pool.access.credentials,
+            features=known.features if known else None,
         )
         node = _with_uuid(reader, node, known)
         if node.state.finished:
             wanted = sorted(policy.extra_databases)
             unreadable = [name for name in wanted if not reader.setup_state([name]).finished]
             node = replace(node, unreadable=tuple(unreadable))
+        if depth is Depth.THOROUGH and node.features is None and UUID in node.config.identity:
+            node = replace(node, features=reader.welcome())
         could_be_drained = not members <= connected
         if config.placement or could_be_drained or depth is Depth.THOROUGH:
             node = replace(node, member_settings=read_member_settings(reader))
@@ -306,6 +388,15 @@ class _DbsVersion(NamedTuple):
     @classmethod
     def of(cls, node: Node) -> "_DbsVersion":
         return cls(node.uuid, node.edits)
+
+
+def _first_to_ask(blank: Observation, credentials: Credentials) -> Pod | None:
+    """Returns the pod whose node tells which login the other nodes accept, None if all nodes are
+    asked at once. A former login shows that refusals must be expected."""
+    topology = blank.topology
+    if blank.own_pod is not None:
+        return topology.pod(blank.own_pod)
+    return topology.expected[-1] if credentials.former else None  # a rollout begins with the last
 
 
 def finds_rollback(reader: NodeReader) -> bool:

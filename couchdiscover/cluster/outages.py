@@ -1,17 +1,19 @@
 """Remembers which nodes were away during a run, and which shard files cannot be read."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from msgspec import Struct, field
 
 from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.comparison import read_copy
+from couchdiscover.cluster.comparison import REVISIONS, read_copy
+from couchdiscover.cluster.copies import Seqs
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.couch.answers import BrokenAnswer, ErrorAnswer, Revisions
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
 
 GRACE_SECONDS = 30.0
 """Seconds after which a node that has stopped to answer counts as down, and a file with errors as
@@ -38,10 +40,14 @@ class Returns(Struct, frozen=True):
 class Outages(Struct):
     """What the observations of a run have shown. Times are on the program's clock."""
 
+    grace: float = GRACE_SECONDS
+    """Seconds after which a file with errors counts as unreadable."""
     _now: float = 0.0
     _seen: dict[str, _Seen] = field(default_factory=dict)
     _away: NodeNames = frozenset()
     _failing_since: dict[Copy, float] = field(default_factory=dict)
+    _has_errors: set[Copy] = field(default_factory=set)
+    _failing_pushes: Seqs = field(default_factory=dict)
 
     def note_nodes(self, observation: Observation, now: float) -> Returns:
         """Notes the nodes of an observation, and returns those that have come back."""
@@ -52,7 +58,7 @@ class Outages(Struct):
             node.name
             for node in known
             if node.name in self._away - cut_off
-            or node.uptime < self._seen[node.name].uptime - UPTIME_SECONDS
+            or has_restarted(node, self._seen[node.name].uptime)
         }
         new_volume = {node.name for node in known if node.uuid != self._seen[node.name].volume}
         self._seen |= {node.name: _Seen(now, node.uptime, node.uuid) for node in observation.nodes}
@@ -63,25 +69,36 @@ class Outages(Struct):
         """Whether a node has answered within ``GRACE_SECONDS``."""
         return node in self._seen and self._now - self._seen[node].at < GRACE_SECONDS
 
-    def read_files(self, readers: Readers, more: Iterable[Copy]) -> None:
-        """Reads the files that have failed before, and ``more``."""
-        copies = [*self._failing_since, *more]
+    def read_files(self, readers: Readers, more: Iterable[Copy], pushes: Seqs) -> None:
+        """Reads the files that have failed before, and ``more``.
+
+        A damaged file can still tell its counts. So for each of the ``pushes`` that seem stuck
+        after a sequence, it also reads what CouchDB needs next of the two files.
+        """
+        pushes = {**self._failing_pushes, **pushes}
+        damaged = _find_damaged(readers, pushes)
+        self._failing_pushes = {
+            push: seq for push, seq in pushes.items() if not damaged.isdisjoint(push)
+        }
+        copies = [*self._failing_since, *more, *damaged]
         answers = readers.ask_copies(copies, _is_readable)
         for copy in copies:
-            if answers.values.get(copy):
-                self._failing_since.pop(copy, None)
-            elif copy in answers.values:
-                self._failing_since.setdefault(copy, self._now)
-            else:  # no answer says nothing about the file
+            if copy not in answers.values:  # no answer says nothing about the file
                 self._failing_since[copy] = self._now
+            elif answers.values[copy] and copy not in damaged:
+                self._failing_since.pop(copy, None)
+                self._has_errors.discard(copy)
+            else:
+                self._failing_since.setdefault(copy, self._now)
+                self._has_errors.add(copy)
 
     def is_failing(self, copy: Copy) -> bool:
         """Whether the last read of a file has failed."""
         return copy in self._failing_since
 
     def is_unreadable(self, copy: Copy) -> bool:
-        """Whether its node has answered with errors for ``GRACE_SECONDS``."""
-        return self._now - self._failing_since.get(copy, self._now) >= GRACE_SECONDS
+        """Whether its node has answered with errors for ``grace`` seconds."""
+        return copy in self._has_errors and self._now - self._failing_since[copy] >= self.grace
 
     @property
     def failing(self) -> CopySet:
@@ -94,15 +111,54 @@ class Outages(Struct):
         return {*filter(self.is_unreadable, self._failing_since)}
 
 
+def has_restarted(node: Node, earlier_uptime: float) -> bool:
+    """Whether a node has started again since it had this uptime, in seconds."""
+    return node.uptime < earlier_uptime - UPTIME_SECONDS
+
+
 def _is_cut_off(observation: Observation, node: Node) -> bool:
     return not node.members & observation.names <= node.connected
 
 
 def _is_readable(reader: NodeReader, file: ShardFile) -> bool:
+    return _succeeds(partial(read_copy, reader, file))
+
+
+def _find_damaged(readers: Readers, pushes: Seqs) -> set[Copy]:
+    """Returns the files whose nodes fail to read what these pushes need next. A request without any
+    answer proves nothing: the documents could just be large."""
+    pages = dict[Transfer, Revisions]()
+
+    def read_source(reader: NodeReader, push: Transfer) -> None:
+        reader.scan_documents(push.file, pushes[push], REVISIONS)
+        pages[push] = reader.file_revisions(push.file, pushes[push], REVISIONS).revisions
+
+    def read_target(reader: NodeReader, push: Transfer) -> None:
+        reader.file_lacks(push.target.file, pages.get(push, {}))
+        reader.scan_documents(push.target.file, 0, REVISIONS)
+
+    def failing(
+        copy_of: Callable[[Transfer], Copy], read: Callable[[NodeReader, Transfer], None]
+    ) -> set[Copy]:
+        answers = readers.ask(
+            pushes,
+            lambda push: copy_of(push).node,
+            lambda reader, push: _succeeds(partial(read, reader, push)),
+        )
+        return {copy_of(push) for push, succeeded in answers.values.items() if not succeeded}
+
+    sources = failing(lambda push: push.source, read_source)
+    return sources | failing(lambda push: push.target, read_target)
+
+
+def _succeeds(read: Callable[[], object]) -> bool:
+    """Whether a file can be read, or does not exist. Raises CouchFailure if that is unknown."""
     try:
-        read_copy(reader, file)
+        read()
+    except BrokenAnswer:
+        return False
     except ErrorAnswer as failure:
         if failure.status in (401, 403):
             raise
-        return False
+        return failure.reason == "no_db_file"
     return True

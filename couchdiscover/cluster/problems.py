@@ -246,8 +246,9 @@ PROBLEMS = (
     Problem(
         "volume_duplicated",
         finders.volume_in_several_pods,
-        "Pods have copies of one volume: {}. Scale down until one of them is left, and run "
-        "`couchdiscover adopt`. Delete the claims of the others, scale up, and run `run`.",
+        "Pods have copies of one volume: {}. Take snapshots of the copies. Scale down until one "
+        "copy is left, and run `couchdiscover adopt`. Delete the other copies' claims, scale up, "
+        "and run `run`.",
         BLOCKS,
     ),
     Problem(
@@ -343,7 +344,8 @@ PROBLEMS = (
             observation.maps.where(lambda layout: layout.conflicting)
         ),
         "Shard maps have conflicts: {}. CouchDB ignores copies that only a losing revision names. "
-        "Compare the revisions in /_node/_local/_dbs, then delete the losing ones.",
+        "Save the documents of these copies, then delete the losing revisions in "
+        "/_node/_local/_dbs.",
         FAILS_WITH_ADOPT,
     ),
     Problem(
@@ -445,14 +447,15 @@ PROBLEMS = (
         "zone_empty",
         finders.zone_empty,
         "`[cluster] placement` names zones without members: {}. CouchDB cannot create databases. "
-        "Set COUCHDB_ZONE on the members, or correct the setting.",
+        "Set COUCHDB_ZONE on the members, or correct the setting. It must have no spaces.",
         FAILS,
     ),
     Problem(
         "copies_unreadable",
         finders.copies_unreadable,
-        "CouchDB cannot read shard files: {}. Read the log of CouchDB on these pods. Stop no other "
-        "node until this is fixed.",
+        "CouchDB cannot read shard files: {}. Read its log, and stop no other node. To refill a "
+        "damaged copy from the other ones, move the file out of the data folder, keep it, and "
+        "restart its pod.",
         FAILS,
     ),
     Problem(
@@ -469,6 +472,13 @@ PROBLEMS = (
         "This node could lack documents of nodes that refuse the login: {}. Stop no other node "
         "until CouchDB has had time to bring them.",
         Effects(pod=Effect.WARNING),
+    ),
+    Problem(
+        "copies_incomplete",
+        finders.copies_unread,
+        "Some shard copies were behind, and no time was left to read all others: {}. Run "
+        "`couchdiscover run --all-copies` before you stop another node.",
+        Effects(run=Effect.WARNING, pod=Effect.WARNING),
     ),
     Problem(
         "copies_unavailable",
@@ -594,6 +604,20 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
+        "administrators_differ",
+        pods_where(lambda node: node.has_former_login),
+        "These nodes still have the former user or password: {}. Restart their pods. If "
+        "etc/local.d is on a volume, change the administrator there.",
+        WARNS,
+    ),
+    Problem(
+        "configuration_differs",
+        finders.configuration_differs,
+        "Settings differ between the nodes: {}. What a client gets depends on the node that it "
+        "reaches. Put the wanted values in an ini file for all pods, and restart them.",
+        WARNS_CHECK,
+    ),
+    Problem(
         "settings_unsaved",
         pods_where(lambda node: node.config.unsaved),
         "CouchDB could not write its ini file: {}. The next restart loses the settings that `run` "
@@ -625,15 +649,16 @@ PROBLEMS = (
     Problem(
         "storage_not_persistent",
         finders.storage_not_persistent,
-        "CouchDB's data is not on a persistent volume: {}. A replaced pod loses its data. Mount a "
-        "volume of `volumeClaimTemplates` at this folder.",
+        "CouchDB's data is not on a persistent volume: {}. A replaced pod loses its data. "
+        "Replicate the databases to another server, then mount a volume of "
+        "`volumeClaimTemplates` at this folder.",
         WARNS,
     ),
     Problem(
         "storage_shared",
         finders.storage_shared,
-        "Several pods can have their data in the same folder of one volume: {}. CouchDB nodes "
-        "destroy each other's files there. Use `volumeClaimTemplates`.",
+        "Several pods can share one data folder: {}. CouchDB nodes destroy each other's files "
+        "there. Replicate the databases to another server, then use `volumeClaimTemplates`.",
         WARNS,
     ),
     Problem(
@@ -667,8 +692,8 @@ PROBLEMS = (
     Problem(
         "files_obsolete",
         finders.files_unsaved,
-        "Files that no shard map names could have documents that no other copy has: {}. Save these "
-        "documents before you delete the files.",
+        "Files that no shard map names could have documents that no other copy has: {}. Before you "
+        "delete a file, save /_node/_local/FILE/_all_docs?include_docs=true&attachments=true.",
         WARNS,
     ),
     Problem(
@@ -694,9 +719,9 @@ PROBLEMS = (
     Problem(
         "copies_too_few",
         finders.copies_too_few,
-        "Databases have fewer copies than `[cluster] n`: {}. Run `couchdiscover rebalance` to "
-        "create more.",
-        INFORMS,
+        "Databases have a range with fewer copies than `[cluster] n`: {}. Run `couchdiscover "
+        "rebalance` to create more.",
+        replace(WARNS, adopt=Effect.NOTHING),
     ),
     Problem(
         "drain_active",

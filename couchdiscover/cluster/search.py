@@ -1,9 +1,8 @@
 """Searches for shard copies that could be incomplete. With many databases, it reads only some."""
 
-import math
+import random
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import chain, islice
-from zlib import crc32
 
 from msgspec import Struct, field
 
@@ -15,18 +14,11 @@ from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
 from couchdiscover.net.workers import batches_of
 
-SAMPLE = 100
-"""The number of shard ranges in a sample. A longer search reads so many at a time."""
+SAMPLE = 250
+"""The shard ranges in a sample: so many with two copies, and so many other ones."""
 
-SEARCH_SECONDS = 20.0
-"""The longest time for which one observation searches."""
-
-
-class Limit(Struct, frozen=True):
-    """When a search ends: after so many shard ``ranges``, or after so many ``seconds``."""
-
-    ranges: float = math.inf
-    seconds: float = math.inf
+AT_ONCE = 125
+"""The shard ranges whose readings are in memory at once."""
 
 
 class Findings(Struct, frozen=True):
@@ -36,8 +28,10 @@ class Findings(Struct, frozen=True):
     readings: Readings
     behind: Collection[Transfer]
     """Transfers whose checkpoints do not prove that the target has everything."""
+    empty: Collection[Copy]
+    """Copies that are empty although others are not."""
     doubtful: Collection[Copy]
-    """Copies that are empty although others are not, or one of whose sources was not read."""
+    """Copies one of whose sources was not read."""
     unread: Collection[Copy]
     """Copies for which a request has failed."""
     older: Collection[str]
@@ -45,44 +39,57 @@ class Findings(Struct, frozen=True):
 
 
 class Search(Struct):
-    """Reads each shard range of the nodes ``names`` once, on all ``available`` nodes."""
+    """Reads shard ranges of the nodes ``names`` once, on all ``available`` nodes: a random sample,
+    and with ``reads_all`` the rest, too. ``began_at`` is on the program's clock.
+
+    Ranges with two copies come first: if the next pod stops, an outdated copy is the only one.
+    """
 
     names: NodeNames = frozenset()
     available: NodeNames = frozenset()
-    limit: Limit = Limit()
+    began_at: float = 0.0
+    reads_all: bool = False
     _read: FileSet = field(default_factory=FileSet)
-    _seconds: float = 0.0
 
     @property
     def files_read(self) -> FileSet:
         """The ranges whose copies the search has compared, on all available nodes."""
         return self._read
 
-    def files_left(self, observation: Observation) -> Iterator[ShardFile]:
-        """Yields the ranges that the search will still read.
+    def has_more(self, observation: Observation) -> bool:
+        """Whether ranges are left that it should read."""
+        return any(self._room(group, self.reads_all) for group in self._groups(observation))
 
-        Their order mixes the names, so that the first ones are a fair sample. It is the same in
-        each run, so that ``run`` finds what ``check`` has found.
-        """
-        room = self.limit.ranges - len(self._read)
-        if room <= 0 or self._seconds >= self.limit.seconds:
-            return
-        left = FileSet().union(*map(observation.named_on, self.names)) - self._read
-        databases = sorted(left.databases, key=lambda name: crc32(name.encode()))
-        files = chain.from_iterable(map(left.of_database, databases))
-        yield from islice(files, int(min(room, len(left))))
-
-    def advance(self, readers: Readers, seconds: float) -> Iterator[Findings]:
-        """Reads more ranges, until ``seconds`` have passed or the limit is reached."""
-        clock = readers.pool.runtime.clock
-        end = min(self.limit.seconds, self._seconds + seconds)
-        for files in batches_of(self.files_left(readers.observation), SAMPLE):
-            started = clock.now()
+    def advance(self, readers: Readers, until: float) -> Iterator[Findings]:
+        """Reads more ranges, until the program's clock shows this time or none is left."""
+        for files in self._batches(readers.observation):
             yield _read_ranges(readers, self.names, files)
             self._read.update(files)
-            self._seconds += clock.now() - started
-            if self._seconds >= end:
+            if readers.pool.runtime.clock.now() >= until:
                 return
+
+    def _batches(self, observation: Observation) -> Iterator[list[ShardFile]]:
+        yield from batches_of(self._files_left(observation, whole=False), AT_ONCE)
+        if self.reads_all:  # the sample could have been the reason
+            yield from batches_of(self._files_left(observation, whole=True), AT_ONCE)
+
+    def _files_left(self, observation: Observation, *, whole: bool) -> Iterator[ShardFile]:
+        for group in self._groups(observation):
+            if room := self._room(group, whole):
+                left = group - self._read
+                databases = left.databases
+                random.shuffle(databases)
+                yield from islice(chain.from_iterable(map(left.of_database, databases)), room)
+
+    def _room(self, group: FileSet, whole: bool) -> int:
+        """Returns how many more ranges of a group are read."""
+        wanted = len(group) if whole else min(len(group), SAMPLE)
+        return max(0, wanted - len(group & self._read))
+
+    def _groups(self, observation: Observation) -> tuple[FileSet, FileSet]:
+        files = FileSet().union(*map(observation.named_on, self.names)) - observation.new_files
+        pairs = files & observation.maps.files_where(lambda names: len(names) == 2)
+        return pairs, files - pairs
 
 
 def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile]) -> Findings:
@@ -94,7 +101,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
         if copy.node in readers.names
     )
     answers = readers.ask_copies(copies, read_copy)
-    readings, doubtful = answers.values, set[Copy]()
+    readings, empty, doubtful = answers.values, set[Copy](), set[Copy]()
     transfers = [
         Transfer(source, target)
         for target in copies
@@ -105,14 +112,17 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
     witnesses = dict[Copy, list[Reading]]()
     for source, target in transfers:
         own, peer = readings.get(target), readings.get(source)
-        if peer is None or (own is not None and own.is_blank and not peer.is_blank):
+        if peer is None:
             doubtful.add(target)
+        elif own is not None and own.is_blank and not peer.is_blank:
+            empty.add(target)
         is_same_range = source.file == target.file
         if is_same_range and own and own.info and peer and knows_later_state(peer, own.info):
             witnesses.setdefault(target, []).append(peer)
     behind = Comparison().judge(transfers, readings)
     older = _still_older(readers, witnesses)
-    return Findings(files, readings, behind.keys(), doubtful, answers.failures.keys(), older)
+    unread = answers.failures.keys()
+    return Findings(files, readings, behind.keys(), empty, doubtful, unread, older)
 
 
 def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) -> set[str]:

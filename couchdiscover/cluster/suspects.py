@@ -15,8 +15,8 @@ from couchdiscover.cluster.comparison import Comparison
 from couchdiscover.cluster.copies import Copies, CopyState, CopyStates, Equalizing, Readings, Tally
 from couchdiscover.cluster.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.outages import Outages
-from couchdiscover.cluster.search import SAMPLE, SEARCH_SECONDS, Findings, Limit, Search
+from couchdiscover.cluster.outages import GRACE_SECONDS, Outages
+from couchdiscover.cluster.search import Findings, Search
 from couchdiscover.cluster.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.cluster.volumes import lost_volumes
 from couchdiscover.couch.file_sets import CopySet, FileSet, file_of, partition
@@ -31,6 +31,13 @@ WATCHED = 250
 UNNAMED_SAMPLE = 500
 """The highest number of files that no shard map names in a sample. ``rebalance`` can leave
 thousands."""
+
+SEARCH_SECONDS = 20.0
+"""The longest time for which one observation searches. A pod searches no longer if no other pod
+serves clients."""
+
+STUCK_PUSHES = 50
+"""The highest number of pushes whose files one observation tests for damage."""
 
 SHORTEST_SEARCH = 1.0
 """Seconds that a search may take even if the deadline is near."""
@@ -50,8 +57,8 @@ class Depth(Enum):
     QUICK = auto()
     """A sample of the copies on volumes without a marker, and a sample of unnamed files."""
     CATCH_UP = auto()
-    """The copies on the nodes of this run with their security objects, for ``SEARCH_SECONDS``, and
-    a sample of unnamed files."""
+    """A sample of the copies on the nodes of this run with their security objects, and a sample of
+    unnamed files. If a copy is behind, it reads all copies, for at most ``--timeout``."""
     THOROUGH = auto()
     """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
     drains and shard splits."""
@@ -61,7 +68,7 @@ class _Stalls(Struct):
     """Counts how often the incomplete copies have stopped to advance."""
 
     count: int = 0
-    _progress: int = -1
+    _progress: int | None = None
     _since: float = math.inf
 
     def note(self, progress: int, now: float) -> bool:
@@ -93,6 +100,9 @@ class CopyWatch(Struct):
     _unnamed: UnnamedFiles = UnnamedFiles()
     _stalls: _Stalls = field(default_factory=_Stalls)
     _maps: ShardMaps = field(default_factory=ShardMaps)
+    _has_found_lag: bool = False
+    """Whether the search has found a copy that is behind, on a volume that was not lost."""
+    _first_search_at: float = math.inf
     _behind_since: float = math.inf
     _reachable: NodeNames = frozenset()
     """The nodes whose files can be read now, also through another node."""
@@ -107,22 +117,24 @@ class CopyWatch(Struct):
         self._suspect_new_files(observation)
         if depth is Depth.CATCH_UP:
             self._suspect_added_copies(observation)
-        names, search = _nodes_to_search(observation, depth), self._search
-        if names - search.names or (names and readers.names - search.available):
-            self._search = Search(names, readers.names, _limit(readers, depth))
-        for findings in self._search.advance(readers, _search_seconds(readers)):
-            self._suspect(readers, findings)
-            if depth is not Depth.QUICK:
-                self._suspect_if_behind(readers, findings)
-                databases = {file.database for file in findings.files}
-                self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
-        return self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
+        is_cut_short = self._advance_search(readers, depth)
+        # Without a deadline, a command only describes what it sees now.
+        describes = depth is Depth.THOROUGH and not readers.pool.deadline.allows_waiting
+        self._outages.grace = 0.0 if describes else GRACE_SECONDS
+        copies = self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
+        self._extend_search(depth)
+        has_more = self._search.has_more(observation)
+        return replace(
+            copies,
+            is_searching=has_more and not is_cut_short,
+            could_lag=has_more and is_cut_short and self._has_found_lag,
+        )
 
     def read_all(self, readers: Readers, report: Callable[[str], None]) -> Copies:
         """Like ``read``, but searches all copies of all nodes, and all unnamed files. It calls
         ``report`` with the database of each range that it has read."""
         names = self._reachable = readers.names
-        self._search = Search(names, names)
+        self._search = Search(names, names, reads_all=True)
         for findings in self._search.advance(readers, math.inf):
             self._suspect(readers, findings)
             for file in findings.files:
@@ -161,6 +173,45 @@ class CopyWatch(Struct):
 
     # --- finding suspects ---
 
+    def _advance_search(self, readers: Readers, depth: Depth) -> bool:
+        """Searches for a while. Returns whether the time for the whole search is over."""
+        observation, clock = readers.observation, readers.pool.runtime.clock
+        policy, names = observation.policy, _nodes_to_search(observation, depth)
+        if names - self._search.names or (names and readers.names - self._search.available):
+            self._search = Search(names, readers.names, clock.now(), policy.all_copies)
+            self._first_search_at = min(self._first_search_at, clock.now())
+        search, suspects = self._search, len(self._suspects)
+        self._extend_search(depth)
+        end = self._end_of_search(readers, depth)
+        if clock.now() >= end:
+            return True
+        for findings in search.advance(readers, min(end, clock.now() + _search_seconds(readers))):
+            self._suspect(readers, findings)
+            if depth is Depth.QUICK:
+                continue
+            if policy.all_copies or not search.reads_all:  # after the sample, only lag matters
+                databases = {file.database for file in findings.files}
+                self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
+            self._suspect_if_behind(readers, findings)
+            self._extend_search(depth)
+        if search.reads_all and suspects < len(self._suspects):
+            self._stalls.count += 1  # CouchDB has not been told to refill the new ones
+        return clock.now() >= end
+
+    def _extend_search(self, depth: Depth) -> None:
+        self._search.reads_all |= depth is Depth.CATCH_UP and self._has_found_lag
+
+    def _end_of_search(self, readers: Readers, depth: Depth) -> float:
+        """Returns when the search gives up, on the program's clock."""
+        policy = readers.observation.policy
+        if policy.all_copies or depth is not Depth.CATCH_UP:
+            return math.inf
+        seconds = min(SEARCH_SECONDS, policy.timeout / 4 or SEARCH_SECONDS)
+        end = self._search.began_at + max(SHORTEST_SEARCH, seconds)
+        if _may_search_long(readers):
+            return max(end, self._first_search_at + policy.timeout)
+        return end
+
     def _forget_outdated(self, readers: Readers) -> None:
         """Forgets what was verified on nodes that were away since, or have another volume. A node
         that is being drained does not need what it has missed."""
@@ -180,7 +231,7 @@ class CopyWatch(Struct):
         """Suspects the copies on lost volumes, and those without a file. CouchDB refills them."""
         members = _finished_members(observation)
         for node in (node for node in observation.nodes if node.name in members):
-            named = observation.named_on(node.name)
+            named = observation.named_on(node.name) - observation.new_files
             files = named if node.name in lost_volumes(observation) else named - node.files
             self._refilled.add_files(node.name, files)
             self._suspects.add_files(node.name, files)
@@ -191,20 +242,28 @@ class CopyWatch(Struct):
         before, self._maps = self._maps, observation.maps
         for node in observation.target_nodes:
             added = observation.named_on(node.name) - before.files_by_node.get(node.name, ())
-            self._suspects.add_files(node.name, added & before.files)
+            self._suspects.add_files(node.name, (added & before.files) - observation.new_files)
 
     def _suspect(self, readers: Readers, findings: Findings) -> None:
         self._older.update(findings.older)
-        self._suspects.update([*findings.doubtful, *findings.unread])
+        self._suspects.update([*findings.empty, *findings.doubtful, *findings.unread])
         if findings.unread:
-            self._outages.read_files(readers, findings.unread)
+            self._outages.read_files(readers, findings.unread, {})
 
     def _suspect_if_behind(self, readers: Readers, findings: Findings) -> None:
         """Checkpoints lag after each write, and for good after a purge. So the last revisions are
         compared at once, and only copies that lack some become suspects."""
-        behind = Comparison().compare_readings(readers, findings.behind, findings.readings, pages=1)
+        comparison = Comparison()
+        behind = comparison.compare_readings(readers, findings.behind, findings.readings, pages=1)
         self._comparison.judge(behind, findings.readings)  # this sets their goals
         self._suspects.update(transfer.target for transfer in behind)
+        lagging = (transfer.target for transfer in behind if transfer not in comparison.failed)
+        self._note_lag(readers.observation, chain(lagging, findings.empty))
+
+    def _note_lag(self, observation: Observation, copies: Iterable[Copy]) -> None:
+        """All copies on a lost volume are suspects already, so they need no search."""
+        names = self._search.names - lost_volumes(observation).keys()
+        self._has_found_lag |= any(copy.node in names for copy in copies)
 
     # --- verifying them ---
 
@@ -217,7 +276,9 @@ class CopyWatch(Struct):
         suspects = self._named_suspects(observation)
         watched = self._take_turn(observation, self._incomplete(observation, suspects))
         transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]
-        comparison.compare(readers, transfers)
+        behind = comparison.compare(readers, transfers)
+        lagging = filter(comparison.was_behind, behind.keys() - comparison.failed.keys())
+        self._note_lag(observation, (transfer.target for transfer in lagging))
         without_vote = self._refilled | self._outages.unreadable
         lack_settings = self._compare_settings(readers, watched, without_vote)
         self._unequal_security = find_unequal_security(
@@ -231,7 +292,12 @@ class CopyWatch(Struct):
         is_stall = self._stalls.note(progress - len(left), now)
         self._behind_since = min(self._behind_since, now) if left else math.inf
         # A file that cannot be read could be the cause of a stall.
-        self._outages.read_files(readers, chain(*transfers) if is_stall else ())
+        is_stuck = is_stall or not self._outages.grace
+        stuck = comparison.failed or (behind if is_stuck else {})
+        more = chain(*transfers) if is_stuck else ()
+        self._outages.read_files(readers, more, dict(islice(stuck.items(), STUCK_PUSHES)))
+        self._suspects.update(self._outages.failing)
+        suspects = self._named_suspects(observation)
         states = self._judge_all(observation, suspects, self._judge)
         return Copies(
             states,
@@ -355,7 +421,8 @@ class CopyWatch(Struct):
         names = self._search.names & observation.names
         read, unread = CopySet(), 0
         for name in names:
-            unsuspected = observation.named_on(name) - self._suspects.on(name)
+            named = observation.named_on(name) - observation.new_files
+            unsuspected = named - self._suspects.on(name)
             compared = self._search.files_read | self._backlog.verified.on(name)
             read.add_files(name, unsuspected & compared)
             unread += len(unsuspected) - len(read.on(name))
@@ -469,10 +536,11 @@ def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:
     return _finished_members(observation) & {node.name for node in nodes}
 
 
-def _limit(readers: Readers, depth: Depth) -> Limit:
-    if readers.observation.policy.all_copies:
-        return Limit()
-    return Limit(seconds=_search_seconds(readers)) if depth is Depth.CATCH_UP else Limit(SAMPLE)
+def _may_search_long(readers: Readers) -> bool:
+    """Whether the run waits for copies, and clients do not wait for this run meanwhile."""
+    observation = readers.observation
+    is_served = observation.own_pod is None or observation.topology.ready_pods > 0
+    return is_served and observation.policy.wait_for_copies and readers.pool.deadline.allows_waiting
 
 
 def _search_seconds(readers: Readers) -> float:

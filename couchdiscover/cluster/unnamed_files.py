@@ -5,9 +5,10 @@ file has more documents. These copies may never have had a document, because Cou
 files. But if a volume is younger than the database, the former one could have had its documents,
 and the file could be as old as the last move.
 
-If the database was deleted, the checkpoints tell whether another copy had everything. A file that
-is newer than the shard map has the documents of a database that the map has replaced. Databases
-that no node serves are left out: they are known to be unreadable.
+If the database was replaced by another one with its name, the checkpoints tell whether another copy
+had everything. So they do if a system database was deleted, which ``run`` does before a join. The
+documents of other deleted databases are not wanted any more. Databases that no node serves are left
+out: they are known to be unreadable.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,7 +19,7 @@ from msgspec import Struct
 from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.comparison import Comparison, read_copy
 from couchdiscover.cluster.copies import Readings, pushed_seq, spread_sample
-from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.nodes import SYSTEM_DATABASES, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.volumes import could_be_lost
 from couchdiscover.couch.file_sets import CopySet, FileSet
@@ -103,9 +104,10 @@ def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]
 
 
 def _candidates(observation: Observation, node: Node) -> FileSet:
-    """Returns a node's unnamed files of databases that were deleted, or that available nodes
-    serve."""
-    files, maps = observation.unnamed[node.pod], observation.maps
+    """Returns a node's unnamed files of system databases that were deleted, and of databases that
+    available nodes serve."""
+    files, maps = observation.unnamed[node.pod] - observation.new_files, observation.maps
+    deleted = observation.deleted & SYSTEM_DATABASES
 
     def is_served(layout: ShardMap) -> bool:
         return layout.count_copies(observation.names) > 0
@@ -115,8 +117,7 @@ def _candidates(observation: Observation, node: Node) -> FileSet:
     found = FileSet(
         file
         for file in others
-        if file.database in observation.deleted
-        or (file.database in maps and is_served(maps[file.database]))
+        if file.database in deleted or (file.database in maps and is_served(maps[file.database]))
     )
     for group in maps.groups:
         if not is_served(group.layout):

@@ -87,7 +87,7 @@ def incomplete_databases(observation: Observation) -> frozenset[str]:
         return not shard_map.count_copies(elsewhere, ranges.get(shard_map.suffix, ()))
 
     with_gaps = maps.where(lambda layout: not layout.count_copies((), layout.by_range))
-    doubtful = chain(with_gaps, (maps.files - files).databases)
+    doubtful = chain(with_gaps, maps.files.difference(files, observation.new_files).databases)
     return frozenset(database for database in doubtful if is_incomplete(maps[database]))
 
 
@@ -102,7 +102,7 @@ def unmapped_databases(observation: Observation) -> ShardMaps:
     if observation.unavailable:
         return ShardMaps()
     deleted = observation.deleted.difference(observation.policy.undelete)
-    unnamed = FileSet().union(*observation.unnamed.values())
+    unnamed = FileSet().union(*observation.unnamed.values()) - observation.new_files
     empty = FileSet(
         file
         for old, has_others in observation.copies.unshared.items()

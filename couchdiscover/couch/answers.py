@@ -56,6 +56,10 @@ class NoAnswer(CouchFailure):
     """There was no answer, or none that is valid for CouchDB."""
 
 
+class BrokenAnswer(NoAnswer):
+    """The node began to answer, and broke off. It does so if it meets a damaged part of a file."""
+
+
 class ErrorAnswer(CouchFailure):
     """CouchDB returned an error. ``error`` and ``reason`` are CouchDB's own words."""
 
@@ -84,6 +88,7 @@ class Welcome(Struct):
     """``/``."""
 
     version: str = ""
+    features: frozenset[str] = frozenset()
 
 
 class Named(Struct):

@@ -69,6 +69,10 @@ class FileSet(MutableSet[ShardFile]):
         """Returns the files of all databases except those with these numbers."""
         return FileSet.of_numbers({range_: own - numbers for range_, own in self._by_range.items()})
 
+    def without_databases_of(self, other: "FileSet") -> "FileSet":
+        """Returns the files whose database has no file with the same suffix in the other set."""
+        return self.without_numbers(other.all_numbers)
+
     @property
     def all_numbers(self) -> BitMap:
         """The numbers of the databases with any file."""

@@ -6,6 +6,7 @@ The formats are in CouchDB's source, src/couch/src/couch_passwords.erl.
 import hashlib
 import hmac
 import re
+from functools import lru_cache
 
 _PBKDF2 = re.compile(
     r"-pbkdf2(?::sha(?P<bits>|224|256|384|512))?-"
@@ -14,6 +15,12 @@ _PBKDF2 = re.compile(
 """A hash with fewer than ten million rounds. CouchDB's default is 600,000, which take 0.1 s."""
 
 
+def is_hash_of_another(password: str, text: str) -> bool:
+    """Whether ``text`` is certainly a hash of another password."""
+    return _PBKDF2.fullmatch(text) is not None and not is_hash_of(password, text)
+
+
+@lru_cache(64)
 def is_hash_of(password: str, text: str) -> bool:
     """Whether ``text`` is certainly a hash of this password."""
     match = _PBKDF2.fullmatch(text)

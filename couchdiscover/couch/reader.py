@@ -7,6 +7,7 @@ from hashlib import sha256
 from urllib.parse import quote, urlencode
 
 from msgspec import Struct, field, json
+from msgspec.structs import replace
 
 from couchdiscover.couch.answers import (
     OWN_LOCAL_DOCUMENTS,
@@ -52,7 +53,7 @@ from couchdiscover.couch.shards import (
     VolumeMarker,
 )
 from couchdiscover.couch.wire import SESSION, Connection, CouchAccess, Kind, Request, Server
-from couchdiscover.net.address import Address
+from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.net.workers import batches, batches_of
@@ -165,15 +166,17 @@ class NodeReader:
         if self.version is None:
             self.welcome()
 
-    def welcome(self) -> None:
-        """Reads the welcome message. A node without a UUID generates one for it.
+    def welcome(self) -> frozenset[str]:
+        """Reads the welcome message, and returns the node's features. A node without a UUID
+        generates one for it.
 
         The message has the version also if a proxy or ``[chttpd] server_header_versions`` removes
         it from the headers.
         """
-        version = self._read("/", Welcome).version
-        if re.fullmatch(r"[0-9]+\.[\w.+-]{1,30}", version):
-            self._connection.version = version
+        answer = self._read("/", Welcome)
+        if re.fullmatch(r"[0-9]+\.[\w.+-]{1,30}", answer.version):
+            self._connection.version = answer.version
+        return frozenset(plain(feature, 64) for feature in answer.features)
 
     def authentication_handlers(self) -> frozenset[str]:
         """Returns how the node accepts logins: ``default`` is basic authentication. It asks without
@@ -208,6 +211,11 @@ class NodeReader:
         if not sections:  # otherwise couchdiscover would see missing settings, and set new ones
             raise NoAnswer(f"GET {path} returned an empty configuration")
         return sections
+
+    def administrators_of(self, name: str) -> Mapping[str, str]:
+        """Returns the password hashes of a connected node by user. Only this node checks the login
+        for this request."""
+        return self._read(f"/_node/{quote(name, safe='@')}/_config/admins", dict[str, str])
 
     def connect_to(self, name: str) -> None:
         """Makes this node connect to another node now. Raises CouchFailure if it cannot.
@@ -332,6 +340,11 @@ class NodeReader:
         rows = self._read(path, Changes).results
         revisions = {row.id: [change.rev for change in row.changes] for row in rows}
         return ChangedDocuments(revisions, max((row.seq for row in rows), default=seq))
+
+    def scan_documents(self, file: ShardFile, seq: int, limit: int) -> None:
+        """Has the node read the documents that changed after a sequence, and keeps none of them."""
+        path = f"{path_of(file)}/_changes?since={seq}&limit={limit}&include_docs=true"
+        self._connection.stream(Request("GET", path), _skip_changes)
 
     def file_lacks(self, file: ShardFile, revisions: Revisions) -> Revisions:
         """Returns the revisions that a file on this node does not have. Both are by document id."""
@@ -507,6 +520,14 @@ def _parse_maps(chunks: Iterable[bytes]) -> _MapPage:
     return _MapPage(page.shard_maps, page.rows[-1].id if len(page.rows) >= PAGE else None)
 
 
+def _skip_changes(chunks: Iterable[bytes]) -> None:
+    end = b""
+    for chunk in chunks:
+        end = (end + chunk)[-200:]
+    if b'"last_seq"' not in end:
+        raise ValueError("the list of changes has no end")
+
+
 def _parse_files(chunks: Iterable[bytes]) -> FileSet:
     files = FileSet()
     for paths in batches_of(names_in(chunks), PATHS_AT_ONCE):
@@ -550,7 +571,9 @@ class ReaderPool(Struct):
     before_request: Callable[[], None] | None = None
     refusals: dict[str, str] = field(default_factory=dict)
     """Why nodes have refused the login since the last observation began, by node name."""
-    _readers: dict[Server, NodeReader] = field(default_factory=dict)
+    logins: dict[str, Credentials] = field(default_factory=dict)
+    """The credentials to use, by pod. Other pods get those of ``access``."""
+    _readers: dict[tuple[Server, Credentials], NodeReader] = field(default_factory=dict)
 
     @property
     def patience(self) -> float:
@@ -559,17 +582,22 @@ class ReaderPool(Struct):
 
     def reader(self, server: Server) -> NodeReader:
         """Returns the reader for one address of a pod."""
-        if server not in self._readers:
+        key = server, self.login_for(server.pod)
+        if key not in self._readers:
             connection = Connection(
                 server,
-                self.access,
+                replace(self.access, credentials=self.login_for(server.pod)),
                 self.deadline,
                 self.runtime.transport,
                 self.failures,
                 self.before_request,
             )
-            self._readers[server] = NodeReader(connection)
-        return self._readers[server]
+            self._readers[key] = NodeReader(connection)
+        return self._readers[key]
+
+    def login_for(self, pod: str) -> Credentials:
+        """Returns the credentials that the readers of a pod use."""
+        return self.logins.get(pod, self.access.credentials)
 
     def share_session(self, source: NodeReader) -> None:
         """Uses the session of one node for all nodes. That works after finishing the cluster
@@ -581,8 +609,11 @@ class ReaderPool(Struct):
     def forget(self, pod: str) -> None:
         """Removes a pod's connections, which a blocked thread may still use."""
         known = list(self._readers.items())
-        self._readers = {server: reader for server, reader in known if server.pod != pod}
+        self._readers = {
+            (server, login): reader for (server, login), reader in known if server.pod != pod
+        }
 
     def with_deadline(self, deadline: Deadline) -> "ReaderPool":
         """Returns new connections, for requests that may go beyond the deadline of the run."""
-        return ReaderPool(self.access, deadline, self.runtime, FailureLog(deadline))
+        failures = FailureLog(deadline)
+        return ReaderPool(self.access, deadline, self.runtime, failures, logins=self.logins)

@@ -137,6 +137,14 @@ class ShardMaps(Mapping[str, ShardMap]):
         wanted = (group.numbers for group in self.groups if is_wanted(group.layout))
         return names_of(BitMap.union(BitMap(), *wanted))
 
+    def files_where(self, is_wanted: Callable[[Sequence[str]], object]) -> FileSet:
+        """Returns the files of the ranges whose nodes, by their names, are wanted."""
+        files = FileSet()
+        for group in self.groups:
+            ranges = (range_ for range_, names in group.layout.by_range.items() if is_wanted(names))
+            files.update(FileSet.of_numbers(dict.fromkeys(ranges, group.numbers)))
+        return files
+
     def unmapped(self, files: FileSet) -> list[str]:
         """Returns the sorted names of the databases of these files that have no shard map here."""
         return [name for name in self.other_files(files).databases if name not in self]
@@ -148,10 +156,7 @@ class ShardMaps(Mapping[str, ShardMap]):
     @cached_property
     def files(self) -> FileSet:
         """The files of all ranges, also of ranges without a node."""
-        files = FileSet()
-        for group in self.groups:
-            files.update(FileSet.of_numbers(dict.fromkeys(group.layout.by_range, group.numbers)))
-        return files
+        return self.files_where(lambda _: True)
 
     @cached_property
     def files_by_node(self) -> Mapping[str, FileSet]:

@@ -18,7 +18,13 @@ from msgspec import Struct
 from requests.auth import HTTPBasicAuth
 
 from couchdiscover import __version__
-from couchdiscover.couch.answers import ErrorAnswer, NoAnswer, plain, without_stack_trace
+from couchdiscover.couch.answers import (
+    BrokenAnswer,
+    ErrorAnswer,
+    NoAnswer,
+    plain,
+    without_stack_trace,
+)
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.net.address import Address, Credentials, Route
 from couchdiscover.net.deadline import Deadline
@@ -27,6 +33,7 @@ from couchdiscover.net.http import (
     Transport,
     chunks_of,
     explain,
+    has_broken_off,
     is_success,
     new_session,
     tls_context,
@@ -239,10 +246,10 @@ class Connection:
                 prepared, timeout=timeout, allow_redirects=False, proxies={}, stream=bool(parse)
             )
         except (requests.RequestException, OSError, ValueError) as error:
-            reason = explain(error)
-            LOGGER.debug(f"{self.address} {request.what}: {reason}")
-            route.note(self._pod, has_answered=False)
-            raise NoAnswer(reason) from error
+            failure = _failure_of(error)
+            LOGGER.debug(f"{self.address} {request.what}: {failure}")
+            route.note(self._pod, has_answered=isinstance(failure, BrokenAnswer))
+            raise failure from error
         route.note(self._pod, has_answered=True)
         if "Connection" in headers:  # requests would use it again unless the answer says so, too
             self._session.close()
@@ -277,12 +284,12 @@ class Connection:
             with closing(chunks_of(response)) as chunks:
                 return parse(chunks)
         except (requests.RequestException, OSError) as error:
-            raise NoAnswer(explain(error)) from error
+            raise _failure_of(error) from error
         except (ValueError, RecursionError) as error:
             raise self._invalid(request, error) from None
 
-    def _invalid(self, request: Request, error: Exception) -> NoAnswer:
-        return NoAnswer(f"{request.what} returned an invalid answer: {self._clean(error, 200)}")
+    def _invalid(self, request: Request, error: Exception) -> BrokenAnswer:
+        return BrokenAnswer(f"{request.what} returned an invalid answer: {self._clean(error, 200)}")
 
     def _checked(self, request: Request, response: requests.Response) -> object:
         """Returns the JSON of an answer. Raises CouchFailure if it is an error."""
@@ -300,9 +307,14 @@ class Connection:
         if answer is None or not succeeded:
             server = self._clean(response.headers.get("Server", "an unknown server"), 64)
             text = self._clean(response.content[:500].decode(errors="replace"), 120)
-            raise NoAnswer(f"{request.what} returned {status} {text!r} from {server}")
+            kind = BrokenAnswer if succeeded else NoAnswer
+            raise kind(f"{request.what} returned {status} {text!r} from {server}")
         return answer
 
     def _clean(self, text: object, limit: int) -> str:
         masked = self._last_secret.clean(self._redactor.clean(str(text)))
         return without_stack_trace(plain(masked, 2000))[:limit]
+
+
+def _failure_of(error: Exception) -> NoAnswer:
+    return (BrokenAnswer if has_broken_off(error) else NoAnswer)(explain(error))

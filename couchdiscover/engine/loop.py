@@ -69,6 +69,8 @@ REPEAT_SECONDS = 60.0
 TRIES = 3
 """After this many tries without a visible change, the command gives up on a step."""
 
+NOT_CONFIRMED = "No time is left for a second check that could confirm the result."
+
 STEP_LINES = 10
 """Steps of one kind that get a line each in the log."""
 
@@ -86,7 +88,7 @@ def inspect(session: Session, planner: Planner[OwnStep]) -> str:
             case Done() | Refuse():
                 return _end(session, verdict)
             case Confirm():
-                _confirm(session, verdict)
+                _confirm_or_give_up(session, verdict)
             case Apply():
                 _report_plan(session, verdict)
             case Wait() if verdict.planned is not None:
@@ -107,11 +109,15 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
     steps = _StepRunner(session, planner, applier, patience)
     while True:
         verdict = _ask_planner(session, planner)
+        patience.note_search()
         steps.take_precautions()
         if isinstance(verdict, Apply):
             verdict = steps.reason_to_wait(verdict.steps) or verdict
         if isinstance(verdict, Wait) and patience.is_over(verdict):
             verdict = patience.give_up(planner, verdict)
+        elif isinstance(verdict, Confirm) and _is_too_late_to_confirm(session):
+            wait = Wait(reason=NOT_CONFIRMED, failure=session.failures.take())
+            verdict = planner.at_timeout(wait) or Refuse(_not_confirmed(wait))
         match verdict:
             case Apply():
                 steps.apply(verdict)
@@ -202,13 +208,19 @@ def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
 
 
 def _confirm(session: Session, verdict: Confirm) -> None:
-    """Notes the doubts, and pauses. Raises TimedOut if there is no time for another observation."""
-    deadline, failure = session.deadline, session.failures.take()
-    if deadline.passed if deadline.allows_waiting else _has_looked_too_long(session):
-        wait = Wait(reason="a second check could confirm the result", failure=failure)
-        raise TimedOut(f"{wait.describe('', 'Timed out before')}. Run the command again.")
+    """Notes the doubts, and pauses."""
+    session.failures.take()
     session.history.memory = replace(session.history.memory, doubts=verdict.doubts)
-    deadline.sleep(SPREAD_SECONDS)
+    session.deadline.sleep(SPREAD_SECONDS)
+
+
+def _is_too_late_to_confirm(session: Session) -> bool:
+    deadline = session.deadline
+    return deadline.passed if deadline.allows_waiting else _has_looked_too_long(session)
+
+
+def _not_confirmed(wait: Wait) -> TimedOut:
+    return TimedOut(f"{wait.describe('', 'Timed out:')}. Run the command again.")
 
 
 def _has_looked_too_long(session: Session) -> bool:
@@ -230,6 +242,12 @@ def _known_cause(session: Session) -> str | None:
 # --- inspect ---
 
 
+def _confirm_or_give_up(session: Session, verdict: Confirm) -> None:
+    if _is_too_late_to_confirm(session):
+        raise _not_confirmed(Wait(reason=NOT_CONFIRMED, failure=session.failures.take()))
+    _confirm(session, verdict)
+
+
 def _not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
     if isinstance(wait, _Blind):
         return TimedOut(f"Nothing is known about the cluster. {wait.reason}")
@@ -246,7 +264,7 @@ def _report_plan(session: Session, plan: Apply[Step]) -> None:
         and observation.unavailable
         and (verdict := unconfirmed(observation, observation.unavailable))
     ):
-        _confirm(session, verdict)
+        _confirm_or_give_up(session, verdict)
         return
     session.warn(plan.warnings)
     history.planned = [*plan.steps, *plan.later]
@@ -292,6 +310,12 @@ class _Patience:
         if remaining.amount < self._lowest.get(remaining.unit, math.inf):
             self._lowest[remaining.unit] = remaining.amount
             self._restart_deadline()
+
+    def note_search(self) -> None:
+        """Copies that a long search finds behind at its end get the whole timeout, too."""
+        observation = self._session.history.observation
+        if observation and (observation.copies.is_searching or observation.copies.could_lag):
+            self.note(Remaining(observation.copies.tally.unread, Unit.UNREAD_COPIES))
 
     def _note_work(self, progress: Progress) -> None:
         if progress.amount.done > self._furthest[progress.title]:

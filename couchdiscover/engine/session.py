@@ -183,7 +183,8 @@ class Session:
 
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
-        self._redactor.hide(credentials.password, f"{credentials.user}:{credentials.password}")
+        for login in credentials.logins:
+            self._redactor.hide(login.password, f"{login.user}:{login.password}")
         settings, discovery = self.settings, self.discovery
         if self._route is None:
             self._route = choose_route(settings, discovery.kube.context, discovery.target.namespace)

@@ -189,9 +189,10 @@ def final_check(
     observation: Observation, problems: Sequence[FoundProblem], doubts: Iterable[str] = ()
 ) -> Confirm | Refuse | None:
     """Judges the problems that are left when there is nothing more to do. Errors, doubtful files
-    and other ``doubts`` must be confirmed first."""
+    and other ``doubts`` must be confirmed first. Files of deleted databases need not."""
     errors = [problem.error for problem in problems if problem.error is not None]
-    doubts = [*map(str, errors), *map(str, observation.copies.doubtful), *doubts]
+    files = [copy for copy in observation.copies.doubtful if observation.copies_near(copy.file)]
+    doubts = [*map(str, errors), *map(str, files), *doubts]
     if verdict := unconfirmed(observation, doubts):
         return verdict
     return Refuse(errors[0], warnings_of(problems)) if errors else None

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.environment import ContainerEnvironment, Value
-from couchdiscover.net.address import Credentials
+from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER, Credentials
 
 
 class _Pair(Struct, frozen=True):
@@ -112,13 +112,27 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
         if user is None or password is None:
             continue
         _validate(user, password)
+        former = _find_former(get, user, password)
         for variable, value in {pair.password: password, pair.user: user}.items():
             if _PLACEHOLDER.fullmatch(value.text):
                 # The message about a refused login repeats the source.
                 source = f"{password.source} (likely cause: {variable} looks like a placeholder)"
-                return Administrator(Credentials(user.text, password.text, source), value.source)
-        return Administrator(Credentials(user.text, password.text, password.source))
+                credentials = Credentials(user.text, password.text, source, former)
+                return Administrator(credentials, value.source)
+        return Administrator(Credentials(user.text, password.text, password.source, former))
     return None
+
+
+def _find_former(
+    get: Callable[[str], Value | None], user: Value, password: Value
+) -> Credentials | None:
+    """Returns the former login, None if it is the present one."""
+    old_user = _stored_value(get(FORMER_USER)) or user
+    old_password = _stored_value(get(FORMER_PASSWORD)) or password
+    if (old_user.text, old_password.text) == (user.text, password.text):
+        return None
+    _validate(old_user, old_password)
+    return Credentials(old_user.text, old_password.text, old_password.source)
 
 
 def _validate(user: Value, password: Value) -> None:

@@ -99,6 +99,7 @@ class Discovery(Confidential, Struct):
             service_problem=obstacle or (service.problem.text if service.problem else None),
             replicas=statefulset.spec.replicas,
             created_pods=statefulset.created_pods,
+            ready_pods=statefulset.status.ready_replicas,
             rollout=statefulset.rollout,
             age=statefulset.age,
             secret_intended=secret_intended,

@@ -10,7 +10,7 @@ from msgspec import Struct
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.names import PodIdentity, is_subdomain, parse_pod_name
-from couchdiscover.settings import ClusterState, Scope, Settings
+from couchdiscover.settings import Scope, Settings
 
 DEFAULT_DOMAIN = "cluster.local"
 RESOLV_CONF = Path("/etc/resolv.conf")
@@ -68,11 +68,6 @@ def _scope(settings: Settings, statefulset: str, own: PodIdentity | None) -> Sco
         raise InvalidConfig(
             f"Invalid --scope pod: {socket.gethostname()} is not a pod of StatefulSet "
             f"{statefulset}. Use --scope statefulset, or set POD_NAME and POD_NAMESPACE."
-        )
-    if scope is Scope.POD and settings.cluster_state is ClusterState.EXISTING:
-        raise InvalidConfig(
-            "--cluster-state existing does not work with --scope pod: the first pod of a new "
-            "StatefulSet could never start. Remove --cluster-state, or use --scope statefulset."
         )
     return scope
 

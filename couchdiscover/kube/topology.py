@@ -53,8 +53,9 @@ class Topology(Struct, frozen=True):
     names, None if nothing is known.
 
     ``replicas`` is ``spec.replicas``. ``created_pods`` is the number of existing pods, None until
-    the controller has counted them. ``rollout`` is true while Kubernetes replaces pods, but never
-    with ``OnDelete`` or a partition. ``age`` is in seconds, None if not known.
+    the controller has counted them. ``ready_pods`` is the number of those that are Ready.
+    ``rollout`` is true while Kubernetes replaces pods, but never with ``OnDelete`` or a partition.
+    ``age`` is in seconds, None if not known.
 
     ``secret_intended`` is true if CouchDB's container has COUCHDB_SECRET, or if that could not be
     read. ``volumes`` are those of CouchDB's container by mount path. ``lacks_cookie`` is true if
@@ -73,6 +74,7 @@ class Topology(Struct, frozen=True):
     service_problem: str | None = None
     replicas: int | None = None
     created_pods: int | None = None
+    ready_pods: int = 0
     rollout: bool = False
     age: float | None = None
     secret_intended: bool = False

@@ -279,7 +279,8 @@ def refuse_unknown_file(observation: Observation, copy: Copy | None) -> Refuse |
     return Refuse(
         Incomplete(
             f"{observation.pods[copy.node]} has a file that no shard map names: {copy.file.path}. "
-            "Check what it contains, and delete it if it is not needed."
+            "Save /_node/_local/FILE/_all_docs?include_docs=true&attachments=true, delete the "
+            "file, and drain again."
         )
     )
 
@@ -296,5 +297,8 @@ def describe_drain(observation: Observation, emptied: NodeNames) -> str:
         return f"{result} Run the command without --dry-run before you scale down."
     staying = [*dropwhile(pods.__contains__, reversed(all_pods))]
     if len(staying) == len(all_pods):
-        return f"{result} Do not scale down: that removes {all_pods[-1]}. Use `--replicas` for it."
+        return (
+            f"{result} Do not scale down: that removes {all_pods[-1]}. For a scale-down, run "
+            "`couchdiscover drain --cancel`, then drain with `--replicas`."
+        )
     return f"{result} It is safe to scale {statefulset} to {len(staying)}."

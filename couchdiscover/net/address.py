@@ -33,9 +33,20 @@ class Route:
         """Ends everything that the route has started."""
 
 
+FORMER_USER, FORMER_PASSWORD = "COUCHDB_FORMER_USER", "COUCHDB_FORMER_PASSWORD"
+"""The variables with the login before the last change. What is not set has not changed."""
+
+
 class Credentials(Confidential, Struct, frozen=True):
-    """CouchDB's administrator. ``source`` names the variable with the password."""
+    """CouchDB's administrator. ``source`` names the variable with the password. ``former`` is the
+    login before the last change, for nodes that have not restarted since."""
 
     user: str
     password: str
     source: str = ""
+    former: "Credentials | None" = None
+
+    @property
+    def logins(self) -> "list[Credentials]":
+        """The present login, and the former one if there is one."""
+        return [self, self.former] if self.former else [self]

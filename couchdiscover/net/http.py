@@ -266,6 +266,14 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__context__ or error.__cause__
 
 
+def has_broken_off(error: BaseException) -> bool:
+    """Whether the server had begun to answer."""
+    return any(
+        isinstance(cause, requests.exceptions.ChunkedEncodingError | http.client.IncompleteRead)
+        for cause in _causes(error)
+    )
+
+
 def explain(error: BaseException) -> str:
     """Returns a short reason why a request got no answer. It contains nothing that was sent."""
     causes = list(_causes(error))

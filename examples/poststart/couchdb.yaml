@@ -135,6 +135,13 @@ spec:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_PASSWORD
+            # Only for a change of the login: see docs/rotation.md.
+            - name: COUCHDB_FORMER_USER
+              valueFrom:
+                secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_USER, optional: true}
+            - name: COUCHDB_FORMER_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_PASSWORD, optional: true}
             # Signs the session cookies. Without it, each node creates its own secret at every start, and
             # sessions fail on other nodes.
             - name: COUCHDB_SECRET

@@ -172,7 +172,8 @@ def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
     wait_until(lambda: not any([*folder.glob("shards/*/orders.*")] for folder in folders))
     for pod, volume in volumes.items():
         shutil.copytree(f"{volume}/shards", node(sandbox, pod).data / "shards", dirs_exist_ok=True)
-    assert "orders" in succeed(sandbox, "check").err
+    ended = succeed(sandbox, "check")
+    assert (ended.problems, "orders" in ended.out) == ({"files_obsolete": "info"}, True)
     succeed(sandbox, "adopt")
     assert counts(sandbox, "orders") == [404] * 3
     succeed_after_kills(sandbox, "adopt", "--undelete=orders")

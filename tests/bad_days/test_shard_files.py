@@ -285,7 +285,8 @@ def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Mak
 
 @pytest.mark.parametrize("recreated", [False, True])
 def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: bool) -> None:
-    """A node that was away still has the files, and a client has written a document there."""
+    """A node that was away still has the files, and a client has written a document there. If the
+    database stays deleted, nobody wants it any more, and `check` only informs."""
     sandbox = make_cluster(make_sandbox)
     sandbox.stop("couchdb-2")
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
@@ -302,8 +303,9 @@ def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: boo
             file.put(next(iter(file.docs.values())))
     ended = run(sandbox)
     assert ended.code == 0
-    assert any("orders" in warning for warning in ended.json["warnings"])
-    assert run(sandbox, "check").problems == {"files_obsolete": "warning"}
+    assert any("orders" in warning for warning in ended.json["warnings"]) == recreated
+    level = "warning" if recreated else "info"
+    assert run(sandbox, "check").problems == {"files_obsolete": level}
     assert count(sandbox) == {DOCUMENTS if recreated else 404}
     assert run(sandbox, "adopt").written == set()
 

@@ -104,19 +104,8 @@ class Turns:
 # --- run and check ----------------------------------------------------------------------------
 
 
-@dataclass(frozen=True)
-class Reading:
-    """The usage of a command that changes nothing, with and without its bounded search."""
-
-    whole: Usage
-    without_search: Usage
-
-
-def _read(sandbox: Sandbox, work: Work, folder: Path) -> Reading:
-    run = partial(measure, sandbox, work.words, pod=work.pod, folder=folder)
-    whole = run()
-    has_search = folder == HERE  # 594cb93 does not search for copies that are behind
-    return Reading(whole, run(search=False) if has_search else whole)
+def _read(sandbox: Sandbox, work: Work, folder: Path) -> Usage:
+    return measure(sandbox, work.words, pod=work.pod, folder=folder)
 
 
 def read_simulated(turns: Turns, databases: int) -> list[Row]:
@@ -126,10 +115,8 @@ def read_simulated(turns: Turns, databases: int) -> list[Row]:
         for work, title in TITLES.items():
             results = turns.take(partial(_read, sandbox, work))
             compare = partial(results.rows, f"{title}, {databases:,} simulated databases")
-            rows += compare("peak memory", lambda r: r.whole.memory, "MiB", ratio=0.2)
-            what = "processor time without the search"
-            rows += compare(what, lambda r: r.without_search.cost.cpu, "s", ratio=0.33)
-            rows += compare("processor time", lambda r: r.whole.cost.cpu, "s")
+            rows += compare("peak memory", lambda usage: usage.memory, "MiB")
+            rows += compare("processor time", lambda usage: usage.cost.cpu, "s")
     return rows
 
 
@@ -142,10 +129,9 @@ def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
         for work, title in TITLES.items():
             results = turns.take(partial(_read, sandbox, work))
             compare = partial(results.rows, f"{title}, {databases:,} real databases")
-            what = "time without the search"
-            rows += compare(what, lambda r: r.without_search.cost.seconds, "s", ratio=1.0)
-            rows += compare("time", lambda r: r.whole.cost.seconds, "s")
-            rows += compare("peak memory", lambda r: r.whole.memory, "MiB")
+            goal = None if work is Work.CHECK else 0.33
+            rows += compare("time", lambda usage: usage.cost.seconds, "s", ratio=goal)
+            rows += compare("peak memory", lambda usage: usage.memory, "MiB")
     return rows
 
 

@@ -105,7 +105,7 @@ def with_files_that_cannot_be_read(sandbox: Sandbox) -> None:
     [
         (without_a_range, "files_unmapped"),
         (without_the_only_copy, "shards_lost"),
-        (with_files_that_cannot_be_read, "copies_incomplete"),
+        (with_files_that_cannot_be_read, "copies_unreadable"),
     ],
 )
 def test_what_cannot_be_read_is_not_whole(

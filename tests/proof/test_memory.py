@@ -17,7 +17,7 @@ def peak_memory(work: Work, databases: int) -> float:
     is_planned = work is Work.DRAIN
     words = [*work.words, "--dry-run"] if is_planned else work.words
     with cluster_for(work, databases) as sandbox:
-        usage = measure(sandbox, words, pod=work.pod, search=False, code=3 if is_planned else 0)
+        usage = measure(sandbox, words, pod=work.pod, code=3 if is_planned else 0)
     return 1024 * usage.memory
 
 

@@ -1,12 +1,8 @@
 """Runs the command for a measurement: ``python hurried.py WORD...``.
 
-It works with any version of couchdiscover, and imports little, since it measures memory. Two
-variables leave something out:
-
-* ``HURRIED_WAITS`` names a file, and skips the waits. The file holds the sum of the skipped seconds
-  as a double, so that simulated nodes can skip them, too.
-* ``HURRIED_SEARCH`` skips the bounded search for copies that are behind. Only this
-  version has it.
+It works with any version of couchdiscover, and imports little, since it measures memory. If
+``HURRIED_WAITS`` names a file, it skips the waits. The file holds the sum of the skipped seconds as
+a double, so that simulated nodes can skip them, too.
 """
 
 import gc
@@ -34,20 +30,11 @@ def hurry(skipped: "memoryview[float]") -> None:
     time.time = lambda: wall() + skipped[0]
 
 
-def skip_search() -> None:
-    """Makes the search read nothing: that of ``run``, and the sample of ``check``."""
-    from couchdiscover.cluster.search import Search
-
-    Search.files_left = lambda self, observation: iter(())  # type: ignore[method-assign]
-
-
 def main() -> None:
     """Runs the command, and ends the process."""
     gc.disable()  # as the command does before its imports
     if path := os.environ.get("HURRIED_WAITS"):
         hurry(memoryview(mmap.mmap(os.open(path, os.O_RDWR), 0)).cast("d"))
-    if os.environ.get("HURRIED_SEARCH"):
-        skip_search()
     from couchdiscover.__main__ import main as command
 
     command()

@@ -147,19 +147,13 @@ def measure(
     pod: str | None = None,
     folder: Path = HERE,
     log: IO[str] | None = None,
-    search: bool = True,
     code: int = 0,
 ) -> Usage:
     """Runs the version in ``folder``, and skips its waits if the nodes are simulated. Its stderr
-    goes to ``log``. Raises RuntimeError if it does not exit with ``code``.
-
-    Without ``search``, it skips the bounded search for copies that are behind.
-    """
+    goes to ``log``. Raises RuntimeError if it does not exit with ``code``."""
     script = Path(__file__).with_name("hurried.py")
     command = [sys.executable, "-P", str(script), *words, "--timeout=60m"]
     variables = sandbox.environment(pod) | {"PYTHONPATH": str(folder)}
-    if not search:
-        variables["HURRIED_SEARCH"] = "yes"
     if sandbox.is_real:
         return watch(command, variables, code, log)
     command.append("--request-timeout=5m")  # the simulator answers one request at a time
@@ -198,7 +192,6 @@ def main() -> None:
     parser.add_argument("--documents", type=int, default=0, help="in each database [0]")
     parser.add_argument("--folder", type=Path, default=HERE, help="checkout of another version")
     parser.add_argument("--log", action="store_true", help="show the command's log")
-    parser.add_argument("--no-search", action="store_true", help="skip the search for copies")
     options = parser.parse_args()
     work, log = options.work, sys.stderr if options.log else None
     for databases in options.databases:
@@ -209,7 +202,6 @@ def main() -> None:
                 pod=work.pod,
                 folder=options.folder,
                 log=log,
-                search=not options.no_search,
             )
         sys.stdout.write(
             f"{work}, {databases} databases: {usage.memory:.1f} MiB, "

@@ -2,7 +2,7 @@
 
 import pytest
 
-from couchdiscover.cluster import search, suspects
+from couchdiscover.cluster import search
 from couchdiscover.cluster.file_settings import ADMINS_ONLY
 from couchdiscover.sandbox.http import Request, Response
 from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
@@ -119,50 +119,13 @@ def test_a_refill_that_advances_does_not_time_out(make_sandbox: Make) -> None:
     assert (ended.code, has_equal_copies(sandbox, "large")) == (0, True), ended.last_line
 
 
-# --- many databases ---
-
-
-def test_the_search_ends_and_says_so(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(search, "SAMPLE", 2)
-    sandbox = form_cluster(make_sandbox(3))
-    for number in range(10):
-        put(sandbox, "couchdb-0", f"/db{number}")
-
-    def slow_down(_: str, request: Request) -> None:
-        if request.path.startswith("/_node/_local/shards"):
-            sandbox.network.sleep(3)
-
-    intercept(sandbox, slow_down)
-    ended = run(sandbox, pod="couchdb-2")
-    assert ended.code == 0
-    assert "shard copies outside the sample" in ended.last_line
-    complete = run(sandbox, "--all-copies", "--timeout=60s", pod="couchdb-2")
-    assert complete.last_line.endswith("Verified: 1 node and 24 shard copies.")
-    assert run(sandbox, "check", "--all-copies").json["verified"] == ["3 nodes", "72 shard copies"]
-
-
-def test_check_says_that_it_has_read_a_sample(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(suspects, "SAMPLE", 2)  # the two ranges of a system database
-    sandbox = behind(make_sandbox)
-    monkeypatch.setattr(search, "crc32", lambda name: name == b"orders")
-    assert run(sandbox, "--no-wait-for-copies").code == 3
-    sampled = run(sandbox, "check")
-    assert (sampled.code, sampled.json["verified"]) == (0, ["3 nodes", "6 shard copies"])
-    assert "Not checked: 12 shard copies outside the sample" in sampled.last_line
-    complete = run(sandbox, "check", "--all-copies")
-    assert (complete.code, complete.reason) == (3, "copies_incomplete")
-    assert "`couchdiscover run --all-copies`" in complete.last_line
-
-
 # --- lost volumes ---
 
 
 def test_a_lost_volume_is_remembered_until_its_copies_are_verified(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(suspects, "SAMPLE", 0)
+    monkeypatch.setattr(search, "SAMPLE", 0)
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)
@@ -200,7 +163,7 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
         assert ask(sandbox, "couchdb-1", f"/{database}")["doc_count"] == 8
         for pod in sandbox.pods:
             assert ask(sandbox, pod, f"/{database}/_purged_infos_limit") == 7000
-    assert run(sandbox, "check").problems == {}
+    assert run(sandbox, "check").problems == {"copies_too_few": "warning"}  # of "n2"
 
 
 def test_a_refilled_copy_has_no_vote(make_sandbox: Make) -> None:
@@ -254,7 +217,10 @@ def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox: Make) -> N
     sandbox.network.skip(60)
     put(sandbox, "couchdb-0", "/later")
     sandbox.network.skip(60)
-    assert run(sandbox, "check").problems == {"copies_single": "warning", "copies_too_few": "info"}
+    assert run(sandbox, "check").problems == {
+        "copies_single": "warning",
+        "copies_too_few": "warning",
+    }
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(60)
     assert send_request(sandbox, "couchdb-0", f"/{database}/d1").status_code == 404

@@ -104,6 +104,13 @@ spec:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_PASSWORD
+            # Only for a change of the login: see docs/rotation.md.
+            - name: COUCHDB_FORMER_USER
+              valueFrom:
+                secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_USER, optional: true}
+            - name: COUCHDB_FORMER_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_PASSWORD, optional: true}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,0 +1,91 @@
+"""A rollout with a new password. It could let an outdated pod start, undo the change of the
+password, or lock the account."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.copies import write
+from tests.support.nodes import Make, ask, assert_ready, has_equal_copies, put
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+POD, NEW = "couchdb-2", "the-new-one"
+
+
+def begin_rollout(sandbox: Sandbox, copies: int, **changes: str) -> dict[str, str]:
+    """Restarts the last pod with a new login. It misses writes. Returns the optional variables."""
+    old = sandbox.deployment
+    put(sandbox, "couchdb-0", f"/orders?n={copies}&q=3")
+    sandbox.stop(POD)
+    write(sandbox, "orders", range(12))
+    if not sandbox.is_real:
+        sandbox.pause_replication(POD)
+    sandbox.rotate(**changes)
+    sandbox.replace(POD)
+    return {f"COUCHDB_FORMER_{name.upper()}": getattr(old, name) for name in changes}
+
+
+def refused_logins(ended: Result) -> int:
+    return sum(request.status in (401, 403) for request in ended.requests)
+
+
+@pytest.mark.parametrize("changes", [{"password": NEW}, {"user": "root", "password": NEW}])
+def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, str]) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    hashes = {**sandbox.node("couchdb-0").config.admins}
+    former = begin_rollout(sandbox, 2, **changes)
+    own = {"COUCHDB_USER": sandbox.deployment.user, "COUCHDB_PASSWORD": NEW, **former}
+    behind = run(sandbox, "--timeout=3s", pod=POD, **own)
+    assert (behind.code, "complete shard copies" in behind.last_line) == (4, True)
+
+    sandbox.resume_replication(POD)
+    started = run(sandbox, pod=POD, **own)
+    assert (started.code, started.json["not_checked"], refused_logins(started)) == (0, [], 0)
+    job = run(sandbox, "--sync-settings-from=couchdb-0", **own)
+    assert "former user or password: couchdb-0, couchdb-1" in str(job.json["warnings"])
+    assert (job.code, refused_logins(job)) == (0, 0)
+    assert not [r for r in (*started.requests, *job.requests) if "/admins/" in r.path]
+    assert sandbox.node("couchdb-0").config.admins == hashes
+
+    for pod in ("couchdb-1", "couchdb-0"):
+        sandbox.replace(pod)
+        assert run(sandbox, pod=pod, **own).code == 0
+    assert_ready(sandbox)
+    assert run(sandbox, "check", **own).code == 0
+
+
+@pytest.mark.proof
+def test_on_any_release(any_sandbox: Make, tmp_path: Path) -> None:
+    """It follows the advice, with the password in a file."""
+    sandbox = form_cluster(any_sandbox(3))
+    (old,) = begin_rollout(sandbox, 2, password=NEW).values()
+    for _ in range(6):  # Kubernetes repeats the container
+        refused = run(sandbox, "--timeout=2s", pod=POD)
+        assert (refused.code, "set COUCHDB_FORMER_PASSWORD" in refused.last_line) == (5, True)
+    if not sandbox.is_real:
+        sandbox.resume_replication(POD)
+    (tmp_path / "former").write_text(old)
+    own = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": NEW}
+    started = run(sandbox, pod=POD, COUCHDB_FORMER_PASSWORD_FILE=str(tmp_path / "former"), **own)
+    assert (started.code, started.json["not_checked"]) == (0, []), started.last_line
+    sandbox.stop("couchdb-1")
+    assert ask(sandbox, POD, "/orders")["doc_count"] == 12
+
+
+@pytest.mark.parametrize(("copies", "option"), [(2, ["--no-wait-for-copies"]), (3, [])])
+def test_without_the_former_login(make_sandbox: Make, copies: int, option: list[str]) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    begin_rollout(sandbox, copies, password=NEW)
+    ended = run(sandbox, *option, pod=POD)
+    assert (ended.code, refused_logins(ended)) == (0, 0)
+    assert "could lack documents of nodes that refuse the login" in str(ended.json["warnings"])
+
+
+def test_two_wrong_passwords_lock_no_account(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    put(sandbox, "couchdb-0", "/orders")
+    wrong = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "a", "COUCHDB_FORMER_PASSWORD": "b"}
+    assert run(sandbox, **wrong).code == 5
+    assert has_equal_copies(sandbox, "orders")

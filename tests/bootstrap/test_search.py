@@ -1,0 +1,106 @@
+"""With many databases, a start is quick if nothing is behind, and thorough if something is."""
+
+import pytest
+
+from couchdiscover.cluster import search
+from couchdiscover.sandbox.http import Request
+from tests.support.copies import write
+from tests.support.nodes import Make, has_equal_copies, intercept, put
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+DATABASES = [f"db{number:02}" for number in range(20)]
+POD, SAMPLE = "couchdb-2", 6
+"""The sample is larger than the four ranges of the system databases."""
+
+
+@pytest.fixture
+def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+    monkeypatch.setattr(search, "SAMPLE", SAMPLE)
+    monkeypatch.setattr(search, "AT_ONCE", 2)
+    sandbox = form_cluster(make_sandbox(3))
+    for database in DATABASES:
+        sandbox.ask("couchdb-0", "PUT", f"/{database}?q=1")
+    sandbox.network.skip(60)
+    return sandbox
+
+
+def databases_read(ended: Result) -> list[str]:
+    paths = (request.path for request in ended.requests if "shards%2F" in request.path)
+    return [*dict.fromkeys(path.split("%2F")[2].partition(".")[0] for path in paths)]
+
+
+def miss_a_write_in_each(sandbox: Sandbox) -> None:
+    """CouchDB brings the write only if it is told to."""
+    sandbox.stop(POD)
+    for database in DATABASES:
+        write(sandbox, database, [0])
+    sandbox.pause_replication(POD)
+    sandbox.start(POD)
+
+
+def bring_writes_when_told(sandbox: Sandbox, seconds_a_read: float = 0.0) -> None:
+    def answer(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_sync_shards"):
+            sandbox.resume_replication(POD)
+        if request.path.startswith("/_node/_local/shards"):
+            sandbox.network.sleep(seconds_a_read)
+
+    intercept(sandbox, answer)
+
+
+@pytest.mark.parametrize("pod", [POD, None])
+def test_each_run_reads_another_sample(sandbox: Sandbox, pod: str | None) -> None:
+    runs = [run(sandbox, pod=pod) for _ in range(4)]
+    assert all("outside the sample" in ended.last_line for ended in runs)
+    assert max(len(databases_read(ended)) for ended in runs) <= SAMPLE
+    assert len({tuple(databases_read(ended)) for ended in runs}) > 1
+    assert run(sandbox, "--all-copies", pod=pod).json["not_checked"] == []
+
+
+def test_two_copies_come_first(sandbox: Sandbox) -> None:
+    put(sandbox, "couchdb-0", "/pair?n=2&q=3")
+    first, *others = databases_read(run(sandbox, pod=POD))
+    assert (first, len(others) >= SAMPLE - 2) == ("pair", True)
+
+
+@pytest.mark.parametrize("pod", [POD, None])
+def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None) -> None:
+    miss_a_write_in_each(sandbox)
+    bring_writes_when_told(sandbox, seconds_a_read=1)
+    ended = run(sandbox, pod=pod)
+    assert (ended.code, ended.json["not_checked"], ended.json["warnings"]) == (0, [], [])
+    assert all(has_equal_copies(sandbox, database) for database in DATABASES)
+
+
+def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
+    miss_a_write_in_each(sandbox)
+    assert run(sandbox, "--timeout=3s", pod=POD).code == 4
+    bring_writes_when_told(sandbox, seconds_a_read=2)
+    ended = run(sandbox, "--timeout=60s", pod=POD)
+    assert (ended.code, "outside the sample" in ended.last_line) == (0, True)
+    assert "`couchdiscover run --all-copies`" in str(ended.json["warnings"])
+    sandbox.intercept = None
+    assert run(sandbox, "--all-copies").code == 0
+
+
+def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
+    miss_a_write_in_each(sandbox)
+    for pod in sandbox.existing.values():
+        pod.initializing = True
+    sandbox.publish()
+    bring_writes_when_told(sandbox, seconds_a_read=1)
+    ended = run(sandbox, pod=POD)
+    assert (ended.code, "outside the sample" in ended.last_line) == (0, True)
+    assert "no time was left to read all others" in str(ended.json["warnings"])
+
+
+def test_check_advises_to_read_all_copies(sandbox: Sandbox) -> None:
+    miss_a_write_in_each(sandbox)
+    checked = run(sandbox, "check")
+    assert (checked.code, checked.reason) == (3, "copies_incomplete")
+    assert "Run `couchdiscover run --all-copies`" in checked.last_line
+    bring_writes_when_told(sandbox)
+    assert run(sandbox, "--all-copies").code == 0
+    assert run(sandbox, "check", "--all-copies").json["verified"] == ["3 nodes", "72 shard copies"]
