@@ -1,15 +1,16 @@
 """A situation for each problem: how it arises, the exit codes of all commands, and the fix.
 
 A situation is a generator. It makes a cluster, causes the problem and yields the cluster. Then it
-does what the problem's message says, so that ``run`` and ``check`` exit with 0 afterwards.
+does what the problem's message says, so that ``run`` and ``check`` exit with 0 afterwards, and
+clients can read all documents that were in any shard file.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from urllib.parse import quote
 
 from couchdiscover.sandbox.couchdb.documents import Document
 from couchdiscover.sandbox.http import Response
+from tests.bad_days.following import file_address, save_documents, write_back
 from tests.support.nodes import (
     ANN,
     DEAD,
@@ -66,6 +67,8 @@ class Situation:
     """For ``run`` and ``check``."""
     differs: str
     """Why the program does not yet behave as expected, "" if it does."""
+    deleted: frozenset[tuple[str, str]]
+    """The databases and IDs of documents that clients have deleted, but that a file still has."""
 
     def __str__(self) -> str:
         return f"{self.key}: {self.scenario.__name__}"
@@ -80,11 +83,14 @@ def situation(
     *options: str,
     pod_name: str = "couchdb-1",
     differs: str = "",
+    deleted: Iterable[tuple[str, str]] = (),
 ) -> Callable[[Scenario], Scenario]:
     """Adds the decorated function to ``SITUATIONS``."""
 
     def add(scenario: Scenario) -> Scenario:
-        SITUATIONS.append(Situation(key, *codes, scenario, pod_name, options, differs))
+        SITUATIONS.append(
+            Situation(key, *codes, scenario, pod_name, options, differs, frozenset(deleted))
+        )
         return scenario
 
     return add
@@ -156,6 +162,21 @@ def restart_with_own_name(sandbox: Sandbox, *pods: str) -> None:
     pass_time(sandbox)
 
 
+def move_to_new_volumes(sandbox: Sandbox) -> None:
+    """Saves the databases, starts all pods with new volumes, and writes the databases back."""
+    saved = {
+        name: save_documents(sandbox, "couchdb-0", f"/{name}") for name in ("orders", "_users")
+    }
+    for pod in sandbox.pods:
+        sandbox.stop(pod)
+        sandbox.wipe(pod)
+    for pod in sandbox.pods:
+        sandbox.start(pod)
+    form_cluster(sandbox)
+    for name, documents in saved.items():
+        write_back(sandbox, name, [doc for doc in documents if doc["_id"] != "_design/_auth"])
+
+
 def way_out(scenario: Iterator[Sandbox], sandbox: Sandbox, *options: str) -> Result:
     """Applies the fix of a scenario. Then ``run`` and ``check`` must succeed. Returns the result of
     ``check``."""
@@ -201,6 +222,7 @@ def a_node_that_was_finished_alone(make: Make) -> Iterator[Sandbox]:
     sandbox.scale(3)
     finish_alone(sandbox, "couchdb-2")
     yield sandbox
+    write_back(sandbox, "orders", save_documents(sandbox, "couchdb-2", "/orders"))
     sandbox.lose_volume("couchdb-2")
 
 
@@ -211,6 +233,7 @@ def two_clusters_that_list_the_same_removed_node(make: Make) -> Iterator[Sandbox
         finish_alone(sandbox, pod)
         add_member(sandbox, pod, DEAD)
     yield sandbox
+    write_back(sandbox, "orders", save_documents(sandbox, "couchdb-1", "/orders"))
     sandbox.lose_volume("couchdb-1")
     remove_member(sandbox, "couchdb-0", DEAD)
 
@@ -649,7 +672,7 @@ def a_copy_without_the_latest_documents(make: Make) -> Iterator[Sandbox]:
     sandbox.resume_replication("couchdb-1")
 
 
-@situation("copies_outdated", FAILS)
+@situation("copies_outdated", FAILS, deleted=[("orders", "first")])
 def a_snapshot_from_before_a_purge(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     pass_time(sandbox)
@@ -752,6 +775,7 @@ def data_in_an_empty_dir(make: Make) -> Iterator[Sandbox]:
     yield sandbox
     statefulset["spec"]["volumeClaimTemplates"] = [claim]
     sandbox.api.put(statefulset)
+    move_to_new_volumes(sandbox)
 
 
 @situation("storage_not_persistent", WARNS)
@@ -772,6 +796,7 @@ def one_folder_on_a_file_server(make: Make) -> Iterator[Sandbox]:
     yield sandbox
     statefulset["spec"]["volumeClaimTemplates"] = [claim]
     sandbox.api.put(statefulset)
+    move_to_new_volumes(sandbox)
 
 
 @situation("cluster_n_unsuitable", WARNS)
@@ -819,7 +844,7 @@ def a_split_that_was_stopped(make: Make) -> Iterator[Sandbox]:
     sandbox.intercept = None  # the job was deleted
 
 
-@situation("files_obsolete", WARNS)
+@situation("files_obsolete", WARNS, deleted=[("orders", "first")])
 def a_database_that_was_deleted_while_a_node_was_away(make: Make) -> Iterator[Sandbox]:
     """Then a client has written a document through this node."""
     sandbox = make_cluster(make)
@@ -833,8 +858,11 @@ def a_database_that_was_deleted_while_a_node_was_away(make: Make) -> Iterator[Sa
     sandbox.start("couchdb-1")
     pass_time(sandbox)
     yield sandbox
-    for path in old:
-        ask(sandbox, "couchdb-1", f"/_node/_local/{quote(path, safe='')}", "DELETE")
+    saved: dict[object, dict[str, object]] = {}
+    for address in map(file_address, old):
+        saved |= {doc["_id"]: doc for doc in save_documents(sandbox, "couchdb-1", address)}
+        ask(sandbox, "couchdb-1", address, "DELETE")
+    write_back(sandbox, "orders", [saved["late"]])
 
 
 @situation("members_external", WARNS)
@@ -900,3 +928,11 @@ def a_scale_up_from_one_node(make: Make) -> Iterator[Sandbox]:
     sandbox.scale(3)
     yield form_cluster(sandbox)
     assert run(sandbox, "rebalance").code == 0
+
+
+@situation("configuration_differs", WARNS)
+def a_setting_that_was_sent_through_the_service(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    configure(sandbox, ["couchdb-1"], "cors/origins", "app://notes.example")
+    yield sandbox
+    configure(sandbox, sandbox.pods, "cors/origins", "app://notes.example")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.bad_days.following import assert_readable, stored_documents
 from tests.bad_days.situations import QUICK, SITUATIONS, Code, Situation, way_out
 from tests.support.nodes import Make
 from tests.support.processes import Result
@@ -44,4 +45,6 @@ def test_problem_and_fix(situation: Situation, make_sandbox: Make) -> None:
         assert check.reason == key
         assert not run_in_pod.written | run_in_job.written, "run changes nothing"
     assert run_in_job.code in (0, 4) or run_in_job.reason in {key, *check.problems}
+    documents = stored_documents(sandbox)
     assert key not in way_out(scenario, sandbox, *options).problems, "the fix helps"
+    assert_readable(sandbox, documents - situation.deleted)

@@ -1,0 +1,68 @@
+"""What tests need to follow advice: the message, and the documents that must survive."""
+
+from urllib.parse import quote
+
+from tests.support.nodes import ask, put, send_request
+from tests.support.processes import Result
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+
+Documents = set[tuple[str, str]]
+"""Pairs of a database and a document's ID."""
+
+
+def advised(
+    sandbox: Sandbox, command: str, code: int, advice: str, pod: str | None = None
+) -> Result:
+    """Runs a command. Asserts its exit code, and that its message, a warning or a problem has the
+    advice."""
+    ended = run(sandbox, *command.split(), pod=pod, COUCHDISCOVER_TIMEOUT="6s" if code == 4 else "")
+    problems = [problem["message"] for problem in ended.json.get("problems", ())]
+    texts = [ended.json["message"], *ended.json["warnings"], *problems]
+    assert (ended.code, any(advice in text for text in texts)) == (code, True), texts
+    return ended
+
+
+def succeed(sandbox: Sandbox, *commands: str) -> None:
+    """Runs these commands in turn. Each must exit with 0."""
+    for command in commands:
+        ended = run(sandbox, *command.split())
+        assert ended.code == 0, f"{command}: {ended.last_line}"
+
+
+def stored_documents(sandbox: Sandbox) -> Documents:
+    """Returns the documents in all shard files of the pods, also if no shard map names the file."""
+    return {
+        (path.split("/", 2)[2].rpartition(".")[0], document.id)
+        for pod in sandbox.nodes
+        for path, file in sandbox.node(pod).volume.shards.items()
+        for document in file.docs.values()
+        if not document.winner.deleted and not document.id.startswith("_design/")
+    }
+
+
+def assert_readable(sandbox: Sandbox, documents: Documents) -> None:
+    """Asserts that clients can read all of these documents through each pod."""
+    for pod in sandbox.pods:
+        answers = {name: send_request(sandbox, pod, f"/{name}/_all_docs") for name, _ in documents}
+        rows = {name: answer.json().get("rows", ()) for name, answer in answers.items()}
+        assert documents <= {(name, row["id"]) for name in rows for row in rows[name]}, pod
+
+
+def save_documents(sandbox: Sandbox, pod: str, path: str) -> list[dict[str, object]]:
+    """Reads the documents of a database, or of a shard file below ``/_node/_local``."""
+    rows = ask(sandbox, pod, f"{path}/_all_docs?include_docs=true&attachments=true")["rows"]
+    return [row["doc"] for row in rows]
+
+
+def write_back(sandbox: Sandbox, database: str, documents: list[dict[str, object]]) -> None:
+    """Writes saved documents as new ones. Creates the database if it does not exist."""
+    send_request(sandbox, "couchdb-0", f"/{database}", "PUT")
+    for document in documents:
+        body = {key: value for key, value in document.items() if key != "_rev"}
+        put(sandbox, "couchdb-0", f"/{database}/{document['_id']}", body)
+
+
+def file_address(path: str) -> str:
+    """Returns the path of a shard file in CouchDB's API."""
+    return f"/_node/_local/{quote(path, safe='')}"
