@@ -174,7 +174,8 @@ def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox: Make, pod: str, code: 
     store(sandbox, "cancel", "earlier")  # a request from before its start stops no drain
     after(sandbox, 30, lambda: store(sandbox, "cancel", request))
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, "--cancel" in ended.last_line) == (code, bool(code)), ended.last_line
+    said = "--cancel" if code else "All data of couchdb-2 is on other pods"
+    assert (ended.code, said in ended.last_line) == (code, True), ended.last_line
     assert is_released(sandbox)
 
 
