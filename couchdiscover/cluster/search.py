@@ -14,10 +14,10 @@ from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
 from couchdiscover.net.workers import batches_of
 
-SAMPLE = 250
+SAMPLE = 160
 """The shard ranges in a sample: so many with two copies, and so many other ones."""
 
-AT_ONCE = 125
+AT_ONCE = 80
 """The shard ranges whose readings are in memory at once."""
 
 
