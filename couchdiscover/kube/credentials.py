@@ -89,13 +89,21 @@ def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
         ) from None
 
 
-def container_administrator(environment: ContainerEnvironment) -> Administrator:
-    """Returns the administrator from the environment of CouchDB's container.
+def container_administrator(
+    environment: ContainerEnvironment, own: Mapping[str, str]
+) -> Administrator:
+    """Returns the administrator from the environment of CouchDB's container. The former login can
+    also be in couchdiscover's ``own`` environment, which then counts.
 
     Raises InvalidConfig if there is no administrator, NotReadyYet or Denied if a Kubernetes object
     cannot be read.
     """
-    if administrator := _find_administrator(environment.get):
+
+    def get(name: str) -> Value | None:
+        is_former = name in (FORMER_USER, FORMER_PASSWORD)
+        return (_own_value(own, name) if is_former else None) or environment.get(name)
+
+    if administrator := _find_administrator(get):
         return administrator
     raise InvalidConfig(
         "No CouchDB credentials: neither couchdiscover nor container "

@@ -297,7 +297,9 @@ class Discovery(Confidential, Struct):
 
     def _administrator(self) -> Administrator:
         environment = self.settings.environment
-        administrator = own_administrator(environment) or container_administrator(self._environment)
+        administrator = own_administrator(environment) or container_administrator(
+            self._environment, environment
+        )
         if administrator.placeholder and REHEARSAL_VARIABLE in environment:
             raise InvalidConfig(placeholder_message(administrator.placeholder))
         return administrator

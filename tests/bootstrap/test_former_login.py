@@ -56,6 +56,15 @@ def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, 
     assert run(sandbox, "check", **own).code == 0
 
 
+def test_the_former_login_alone_is_enough(make_sandbox: Make) -> None:
+    """The present login comes from CouchDB's container."""
+    sandbox = form_cluster(make_sandbox(3))
+    former = begin_rollout(sandbox, 2, password=NEW)
+    sandbox.resume_replication(POD)
+    started = run(sandbox, pod=POD, **former)
+    assert (started.code, started.json["not_checked"]) == (0, []), started.last_line
+
+
 @pytest.mark.proof
 def test_on_any_release(any_sandbox: Make, tmp_path: Path) -> None:
     """It follows the advice, with the password in a file."""
