@@ -115,7 +115,7 @@ def with_advice(
 
 
 def connected_members(observation: Observation, going: Collection[str]) -> set[str]:
-    """Returns the pods that a node which is not ``going`` lists, and to which it is connected."""
+    """Returns the pods that are listed by, and connected to, a node that is not ``going``."""
     staying = (node for node in observation.nodes if node.pod not in going)
     names = {name for node in staying for name in node.members & node.connected}
     return {pod for name, pod in observation.pods.items() if name in names}

@@ -286,7 +286,7 @@ def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Mak
 @pytest.mark.parametrize("recreated", [False, True])
 def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: bool) -> None:
     """A node that was away still has the files, and a client has written a document there. If the
-    database stays deleted, nobody wants it any more, and `check` only informs."""
+    database was not created again, `check` reports the files without a warning."""
     sandbox = make_cluster(make_sandbox)
     sandbox.stop("couchdb-2")
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
