@@ -80,8 +80,16 @@ def split(sandbox: Sandbox, database: str, pod: str) -> str:
     return str(ask(sandbox, "couchdb-0", "/_reshard/jobs", "POST", job)[0]["id"])
 
 
+def wait_for_users(sandbox: Sandbox) -> None:
+    """Waits for the design document that CouchDB writes to ``_users`` some seconds after the setup.
+    If a pod has stopped by then, its copy stays empty, and ``adopt`` rightly does not use it."""
+    wait_until(lambda: send_request(sandbox, "couchdb-0", "/_users/_design/_auth").ok)
+    wait_until(lambda: has_equal_copies(sandbox, "_users"))
+
+
 def lose_maps(sandbox: Sandbox) -> None:
     """Restarts all nodes with nothing but the folder ``shards`` of their volumes."""
+    wait_for_users(sandbox)
     for pod in sandbox.pods:
         sandbox.stop(pod)
         for path in node(sandbox, pod).data.iterdir():
