@@ -21,7 +21,15 @@ from tests.bad_days.following import (
     succeed,
     write_back,
 )
-from tests.bad_days.situations import configure, make_cluster, pass_time, reconnect, set_zones
+from tests.bad_days.situations import (
+    SHARD_MAP,
+    configure,
+    make_cluster,
+    pass_time,
+    reconnect,
+    restart_with_own_name,
+    set_zones,
+)
 from tests.move.test_moving import dies_when_copies_are_named
 from tests.support.nodes import (
     Make,
@@ -30,6 +38,7 @@ from tests.support.nodes import (
     intercept,
     make_statefulset_old,
     put,
+    remove_member,
     send_request,
     separate,
     start_pod,
@@ -295,6 +304,134 @@ def test_a_manifest_is_corrected(make_sandbox: Make, advice: str) -> None:
     assert_healthy(sandbox)
 
 
+def couchdb_container(statefulset: Manifest) -> Manifest:
+    container: Manifest = pod_spec(statefulset)["containers"][0]
+    return container
+
+
+def with_context(**context: object) -> Callable[[Manifest], None]:
+    """Returns a function that sets fields in the securityContext of CouchDB's container."""
+    return lambda statefulset: (
+        couchdb_container(statefulset).setdefault("securityContext", {}).update(context)
+    )
+
+
+def with_settings_at(path: str, **mount: str) -> Callable[[Manifest], None]:
+    """Returns a function that mounts a ConfigMap at this path, and nowhere else."""
+
+    def change(statefulset: Manifest) -> None:
+        pod_spec(statefulset)["volumes"] = [{"name": "ini", "configMap": {"name": "ini"}}]
+        mounts = couchdb_container(statefulset)["volumeMounts"]
+        mounts[1:] = [{"name": "ini", "mountPath": path, **mount}]
+
+    return change
+
+
+def with_image(image: str) -> Callable[[Manifest], None]:
+    return lambda statefulset: couchdb_container(statefulset).update(image=image)
+
+
+USE_IMAGE_USER = "Set runAsUser: 5984 and readOnlyRootFilesystem: false"
+AS_IMAGE_USER = with_context(runAsUser=5984, readOnlyRootFilesystem=False)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "code", "advice", "fix"),
+    [
+        (with_context(runAsNonRoot=True), 4, USE_IMAGE_USER, AS_IMAGE_USER),
+        (with_context(runAsUser=1000), 4, USE_IMAGE_USER, AS_IMAGE_USER),
+        (with_context(readOnlyRootFilesystem=True), 4, USE_IMAGE_USER, AS_IMAGE_USER),
+        (
+            with_settings_at("/opt/couchdb/etc/local.d"),
+            4,
+            "Mount only single files there (subPath)",
+            with_settings_at("/opt/couchdb/etc/local.d/own.ini", subPath="own.ini"),
+        ),
+        (
+            with_image("couchdb:3.5.2-nouveau"),
+            2,
+            "use an image without -nouveau",
+            with_image("couchdb:3.5.2"),
+        ),
+    ],
+    ids=["root", "another user", "read-only", "a mounted folder", "Nouveau"],
+)
+def test_a_template_that_cannot_start_is_corrected(
+    make_sandbox: Make,
+    mistake: Callable[[Manifest], None],
+    code: int,
+    advice: str,
+    fix: Callable[[Manifest], None],
+) -> None:
+    sandbox = settled(make_sandbox)
+    stop_pods(sandbox, *sandbox.pods)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    mistake(statefulset)
+    sandbox.api.put(statefulset)
+    advised(sandbox, "run", code, advice)
+    fix(statefulset)
+    sandbox.api.put(statefulset)
+    assert "cannot start" not in advised(sandbox, "run", 4, "Timed out").last_line
+    for pod in sandbox.pods:
+        start_pod(sandbox, pod)
+    assert_healthy(sandbox)
+
+
+def test_a_name_is_shortened(make_sandbox: Make) -> None:
+    too_long = make_sandbox(3, statefulset="x" * 53, running=False)
+    advised(too_long, "run", 4, "Use a name of at most 52 characters")
+    succeed(make_sandbox(3, statefulset="x" * 52), "run", "check")
+
+
+def test_couchdb_becomes_a_sidecar(make_sandbox: Make) -> None:
+    sandbox = settled(make_sandbox)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    pod, init = pod_spec(statefulset), {"name": "cluster", "image": "couchdiscover"}
+    pod["initContainers"] = [init]
+    sandbox.api.put(statefulset)
+    advised(sandbox, "run", 2, "Make CouchDB a native sidecar before it", pod="couchdb-1")
+    pod["initContainers"] = [couchdb_container(statefulset) | {"restartPolicy": "Always"}, init]
+    pod["containers"] = [{"name": "idle", "image": "pause"}]
+    sandbox.api.put(statefulset)
+    advised(sandbox, "run", 0, "", pod="couchdb-1")
+    assert_healthy(sandbox)
+
+
+def test_the_scope_is_corrected(make_sandbox: Make) -> None:
+    sandbox = settled(make_sandbox)
+    advised(sandbox, "run --scope=pod", 2, "Use --scope statefulset, or set POD_NAME and POD_NAMES")
+    succeed(sandbox, "run --scope=statefulset")
+    own = {"POD_NAME": "couchdb-1", "POD_NAMESPACE": "default"}
+    assert run(sandbox, "--scope=pod", pod=None, **own).code == 0
+    assert_readable(sandbox, FIRST)
+
+
+def test_a_session_secret_is_kept(make_sandbox: Make) -> None:
+    sandbox = settled(make_sandbox, secret=False)
+    restart_all(sandbox)
+    advised(sandbox, "check", 3, "Run `couchdiscover run`, and set COUCHDB_SECRET to keep")
+    succeed(sandbox, "run")
+    sandbox.rotate(secret="a-secret-of-the-test")
+    restart_all(sandbox)
+    assert "session_secret_missing" not in run(sandbox, "check").problems
+    assert_healthy(sandbox)
+
+
+def test_a_name_that_does_not_resolve(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    sandbox = settled(make_sandbox)
+    wrong = "couchdb@couchdb-3.other.example"
+    sandbox._pod_options["couchdb-3"] = {"name": wrong}
+    sandbox.scale(4)
+    separate(sandbox, "couchdb-3")
+    resolves = "couchdiscover.cluster.connectivity._resolves"
+    monkeypatch.setattr(resolves, lambda host: ".other." not in host)
+    advised(sandbox, "run", 4, "Set NODENAME to couchdb-3.couchdb.default.svc.cluster.local")
+    restart_with_own_name(sandbox, "couchdb-3")
+    advised(sandbox, "run", 3, "if they are gone for good, delete their documents in /_node/_local")
+    remove_member(sandbox, "couchdb-0", wrong)
+    assert_healthy(sandbox)
+
+
 def test_a_service_is_created(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox)
     labels = sandbox.api.get("Service", "default", "couchdb")["spec"]["selector"]
@@ -494,6 +631,51 @@ def test_a_database_was_created_after_the_restore(
     succeed(sandbox, "adopt")
     write_back(sandbox, database, saved)
     assert_healthy(sandbox, (database, "new"))
+
+
+def test_duplicated_volumes_are_saved_first(make_sandbox: Make) -> None:
+    """A client has written to one of the copies. Only the snapshot keeps that document."""
+    original, sandbox = settled(make_sandbox), make_sandbox(3, namespace="copy")
+    for pod in sandbox.pods:
+        sandbox.restore(pod, original.volume("couchdb-0"))
+    files = sandbox.node("couchdb-2").volume.shards
+    path = min(path for path in files if "/orders." in path)
+    files[path].put(Document.of("late", f"1-{'a' * 32}", {}))
+    advised(sandbox, "run", 6, "Take snapshots of the copies. Scale down until one copy is left")
+    snapshot = sandbox.volume("couchdb-2")
+    sandbox.scale_with_claims(1)
+    succeed(sandbox, "adopt")
+    for pod in ("couchdb-1", "couchdb-2"):
+        sandbox.delete_claim(pod)
+    sandbox.scale_with_claims(3)
+    succeed(sandbox, "run")
+    rescue = make_sandbox(1, namespace="rescue", volumes={"couchdb-0": snapshot})
+    saved = save_documents(rescue, "couchdb-0", file_address(path))
+    write_back(sandbox, "orders", [document for document in saved if document["_id"] == "late"])
+    assert_healthy(sandbox, ("orders", "late"))
+
+
+def test_the_copies_of_a_losing_shard_map_are_saved_first(make_sandbox: Make) -> None:
+    """Two separated nodes have each created the database, and a client has written to each."""
+    sandbox, pods, path = settled(make_sandbox), ("couchdb-0", "couchdb-1"), f"{SHARD_MAP}2"
+    separate(sandbox, "couchdb-1")
+    for pod in pods:
+        send_request(sandbox, pod, "/orders2", "PUT")
+        send_request(sandbox, pod, f"/orders2/of-{pod}", "PUT", {})
+        pass_time(sandbox)
+    reconnect(sandbox, "couchdb-1")
+    pass_time(sandbox)
+    advised(sandbox, "run", 3, "Save the documents of these copies, then delete the losing")
+    saved = list[dict[str, object]]()
+    for revision in ask(sandbox, "couchdb-0", f"{path}?conflicts=true")["_conflicts"]:
+        suffix = bytes(ask(sandbox, "couchdb-0", f"{path}?rev={revision}")["shard_suffix"]).decode()
+        for pod in sandbox.pods:
+            for file in ask(sandbox, pod, "/_node/_local/_all_dbs"):
+                if file.endswith(f"/orders2{suffix}"):
+                    saved += save_documents(sandbox, pod, file_address(file))
+        ask(sandbox, "couchdb-0", f"{path}?rev={revision}", "DELETE")
+    write_back(sandbox, "orders2", [*{document["_id"]: document for document in saved}.values()])
+    assert_healthy(sandbox, *(("orders2", f"of-{pod}") for pod in pods))
 
 
 def test_the_volume_of_another_cluster(make_sandbox: Make) -> None:
@@ -814,3 +996,42 @@ def test_pods_are_started_before_a_rollback(make_sandbox: Make) -> None:
     for pod in sandbox.pods:
         sandbox.upgrade(pod, "3.3.3")
     assert_healthy(sandbox)
+
+
+def test_a_stop_skips_the_hook(make_sandbox: Make) -> None:
+    sandbox = settled(make_sandbox)
+    advised(sandbox, f"{BEFORE} --replicas=0", 6, "and use Helm's --no-hooks")
+    sandbox.scale_with_claims(0)
+    succeed(sandbox, f"{BEFORE} --replicas=3")
+    sandbox.scale_with_claims(3)
+    succeed(sandbox, AFTER)
+    assert_healthy(sandbox)
+
+
+def test_a_failed_upgrade_is_rolled_back_without_the_hook(make_sandbox: Make) -> None:
+    """The newer image has never started, so it has not written to any volume."""
+    sandbox = settled(make_sandbox, version="3.3.3")
+    stop_pods(sandbox, "couchdb-2")
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    with_image("couchdb:3.5.2")(statefulset)
+    sandbox.api.put(statefulset)
+    hook = f"{BEFORE} --replicas=3 --couchdb-version=3.3.3"
+    advised(sandbox, hook, 6, "skip this hook with Helm's option --no-hooks, and keep the replicas")
+    with_image("couchdb:3.3.3")(statefulset)
+    sandbox.api.put(statefulset)
+    start_pod(sandbox, "couchdb-2")
+    assert_healthy(sandbox)
+
+
+def test_helm_is_repeated_with_a_longer_timeout(make_sandbox: Make) -> None:
+    """The repetition deletes the first Job, whose drain is half done."""
+    sandbox = settled(make_sandbox, 4)
+    single = add_single_copy(sandbox, "couchdb-3")
+    dies_when_copies_are_named(sandbox)
+    given_up = run(sandbox, *BEFORE.split(), "--replicas=3", "--timeout=3s")
+    assert (given_up.code, "with a longer --timeout" in given_up.err) == (4, True)
+    sandbox.intercept = None
+    succeed(sandbox, f"{BEFORE} --replicas=3")
+    sandbox.scale(3)
+    succeed(sandbox, AFTER)
+    assert_healthy(sandbox, single)

@@ -3,79 +3,25 @@
 ``tests/e2e`` has the same with the real kubectl.
 """
 
-import json
 import os
 import signal
-import sys
-from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from couchdiscover.kube import forward
 from couchdiscover.net.address import Address
 from couchdiscover.sandbox.http import Loop, Response
-from tests.support import fake_kubectl
 from tests.support.api import Api
+from tests.support.laptop import Laptop, hide_pods
 from tests.support.nodes import Make, assert_ready, publish_address
-from tests.support.processes import Running
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.runs import form_cluster, run
 from tests.support.waiting import wait_until
-
-
-@dataclass
-class Laptop:
-    """A machine with kubectl."""
-
-    folder: Path
-
-    @property
-    def environment(self) -> dict[str, str]:
-        return {"PATH": str(self.folder), "FAKE_KUBECTL": str(self.folder)}
-
-    def start(self, sandbox: Sandbox, *words: str, via: str = "auto") -> Running:
-        pods = {pod: sandbox.address(pod) for pod in sandbox.pods}
-        (self.folder / "pods.json").write_text(json.dumps(pods))
-        return start(sandbox, *words, f"--via={via}", **self.environment)
-
-    @property
-    def calls(self) -> list[list[Any]]:
-        """The process ID and the arguments of each kubectl."""
-        path = self.folder / "calls"
-        return [*map(json.loads, path.read_text().splitlines())] if path.exists() else []
-
-    @property
-    def children(self) -> list[int]:
-        """The process IDs of those that still run."""
-        return [pid for pid, *_ in self.calls if is_running(pid)]
-
-
-def is_running(pid: int) -> bool:
-    """A process that has ended stays a zombie if the container has no init process."""
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    return True
 
 
 @pytest.fixture
 def laptop(tmp_path: Path) -> Laptop:
-    kubectl = tmp_path / "kubectl"
-    kubectl.write_text(f'#!/bin/sh\nexec "{sys.executable}" -S "{fake_kubectl.__file__}" "$@"\n')
-    kubectl.chmod(0o700)
-    return Laptop(tmp_path)
-
-
-def hide_pods(sandbox: Sandbox) -> None:
-    """Publishes addresses at which nothing listens."""
-    for pod in sandbox.pods:
-        publish_address(sandbox, pod, "127.0.0.9")
+    return Laptop.with_kubectl(tmp_path)
 
 
 def test_it_forwards_with_a_kubeconfig(make_sandbox: Make, laptop: Laptop) -> None:

@@ -1,0 +1,68 @@
+"""A machine outside the cluster, which reaches the pods only through kubectl."""
+
+import json
+import os
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+from tests.support import fake_kubectl
+from tests.support.nodes import publish_address
+from tests.support.processes import Running
+from tests.support.runs import start
+from tests.support.sandbox import Sandbox
+
+
+@dataclass
+class Laptop:
+    """A machine with kubectl."""
+
+    folder: Path
+
+    @classmethod
+    def with_kubectl(cls, folder: Path) -> Self:
+        """Installs ``fake_kubectl`` in a folder."""
+        kubectl = folder / "kubectl"
+        command = f'exec "{sys.executable}" -S "{fake_kubectl.__file__}" "$@"'
+        kubectl.write_text(f"#!/bin/sh\n{command}\n")
+        kubectl.chmod(0o700)
+        return cls(folder)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        return {"PATH": str(self.folder), "FAKE_KUBECTL": str(self.folder)}
+
+    def start(self, sandbox: Sandbox, *words: str, via: str = "auto") -> Running:
+        pods = {pod: sandbox.address(pod) for pod in sandbox.pods}
+        (self.folder / "pods.json").write_text(json.dumps(pods))
+        return start(sandbox, *words, f"--via={via}", **self.environment)
+
+    @property
+    def calls(self) -> list[list[Any]]:
+        """The process ID and the arguments of each kubectl."""
+        path = self.folder / "calls"
+        return [*map(json.loads, path.read_text().splitlines())] if path.exists() else []
+
+    @property
+    def children(self) -> list[int]:
+        """The process IDs of those that still run."""
+        return [pid for pid, *_ in self.calls if is_running(pid)]
+
+
+def is_running(pid: int) -> bool:
+    """A process that has ended stays a zombie if the container has no init process."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+def hide_pods(sandbox: Sandbox) -> None:
+    """Publishes addresses at which nothing listens."""
+    for pod in sandbox.pods:
+        publish_address(sandbox, pod, "127.0.0.9")
