@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 publishes the wheel, the images and the chart if all tests pass, with provenance, a bill of
+# A tag such as v1.2.3 publishes the wheel, the images and the charts if all tests pass, with provenance, a bill of
 # materials and signatures. The release notes come from CHANGELOG.md. A fork publishes under its own owner.
 name: Release
 on:
@@ -168,7 +168,7 @@ jobs:
           cosign sign --yes --recursive "ghcr.io/$OWNER/couchdb@$COUCHDB"
 
   chart:
-    name: Publish the chart
+    name: Publish the charts
     needs: [image]
     runs-on: ubuntu-24.04 # it has Helm
     timeout-minutes: 10
@@ -192,9 +192,11 @@ jobs:
           OWNER: ${{ github.repository_owner }}
         run: |
           sed -i "s|ghcr.io/couchdiscover/|ghcr.io/$OWNER/|" charts/couchdiscover/values.yaml
-          helm package charts/couchdiscover
-          helm push "couchdiscover-${GITHUB_REF_NAME#v}.tgz" "oci://ghcr.io/$OWNER/charts" >pushed 2>&1 || { cat pushed; exit 1; }
-          cosign sign --yes "ghcr.io/$OWNER/charts/couchdiscover@$(sed -n 's/^Digest: //p' pushed)"
+          for chart in couchdiscover couchdb-cluster; do
+            helm package "charts/$chart"
+            helm push "$chart-${GITHUB_REF_NAME#v}.tgz" "oci://ghcr.io/$OWNER/charts" >pushed 2>&1 || { cat pushed; exit 1; }
+            cosign sign --yes "ghcr.io/$OWNER/charts/$chart@$(sed -n 's/^Digest: //p' pushed)"
+          done
 
   release:
     name: Create the release

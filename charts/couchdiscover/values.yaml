@@ -64,3 +64,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
+
+# For a parent chart that computes some of these values, as ../couchdb-cluster does. This chart then renders nothing by
+# itself, and the parent includes the template couchdiscover.objects.
+includedByParent: false

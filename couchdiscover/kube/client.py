@@ -4,7 +4,7 @@ Every exception of pykube, requests or the standard library is raised as one of 
 errors, which names the object, the verb and the fix.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -52,7 +52,7 @@ class InvalidAnswer(ApiUnavailable):
 
 
 class Conflict(NotReadyYet):
-    """An object was changed between a read and a write. It must be read again."""
+    """An object was created or changed before a write. It must be read again."""
 
 
 class Forbidden(Denied):
@@ -97,7 +97,7 @@ def _require_object(answer: requests.Response, **_options: object) -> None:
 
     pykube would follow a redirect with the token, and raise KeyError for an odd error body.
     """
-    if answer.status_code != 200:
+    if answer.status_code not in (200, 201):
         raise _Unexpected(answer.status_code)
     try:
         msgspec.json.decode(answer.content, type=_AnyObject)
@@ -106,7 +106,7 @@ def _require_object(answer: requests.Response, **_options: object) -> None:
 
 
 class Kube:
-    """Reads objects from the Kubernetes API. Only ``set_replicas`` changes one.
+    """Reads objects from the Kubernetes API. Only ``set_replicas`` and ``create_data`` write.
 
     Its methods raise NotReadyYet if an object or the API is unavailable, Forbidden if access stays
     denied. The constructor raises InvalidConfig or Denied if there are no usable credentials.
@@ -128,8 +128,8 @@ class Kube:
         """Returns a StatefulSet."""
         return parse(self._get(pykube.StatefulSet, namespace, name, patient=True), StatefulSet)
 
-    def statefulsets(self, namespace: str) -> Sequence[StatefulSet]:
-        """Returns all StatefulSets. The first denial is final."""
+    def statefulsets(self, namespace: str | None) -> Sequence[StatefulSet]:
+        """Returns all StatefulSets, with None of all namespaces. The first denial is final."""
         return parse(self._list(pykube.StatefulSet, namespace), StatefulSetList).items
 
     def data(self, kind: DataKind, namespace: str, name: str) -> objects.Data:
@@ -188,9 +188,34 @@ class Kube:
         subject = f"statefulsets/scale of {name} in namespace {namespace}"
         self._read(_Request("patch", subject, "Scale", patient=False), send)
 
-    def _list(self, resource: type[NamespacedAPIObject], namespace: str) -> Json:
-        query = resource.objects(self._client, namespace=namespace)
-        subject = f"{resource.endpoint} in namespace {namespace}"
+    def create_data(
+        self, kind: DataKind, namespace: str, name: str, data: Mapping[str, str]
+    ) -> bool:
+        """Creates a Secret or a ConfigMap from plain texts. Returns False if it exists."""
+        plural, field = f"{kind.lower()}s", "stringData" if kind is DataKind.SECRET else "data"
+        content = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, field: data}
+
+        def send() -> Json:
+            answer = self._client.post(
+                namespace=namespace,
+                url=plural,
+                params={"fieldManager": "couchdiscover"},
+                headers={"Content-Type": "application/json"},
+                data=msgspec.json.encode(content),
+            )
+            return msgspec.json.decode(answer.content, type=Json)
+
+        subject = f"{plural}/{name} in namespace {namespace}"
+        try:
+            self._read(_Request("create", subject, kind, patient=True), send)
+        except Conflict:
+            return False
+        return True
+
+    def _list(self, resource: type[NamespacedAPIObject], namespace: str | None) -> Json:
+        query = resource.objects(self._client, namespace=namespace or pykube.all)
+        place = f"namespace {namespace}" if namespace else "all namespaces"
+        subject = f"{resource.endpoint} in {place}"
         request = _Request("list", subject, f"{resource.kind}List", patient=False)
         return self._read(request, lambda: query.response)
 
@@ -234,7 +259,7 @@ class Kube:
         match error:
             case _Unexpected(status=404):
                 return Missing(f"Cannot find {request.subject}. Create it, or correct its name.")
-            case _Unexpected(status=409) if request.verb == "patch":
+            case _Unexpected(status=409) if request.verb in ("patch", "create"):
                 return Conflict(f"Cannot {request}: it has just been changed.")
             case _Unexpected(status=401):
                 return self._unauthorized(request)

@@ -22,7 +22,7 @@ from couchdiscover.kube.names import is_subdomain, parse_pod_name
 from couchdiscover.kube.objects import Container, DataKind, Port, Reference
 from couchdiscover.kube.service import ServiceProblem, check_service
 from couchdiscover.kube.statefulset import StatefulSet, cookie_warning, lacks_cookie
-from couchdiscover.kube.target import NO_DEPLOYMENTS, Target
+from couchdiscover.kube.target import Target, suggest
 from couchdiscover.kube.topology import Pod, Topology
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.output.redaction import Confidential
@@ -72,10 +72,15 @@ class Discovery(Confidential, Struct):
     _hidden: set[str] = field(default_factory=set)
     _last_read: StatefulSet | None = None
     _service_works: bool = False
+    _suggestion: str = ""
 
     def topology(self) -> Topology:
         """Returns the present StatefulSet. Raises InvalidConfig, NotReadyYet or Denied."""
-        statefulset, container = self.read_statefulset(), self._container
+        try:
+            statefulset, container = self.read_statefulset(), self._container
+        except Missing as missing:
+            self._suggestion = self._suggestion or suggest(self.kube, self.target.namespace)
+            raise Missing(f"{missing} {self._suggestion}") from None
         self._check_start_order()
         ordinals = self._ordinals()
         names, excess_pods = self._pod_names(ordinals.expected), self._pod_names(ordinals.excess)
@@ -136,11 +141,7 @@ class Discovery(Confidential, Struct):
     def _statefulset(self) -> StatefulSet:
         """The StatefulSet as it was last read."""
         if self._last_read is None:
-            target = self.target
-            try:
-                self._last_read = self.kube.statefulset(target.namespace, target.statefulset)
-            except Missing as missing:
-                raise Missing(f"{missing} {NO_DEPLOYMENTS}") from None
+            self._last_read = self.kube.statefulset(self.target.namespace, self.target.statefulset)
         return self._last_read
 
     @property

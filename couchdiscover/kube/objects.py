@@ -61,6 +61,7 @@ class Metadata(Object):
     """The metadata of any object."""
 
     name: str = ""
+    namespace: str = ""
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
     generation: int = 0
@@ -219,6 +220,7 @@ class DataKind(StrEnum):
 class Data(Object):
     """A Secret or a ConfigMap."""
 
+    metadata: Metadata = Metadata()
     data: dict[str, str] = {}
 
 

@@ -3,19 +3,25 @@
 import re
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec import Struct
 
-from couchdiscover.errors import InvalidConfig
+from couchdiscover.errors import CouchdiscoverError, InvalidConfig
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.names import PodIdentity, is_subdomain, parse_pod_name
+from couchdiscover.output.listing import first_of
+from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Scope, Settings
 
 DEFAULT_DOMAIN = "cluster.local"
 RESOLV_CONF = Path("/etc/resolv.conf")
 
 NO_DEPLOYMENTS = "couchdiscover does not support Deployments."
+
+SUGGESTED = 2
+"""The number of StatefulSets that fit into a message. The log has all."""
 
 
 class Target(Struct, frozen=True):
@@ -34,18 +40,33 @@ def find_target(settings: Settings, kube: Kube) -> Target:
     own = _own_pod(environment)
     own_namespace = environment.get("POD_NAMESPACE") or kube.access.namespace
     statefulset = settings.statefulset or (own.statefulset if own else None)
-    if statefulset is None:
-        raise InvalidConfig(
-            f"Cannot tell which StatefulSet to use: {socket.gethostname()} is not a StatefulSet "
-            f"pod. Set --statefulset or COUCHDISCOVER_STATEFULSET. {NO_DEPLOYMENTS}"
-        )
     namespace = settings.namespace or own_namespace or "default"
     if not is_subdomain(namespace):
         raise InvalidConfig(f"Invalid namespace {namespace!r}. Set --namespace.")
+    if statefulset is None:
+        raise InvalidConfig(
+            f"Cannot tell which StatefulSet to use: {socket.gethostname()} is not a StatefulSet "
+            f"pod. Set --statefulset or COUCHDISCOVER_STATEFULSET. {suggest(kube, namespace)}"
+        )
     if own and (own.statefulset, own_namespace or namespace) != (statefulset, namespace):
         own = None
     own = own if _scope(settings, statefulset, own) is Scope.POD else None
     return Target(namespace, statefulset, own, settings.cluster_domain or _searched_domain())
+
+
+def suggest(kube: Kube, namespace: str) -> str:
+    """Returns a sentence for a wrong or missing name: the StatefulSets with CouchDB that the user
+    of the kubeconfig may see. A service account is not meant to list them, so it does not try."""
+    for place in (None, namespace) if kube.context is not None else ():
+        with suppress(CouchdiscoverError):
+            found = [found.metadata for found in kube.statefulsets(place) if found.has_couchdb]
+            found.sort(key=lambda other: (other.namespace != namespace, other.namespace))
+            options = [f"`-n {other.namespace} -s {other.name}`" for other in found]
+            if len(options) > SUGGESTED:
+                LOGGER.info(f"StatefulSets with CouchDB: {', '.join(options)}.")
+            if options:
+                return f"These have CouchDB: {first_of(options, ', ', shown=SUGGESTED)}."
+    return NO_DEPLOYMENTS
 
 
 def _own_pod(environment: Mapping[str, str]) -> PodIdentity | None:

@@ -30,7 +30,7 @@ KINDS = {
 }
 """The ``apiVersion`` and the name in paths, by kind of object."""
 
-_PATH = re.compile(r"/(?:api|apis/([^/]+))/(v[12])/namespaces/([^/]+)/([^/]+)(?:/([^/]+))?/?")
+_PATH = re.compile(r"/(?:api|apis/([^/]+))/(v[12])(?:/namespaces/([^/]+))?/([^/]+)(?:/([^/]+))?/?")
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "DELETE": "delete"}
 
 
@@ -182,7 +182,7 @@ class KubernetesApi:
             raise unknown
         group, number, namespace, plural, name = path.groups()
         verb = VERBS[request.method] if name or request.method != "GET" else "list"
-        target = Target(verb, group or "", namespace, plural, name)
+        target = Target(verb, group or "", namespace or "", plural, name)
         self.check(request, target)
         version = f"{group}/{number}" if group else number
         kind = next((kind for kind, names in KINDS.items() if names == (version, plural)), "")
@@ -196,7 +196,7 @@ class KubernetesApi:
             resource = f"{plural}.{group}" if group else plural
             raise target.status(404, "NotFound", f'{resource} "{name}" not found') from None
 
-    def _list(self, kind: str, namespace: str, query: Mapping[str, str]) -> Object:
+    def _list(self, kind: str, namespace: str | None, query: Mapping[str, str]) -> Object:
         pairs = [part.split("=") for part in query.get("labelSelector", "").split(",") if part]
         labels = {pair[0]: pair[-1] for pair in pairs}
         items = self.find(kind, namespace)

@@ -26,7 +26,7 @@ from couchdiscover.move.lease import holding_lease
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.output.log import LOGGER
 from couchdiscover.scale.apply import set_replicas, try_permission
-from couchdiscover.scale.managers import find_manager, manifest_warnings, refusal_for
+from couchdiscover.scale.managers import find_manager, manifest_warnings, refusal_for, scale_through
 from couchdiscover.scale.plan import (
     changed_meanwhile,
     has_replicas,
@@ -34,6 +34,7 @@ from couchdiscover.scale.plan import (
     lacks_copies,
     refuse_orphans,
     refuse_other_name,
+    refuse_without_volumes,
     start_warnings,
 )
 from couchdiscover.scale.planners import (
@@ -78,7 +79,7 @@ def scale(session: Session) -> str:
         return scaler.run_all(settings.replicas)
     except Incomplete:
         if session.history.planned:
-            raise Incomplete(summarize(session.history.planned)) from None
+            raise Incomplete(summarize(session.history.planned, scaler.after_dry_run)) from None
         raise
 
 
@@ -90,6 +91,8 @@ class Scaler:
         self._settings = session.settings
         self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
         self._unused_claims: Sequence[str] = ()
+        self.after_dry_run = "Run the command without --dry-run."
+        """What the user does to apply the plan of a dry run."""
 
     def run_all(self, replicas: int) -> str:
         """If the StatefulSet has these replicas already, it does what a stopped run has left."""
@@ -125,6 +128,8 @@ class Scaler:
                 "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
                 "sure that its claims stay (`whenScaled: Retain`), and use Helm's --no-hooks."
             )
+        if replicas != change.old:
+            self._require_volumes(statefulset)
         if replicas > change.old and ask_kubernetes(
             session, partial(read_old_claims, session, change)
         ):
@@ -135,7 +140,7 @@ class Scaler:
             session.history.observation = None  # the result claims nothing about the nodes
             return f"No drain is needed: StatefulSet {change.statefulset} keeps all of its pods."
         ask_kubernetes(session, self._refuse_fixed_size)
-        LOGGER.info(IF_HELM_GIVES_UP.format(state="no pod is removed"))
+        self._explain_timeout("no pod is removed")
         result = self._shrink(change)
         if self._settings.dry_run:
             return "No data has to move. Run the command without --dry-run before you scale down."
@@ -144,9 +149,13 @@ class Scaler:
     def run_after(self) -> str:
         """Makes a cluster of the pods that the StatefulSet has now. It cancels no drain: its Job
         can outlive the upgrade, and the drain could be that of the next one."""
-        LOGGER.info(IF_HELM_GIVES_UP.format(state="this Job goes on"))
+        self._explain_timeout("this Job goes on")
         self._settle(rebalance=self._settings.rebalance)
         return self._describe()
+
+    def _explain_timeout(self, state: str) -> None:
+        if self._settings.environment.get(RELEASE_VARIABLE):
+            LOGGER.info(IF_HELM_GIVES_UP.format(state=state))
 
     # --- Kubernetes ---
 
@@ -190,14 +199,23 @@ class Scaler:
         with contextlib.suppress(Forbidden, Missing):  # no command needs this permission
             autoscalers = discovery.kube.autoscalers(discovery.target.namespace)
         manager = find_manager(statefulset.metadata, autoscalers)
-        if manager is not None and not self._settings.force_replicas:
-            raise refusal_for(manager, change.statefulset)
         if change.old == 0:
             self._warn_of_smaller_start(change)
+        if manager is not None and self._settings.dry_run:
+            self._require_volumes(statefulset)
+            self.after_dry_run = scale_through(manager, replicas)
+            return change
+        if manager is not None and not self._settings.force_replicas:
+            raise refusal_for(manager, replicas)
         if not self._settings.dry_run:
             try_permission(session, statefulset, change)
         session.warn(manifest_warnings(statefulset.metadata, manager, replicas))
         return change
+
+    def _require_volumes(self, statefulset: StatefulSet) -> None:
+        volumes = statefulset.volumes(statefulset.container(self._settings.container))
+        if error := refuse_without_volumes(statefulset.metadata.name, volumes):
+            raise error
 
     def _warn_of_smaller_start(self, change: Change) -> None:
         discovery = self._session.discovery

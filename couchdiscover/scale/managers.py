@@ -28,17 +28,17 @@ class _Signs(Struct, frozen=True):
 
 _TOOLS = (  # Flux comes before Helm, because its releases have Helm's signs, too
     _Signs(
-        Manager("Flux", "in the HelmRelease or the manifest that Flux applies"),
+        Manager("Flux", "in Flux's source"),
         ("helm.toolkit.fluxcd.io/name", "kustomize.toolkit.fluxcd.io/name"),
         ("helm-controller", "kustomize-controller"),
     ),
     _Signs(
-        Manager("Argo CD", "in the source of the Application"),
+        Manager("Argo CD", "in the Application's source"),
         ("argocd.argoproj.io/tracking-id", "argocd.argoproj.io/instance"),
         ("argocd-controller", "argocd-application-controller"),
     ),
     _Signs(
-        Manager("Helm", "in the release's values, with the hooks of couchdiscover's chart"),
+        Manager("Helm", "with `helm upgrade`"),
         ("meta.helm.sh/release-name",),
         ("helm",),
     ),
@@ -70,7 +70,7 @@ def find_manager(statefulset: Metadata, autoscalers: Sequence[Autoscaler] | None
 def _find_autoscaler(
     statefulset: Metadata, autoscalers: Sequence[Autoscaler] | None
 ) -> Manager | None:
-    place = "in the autoscaler, which removes pods without a drain"
+    place = "in the autoscaler"
     if autoscalers is None:
         scalers = {
             entry.manager for entry in statefulset.managed_fields if entry.subresource == "scale"
@@ -91,11 +91,19 @@ def release_name(statefulset: Metadata) -> str | None:
     return annotation or labels.get("release") or labels.get("app.kubernetes.io/instance")
 
 
-def refusal_for(manager: Manager, statefulset: str) -> InvalidConfig:
+def scale_through(manager: Manager, replicas: int) -> str:
+    """Returns the sentence that says how to scale safely with this tool."""
+    return (
+        f"Run `couchdiscover scale --phase before --replicas {replicas}`, change the number "
+        f"{manager.place}, then run `couchdiscover scale --phase after`."
+    )
+
+
+def refusal_for(manager: Manager, replicas: int) -> InvalidConfig:
     """Returns the error that leaves the replicas to their manager."""
     return InvalidConfig(
-        f"{manager.name} manages the replicas of StatefulSet {statefulset}. Change the number "
-        f"{manager.place}. To scale anyway, use --force-replicas."
+        f"{manager.name} manages the replicas. {scale_through(manager, replicas)} To scale anyway, "
+        "use --force-replicas."
     )
 
 

@@ -23,13 +23,16 @@ from couchdiscover.engine.verdicts import (
 from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.objects import Claim
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.kube.topology import Topology
+from couchdiscover.kube.topology import Topology, Volume, volume_at
 from couchdiscover.output.listing import join_names
 from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
 
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
 """An annotation of the StatefulSet. With "true", its pods are not Ready before they are members."""
+
+DATA_FOLDER = "/opt/couchdb/data"
+"""Where the official image keeps the databases."""
 
 ABSENT_MEMBERS = frozenset({"members_unknown", "members_stale"})
 """Problems that a change of the replicas, or of the seed list with it, can end."""
@@ -52,6 +55,20 @@ def has_replicas(topology: Topology, change: Change, replicas: int) -> bool:
     """Whether the StatefulSet has this many replicas, and the ordinals of the change."""
     first = f"{change.statefulset}-{change.start}" if replicas else None
     return (topology.replicas, topology.first) == (replicas, first)
+
+
+def refuse_without_volumes(name: str, volumes: Mapping[str, Volume]) -> Unsafe | None:
+    """Refuses to let another tool resize a StatefulSet whose data goes with its pods. The official
+    chart restarts all pods then. ``volumes`` are those of CouchDB's container, by mount path."""
+    data = volume_at(volumes, DATA_FOLDER)
+    candidates = [data] if data else volumes.values()  # another image has another folder
+    if any(volume.persistent is not False and not volume.read_only for volume in candidates):
+        return None
+    return Unsafe(
+        f"Cannot change the size: StatefulSet {name} has no persistent volumes. The upgrade could "
+        "restart all pods, and a restarted pod loses its data. Replicate the databases to a "
+        "cluster with volumes first."
+    )
 
 
 def refuse_danger(

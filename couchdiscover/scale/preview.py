@@ -12,7 +12,7 @@ from couchdiscover.engine.verdicts import Apply, Verdict, Wait
 from couchdiscover.move.goals import Rebalance
 from couchdiscover.move.placement import needed_moves
 from couchdiscover.move.steps import CopyShard, RestartNode
-from couchdiscover.output.listing import counted, describe_size
+from couchdiscover.output.listing import LONGEST, clip, counted, describe_size
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 
 
@@ -58,7 +58,7 @@ def _rest(plan: Apply[Step], observation: Observation, change: Change) -> list[S
     return [step for step in rest if step not in plan.steps]
 
 
-def summarize(steps: Sequence[Step]) -> str:
+def summarize(steps: Sequence[Step], advice: str) -> str:
     """Returns the last line of a dry run. The list above it could be too long to show all steps."""
     sizes = [step.move.size for step in steps if isinstance(step, CopyShard)]
     parts = [step.describe().action for step in steps if isinstance(step, SetReplicas)]
@@ -66,7 +66,5 @@ def summarize(steps: Sequence[Step]) -> str:
         copies = counted(len(sizes), "shard copy", "shard copies")
         parts.append(f"move {copies} ({describe_size(sum(sizes))})")
     summary = f"{', and '.join(parts or [steps[0].describe().action])}"
-    return (
-        f"Changes needed in {counted(len(steps), 'step')}: {summary}. Run the command without "
-        "--dry-run."
-    )
+    start = f"Changes needed in {counted(len(steps), 'step')}: {summary}."
+    return f"{clip(start, LONGEST - len(advice) - 1)} {advice}"

@@ -50,41 +50,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: credentials
-          # This Job only uses the image's Python and Kubernetes client. It does not run couchdiscover.
           image: ghcr.io/couchdiscover/couchdiscover:1.0.0
-          command: [/opt/couchdiscover/bin/python3, -c]
-          args:
-            - |
-              import secrets
-              import ssl
-
-              # Python's strict mode rejects the CAs of EKS and MicroK8s.
-              ssl.VERIFY_X509_STRICT = 0
-              import pykube
-
-              api = pykube.HTTPClient(pykube.KubeConfig.from_env())
-
-              def create(kind, name, **content):
-                  metadata = {"name": name, "namespace": api.config.namespace}
-                  try:
-                      kind(api, {"metadata": metadata, **content}).create()
-                      print(f"{kind.kind} {name} created")
-                  except pykube.exceptions.HTTPError as error:
-                      if error.code != 409:
-                          raise
-                      print(f"{kind.kind} {name} exists, not changed")
-
-              create(pykube.Secret, "couchdb-admin", stringData={
-                  "COUCHDB_USER": "admin",
-                  "COUCHDB_PASSWORD": secrets.token_hex(24),
-                  "COUCHDB_SECRET": secrets.token_hex(32),
-                  "COUCHDB_ERLANG_COOKIE": secrets.token_hex(32),
-              })
-              create(pykube.ConfigMap, "couchdb-uuid", data={
-                  "uuid.ini": f"[couchdb]\nuuid = {secrets.token_hex(16)}\n"
-                  # If `_users` does not exist by then, CouchDB disables databases for each user.
-                  "[couch_peruser]\ncluster_start_period = 60\n",
-              })
+          command: [/opt/couchdiscover/bin/python3]
+          args: [-m, couchdiscover.credentials]
+          env:
+            - name: SECRET_NAME
+              value: couchdb-admin
+            - name: UUID_CONFIG_MAP
+              value: couchdb-uuid
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,6 +1,6 @@
 apiVersion: v2
-name: couchdb-cluster
-description: The official CouchDB chart with couchdiscover. Change couchdb.clusterSize, and the data follows
+name: parent-chart
+description: An example of a parent chart with the official CouchDB chart and couchdiscover's hooks
 version: 1.0.0
 dependencies:
   - name: couchdb

@@ -1,5 +1,5 @@
-# The README of the repository has the commands to install and to scale. ../../charts/couchdiscover/README.md says what
-# the hooks do.
+# An example for those who have a parent chart: see step 4 in ../../docs/existing-cluster.md. For a new cluster, use
+# ../../charts/couchdb-cluster.
 
 couchdiscover:
   rebalance: true # gives new nodes their share of the data
@@ -25,7 +25,8 @@ couchdb:
     couch_peruser:
       cluster_start_period: 60 # if `_users` does not exist by then, CouchDB disables databases for each user
 
-  # The chart's own Secret gets a new password at every upgrade. templates/secret.yaml replaces it.
+  # The chart's own Secret gets a new password at every upgrade. Name yours in extraSecretName, or
+  # templates/credentials.yaml creates one.
   createAdminSecret: false
 
   image:

@@ -1028,7 +1028,9 @@ def test_helm_is_repeated_with_a_longer_timeout(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox, 4)
     single = add_single_copy(sandbox, "couchdb-3")
     dies_when_copies_are_named(sandbox)
-    given_up = run(sandbox, *BEFORE.split(), "--replicas=3", "--timeout=3s")
+    hook = [*BEFORE.split(), "--replicas=3", "--timeout=3s"]
+    sandbox.edit_statefulset("metadata", labels={"release": "db"})
+    given_up = run(sandbox, *hook, pod=None, COUCHDISCOVER_RELEASE="db")
     assert (given_up.code, "with a longer --timeout" in given_up.err) == (4, True)
     sandbox.intercept = None
     succeed(sandbox, f"{BEFORE} --replicas=3")

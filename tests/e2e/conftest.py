@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.helm import Release, example_chart
+from tests.support.helm import ClusterRelease, Release, example_chart
 from tests.support.kubectl import IMAGES, Namespace
 
 
@@ -57,3 +57,9 @@ def release(namespace: Namespace, tmp_path: Path) -> Release:
     ours = namespace.images["ghcr.io/couchdiscover/couchdiscover"]
     couchdb = namespace.images["docker.io/library/couchdb"]
     return Release(namespace.name, example_chart(tmp_path), ours, couchdb)
+
+
+@pytest.fixture
+def cluster(release: Release) -> ClusterRelease:
+    """``charts/couchdb-cluster`` in the namespace. It is not installed yet."""
+    return ClusterRelease(release.namespace, release.image, release.couchdb_image)

@@ -7,15 +7,6 @@ from tests.support.kubectl import Namespace, statefulset_patch
 FIRST = "db-couchdb-0"
 
 
-def assert_data_on(namespace: Namespace, first: str, size: int) -> None:
-    """Asserts that exactly so many pods are connected members, and that each has shard copies."""
-    membership = namespace.ask(first, "/_membership")
-    assert (len(membership["all_nodes"]), len(membership["cluster_nodes"])) == (size, size)
-    rows = namespace.ask(first, "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
-    owners = {name for row in rows for name in row["doc"].get("by_node", ())}
-    assert owners == set(membership["all_nodes"])
-
-
 def install(namespace: Namespace, release: Release) -> None:
     """Installs three nodes. Skips the test if they cannot move data."""
     installed = release.install("--set=couchdiscover.rebalance=false")
@@ -32,7 +23,7 @@ def test_up_down_and_up_with_helm(namespace: Namespace, release: Release) -> Non
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
         for size in (5, 3, 5):
             release.resize(size)
-            assert_data_on(namespace, FIRST, size)
+            namespace.assert_data_on(FIRST, size)
             if size == 3:
                 claims = [f"database-storage-db-couchdb-{ordinal}" for ordinal in (3, 4)]
                 namespace.kubectl("delete", "pvc", *claims)
@@ -47,7 +38,7 @@ def test_up_down_and_up_from_outside(namespace: Namespace) -> None:
         for size in (5, 3, 5):
             result = namespace.couchdiscover("scale", f"--replicas={size}")
             assert result["exit_code"] == 0, result["message"]
-            assert_data_on(namespace, "couchdb-0", size)
+            namespace.assert_data_on("couchdb-0", size)
 
 
 def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
@@ -64,7 +55,7 @@ def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
 
         rolled_back = release.helm("rollback", "db", "1", "--timeout=30m")
         assert rolled_back.returncode == 0, rolled_back.stdout
-        assert_data_on(namespace, FIRST, 3)
+        namespace.assert_data_on(FIRST, 3)
 
 
 def test_a_release_of_couchdb_that_would_hide_data(namespace: Namespace, release: Release) -> None:
@@ -86,7 +77,7 @@ def test_a_scale_up_that_fails_halfway_is_rolled_back(
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
         rolled_back = release.helm("rollback", "db", "2", "--timeout=30m")
         assert rolled_back.returncode == 0, rolled_back.stdout
-        assert_data_on(namespace, FIRST, 3)
+        namespace.assert_data_on(FIRST, 3)
 
 
 def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Release) -> None:
@@ -96,4 +87,43 @@ def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Re
     assert release.install(*values, "--set=couchdb.clusterSize=5", "--timeout=40s").returncode != 0
     repaired = release.install(*values, "--timeout=10m")
     assert repaired.returncode == 0, repaired.stdout
-    assert_data_on(namespace, FIRST, 3)
+    namespace.assert_data_on(FIRST, 3)
+
+
+def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> None:
+    """One scale-down with data, and what happens to the claims."""
+    installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
+    assert installed.returncode == 0, installed.stdout
+    assert namespace.ask("db-couchdb-2", "/_users/_design/_auth")["_rev"]
+    secret = namespace.get("secret", "db-couchdb")["data"]
+
+    release.resize(4)
+    assert len(namespace.ask("db-couchdb-3", "/_membership")["all_nodes"]) == 4
+    refused = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=3")
+    assert (refused["exit_code"], refused["message"].split()[0]) == (2, "Helm")
+
+    assert namespace.ask("db-couchdb-0", "/everywhere?q=4", "PUT")["ok"]
+    with writing_client(namespace, "db-couchdb-0", "db-svc-couchdb"):
+        rolled_back = release.helm("rollback", "db", "1", "--timeout=20m")
+        assert rolled_back.returncode == 0, rolled_back.stdout
+    assert len(namespace.ask("db-couchdb-0", "/_membership")["cluster_nodes"]) == 3
+    claim = "database-storage-db-couchdb-3"
+    log = namespace.kubectl("logs", "job/db-couchdiscover-before")
+    assert "Restarted CouchDB on db-couchdb-3" in log
+    assert f"delete these unused claims: {claim}." in log.splitlines()[-1]
+
+    onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
+    assert onto_old_claim.returncode != 0
+    assert f"old volumes: {claim}" in onto_old_claim.stdout
+
+    namespace.kubectl("scale", "statefulset/db-couchdb", "--replicas=0")
+    namespace.wait_for_no_pods("app=couchdb")
+    release.resize(3)
+    assert len(namespace.get("pvc")["items"]) == 4
+    assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] > 0
+
+    failed = release.upgrade("--set=couchdb.clusterSize=2")  # too few nodes for three copies
+    assert failed.returncode != 0
+    assert "Cannot move" in failed.stdout
+    assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 3
+    assert namespace.get("secret", "db-couchdb")["data"] == secret

@@ -6,7 +6,7 @@
 import pytest
 
 from tests.support.clients import writing_client
-from tests.support.helm import Release
+from tests.support.helm import ClusterRelease, Release
 from tests.support.kubectl import Namespace, json_output, patch, statefulset_patch
 
 
@@ -64,43 +64,50 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
     assert_one_cluster(namespace, 3)
 
 
-def test_the_chart(namespace: Namespace, release: Release) -> None:
-    """One scale-down with data, and what happens to the claims. ``test_scaling.py`` has more."""
-    installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
-    assert installed.returncode == 0, installed.stdout
-    assert namespace.ask("db-couchdb-2", "/_users/_design/_auth")["_rev"]
-    secret = namespace.get("secret", "db-couchdb")["data"]
+def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """One scale-down with data, and a second installation. ``test_chart.py`` has more."""
+    first, pods = "db-couchdb-0", [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+    values = ["couchdiscover.rebalance=false", "config.chttpd.require_valid_user=true"]
+    cluster.succeed(*cluster.installation(*values, "databases={shop}"))
+    assert namespace.ask("db-couchdb-2", "/shop")["doc_count"] == 0
+    assert "Verified" in cluster.succeed("test", "db", "--logs")
+    secret, uids = namespace.get("secret", "db-couchdb")["data"], namespace.uids(*pods)
+    uuid = namespace.ask(first, "/")["uuid"]
 
-    release.resize(4)
-    assert len(namespace.ask("db-couchdb-3", "/_membership")["all_nodes"]) == 4
-    refused = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=3")
-    assert (refused["exit_code"], refused["message"].split()[0]) == (2, "Helm")
-
-    assert namespace.ask("db-couchdb-0", "/everywhere?q=4", "PUT")["ok"]
-    with writing_client(namespace, "db-couchdb-0", "db-svc-couchdb"):
-        rolled_back = release.helm("rollback", "db", "1", "--timeout=20m")
-        assert rolled_back.returncode == 0, rolled_back.stdout
-    assert len(namespace.ask("db-couchdb-0", "/_membership")["cluster_nodes"]) == 3
-    claim = "database-storage-db-couchdb-3"
+    cluster.upgrade("replicas=4")
+    assert namespace.ask(first, "/everywhere?q=4", "PUT")["ok"]
+    with writing_client(namespace, first, "db-couchdb"):
+        cluster.upgrade("replicas=3")
+    namespace.assert_data_on(first, 3)
+    assert (namespace.uids(*pods), namespace.restarts()) == (uids, {})
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
-    assert f"delete these unused claims: {claim}." in log.splitlines()[-1]
+    assert "delete these unused claims: data-db-couchdb-3." in log.splitlines()[-1]
+    documents = namespace.ask(first, "/orders")["doc_count"]
 
-    onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
-    assert onto_old_claim.returncode != 0
-    assert f"old volumes: {claim}" in onto_old_claim.stdout
+    cluster.succeed("uninstall", "db")
+    namespace.wait_for_no_pods()
+    refused = cluster.helm(*cluster.installation(*values))
+    assert "Use 4 replicas first, or delete the claims" in refused.stdout
+    assert namespace.pods() == []
+    namespace.kubectl("delete", "pvc", "data-db-couchdb-3")
+    cluster.succeed(*cluster.installation(*values))
+    assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] >= documents > 0
+    assert namespace.get("secret", "db-couchdb")["data"] == secret
+    assert namespace.ask(first, "/")["uuid"] == uuid
 
-    namespace.kubectl("scale", "statefulset/db-couchdb", "--replicas=0")
-    namespace.kubectl("wait", "--for=delete", "pod", "--selector=app=couchdb", "--timeout=120s")
-    release.resize(3)
-    assert len(namespace.get("pvc")["items"]) == 4
-    assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] > 0
+
+def test_a_parent_chart(namespace: Namespace, release: Release) -> None:
+    """``test_scaling.py`` also moves data with it."""
+    installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
+    assert installed.returncode == 0, installed.stdout
+    assert len(namespace.ask("db-couchdb-2", "/_membership")["all_nodes"]) == 3
+    plan = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=4", "--dry-run")
+    assert "--phase before --replicas 4`, change the number with `helm upgrade`" in plan["message"]
 
     failed = release.upgrade("--set=couchdb.clusterSize=2")  # too few nodes for three copies
-    assert failed.returncode != 0
-    assert "Cannot move" in failed.stdout
+    assert (failed.returncode != 0, "Cannot move" in failed.stdout) == (True, True)
     assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 3
-    assert namespace.get("secret", "db-couchdb")["data"] == secret
 
 
 @pytest.mark.parametrize("example", ["initcontainer", "poststart"])
@@ -123,6 +130,6 @@ def test_the_image_contains_nothing_of_the_demo(namespace: Namespace) -> None:
         "print(json.dumps({'found': [name for name in names if find_spec(name)]}))"
     )
     container = "/spec/template/spec/containers/0"
-    listing = patch("Job", ("replace", f"{container}/args", [script]))
+    listing = patch("Job", ("replace", f"{container}/args", ["-c", script]))
     namespace.apply("credentials", listing)  # this Job runs Python in the image
     assert namespace.wait_for_job("couchdb-credentials").result == {"found": ["couchdiscover.cli"]}

@@ -2,23 +2,23 @@
 
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
 from couchdiscover import __version__
-from tests.support.examples import EXAMPLES
-from tests.support.helm import CHART, UUID, example_chart, helm, render
+from tests.support.examples import EXAMPLES, container
+from tests.support.helm import CHART, CLUSTER_CHART, UUID, example_chart, helm, render
+from tests.support.jobs import play, play_module, pod_of
 from tests.support.nodes import Make, assert_ready
-from tests.support.processes import Result
-from tests.support.runs import run
-from tests.support.sandbox import Sandbox
 from tests.support.validation import validate, violations
 
 pytestmark = pytest.mark.proof  # they download Helm
 
 BEFORE, AFTER = "db-couchdiscover-before", "db-couchdiscover-after"
+SECRETS = "db-couchdiscover-secrets"
+
+KEEP = "before-hook-creation"
 
 EVERYTHING = [
     "cronJob.enabled=true",
@@ -40,11 +40,6 @@ def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return example_chart(tmp_path_factory.mktemp("helm"))
 
 
-def pod_of(obj: Any) -> Any:
-    spec = obj.get("spec", {})
-    return spec.get("jobTemplate", obj).get("spec", {}).get("template")
-
-
 @pytest.mark.parametrize("values", [[], EVERYTHING], ids=["defaults", "everything"])
 def test_all_objects_are_valid_and_restricted(example: Path, values: list[str]) -> None:
     prefixed = [f"couchdiscover.{part}" for value in values for part in value.split(",")]
@@ -63,32 +58,24 @@ def test_when_the_hooks_run(example: Path) -> None:
         for name, obj in objects.items()
         if "helm.sh/hook" in (annotations := obj["metadata"].get("annotations", {}))
     }
+    first = "pre-install,pre-upgrade,pre-rollback"
     kinds = ("ServiceAccount", "Role", "RoleBinding", "Job")
     assert {name: annotations["helm.sh/hook"] for name, annotations in hooks.items()} == {
-        **{f"{kind}/{BEFORE}": "pre-upgrade,pre-rollback" for kind in kinds},
+        **{f"{kind}/{name}": first for kind in kinds for name in (SECRETS, BEFORE)},
         f"Job/{AFTER}": "post-install,post-upgrade,post-rollback",
+        "Pod/db-couchdiscover-test": "test",
     }
-    assert {hook["helm.sh/hook-delete-policy"] for hook in hooks.values()} == {
-        "before-hook-creation"
+    policies = {name: hook["helm.sh/hook-delete-policy"] for name, hook in hooks.items()}
+    assert {name: policy for name, policy in policies.items() if policy != KEEP} == {
+        f"{kind}/{SECRETS}": f"{KEEP},hook-succeeded" for kind in kinds[:3]
     }
-
-
-def play(sandbox: Sandbox, objects: dict[str, Any], name: str) -> Result:
-    """Runs couchdiscover with the arguments and the permissions of a Job or a CronJob."""
-    spec = pod_of(objects[name])["spec"]
-    sandbox.api.forbid("*", "*")
-    for rule in objects[f"Role/{spec['serviceAccountName']}"]["rules"]:
-        for resource_name in rule.get("resourceNames", [None]):
-            sandbox.api.allow(rule["verbs"][0], rule["resources"][0], resource_name)
-    (container,) = spec["containers"]
-    variables = {variable["name"]: variable["value"] for variable in container["env"]}
-    ended = run(sandbox, *container["args"], COUCHDISCOVER_STATEFULSET="", **variables)
-    assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
-    return ended
 
 
 def test_the_jobs_in_the_sandbox(example: Path, make_sandbox: Make) -> None:
-    values = [UUID, "couchdiscover.secret=db-couchdb-admin", "couchdiscover.cronJob.enabled=true"]
+    values = [UUID, "couchdiscover.cronJob.enabled=true"]
+    values += [
+        f"{key}=db-couchdb-admin" for key in ("couchdiscover.secret", "couchdb.extraSecretName")
+    ]
     objects, sandbox = render(example, *values), make_sandbox(4, statefulset="db-couchdb")
     assert play(sandbox, objects, "CronJob/db-couchdiscover").reason == "volumes_empty"
     assert play(sandbox, objects, f"Job/{AFTER}").code == 0
@@ -111,6 +98,41 @@ def test_the_ways_past_a_refusal_are_values(example: Path) -> None:
     objects = render(example, UUID, *(f"couchdiscover.{value}" for value in values))
     options = {"--reuse-claims", "--keep-drains", "--remove-unread=db-couchdb-4"}
     assert options < {*pod_of(objects[f"Job/{BEFORE}"])["spec"]["containers"][0]["args"]}
+
+
+def test_the_example_renders_nothing_random(example: Path, make_sandbox: Make) -> None:
+    """Argo CD renders it at each sync. A hook creates the keys that CouchDB's container reads."""
+    objects, sandbox = render(example, UUID), make_sandbox(0)
+    assert objects == render(example, UUID)
+    assert not [name for name in objects if name.startswith("Secret/")]
+    assert play_module(sandbox, objects, f"Job/{SECRETS}")[0] == 0
+    variables = container(pod_of(objects["StatefulSet/db-couchdb"]), "couchdb")["env"]
+    keys = {
+        entry["valueFrom"]["secretKeyRef"]["key"] for entry in variables if "valueFrom" in entry
+    }
+    assert keys == sandbox.api.get("Secret", "default", "db-couchdb")["data"].keys()
+
+
+@pytest.mark.parametrize(
+    ("value", "advice"),
+    [
+        ("couchdb.fullnameOverride=shop", "couchdiscover.statefulset=shop-couchdb"),
+        ("couchdb.extraSecretName=from-vault", "couchdiscover.secret=from-vault"),
+        ("couchdb.createAdminSecret=true", "couchdb.createAdminSecret=false"),
+    ],
+)
+def test_the_example_names_the_value_to_set(example: Path, value: str, advice: str) -> None:
+    refused = helm("template", "db", str(example), f"--set={UUID}", f"--set={value}")
+    assert (refused.returncode, f"Set {advice}" in refused.stdout) == (1, True)
+    objects = render(example, UUID, value, advice)
+    assert (f"Job/{SECRETS}" in objects) == ("from-vault" not in value)
+
+
+def test_the_example_refuses_the_values_of_the_official_chart(example: Path) -> None:
+    refused = helm("template", "db", str(example), f"--set={UUID}", "--set=clusterSize=5")
+    assert "ignored: clusterSize. Move the values of the official chart under" in refused.stdout
+    objects = render(example, UUID, "couchdb.clusterSize=5")
+    assert objects["StatefulSet/db-couchdb"]["spec"]["replicas"] == 5
 
 
 def test_no_volume_is_deleted(example: Path) -> None:
@@ -147,6 +169,8 @@ def test_the_longest_name_of_a_release() -> None:
 def test_the_versions_are_those_of_the_program() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     image = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
+    cluster = yaml.safe_load((CLUSTER_CHART / "Chart.yaml").read_text())
+    assert {cluster["version"], cluster["dependencies"][0]["version"]} == {__version__}
     _, dependency = yaml.safe_load((EXAMPLES / "helm" / "Chart.yaml").read_text())["dependencies"]
     versions = {chart["version"], chart["appVersion"], image.split(":")[1], dependency["version"]}
     assert versions == {__version__}

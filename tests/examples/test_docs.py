@@ -29,8 +29,8 @@ assert isinstance(PROGRAM, TyperGroup)
 COMMANDS = PROGRAM.commands
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
 DOCUMENTS += [ROOT / "tests" / "README.md", ROOT / "examples" / "README.md"]
-DOCUMENTS += [ROOT / "charts" / "couchdiscover" / "README.md"]
-OF_HELM = {"--set", "--no-hooks", "--reuse-values", "--atomic", "--rollback-on-failure"}
+DOCUMENTS += sorted(ROOT.glob("charts/*/README.md"))
+OF_HELM = {"--set", "--no-hooks", "--reuse-values", "--atomic", "--rollback-on-failure", "--logs"}
 README = (ROOT / "README.md").read_text()
 
 

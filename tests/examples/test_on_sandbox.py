@@ -1,16 +1,11 @@
 """Runs the containers and scripts of ``examples/`` in the sandbox."""
 
-import json
-import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 import yaml
 
-from couchdiscover.sandbox.http import Loop, Response
-from tests.support.api import Api
 from tests.support.examples import EXAMPLES, container, containers, documents, find
 from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put
 from tests.support.processes import PASSWORD, Result
@@ -27,12 +22,7 @@ def login(sandbox: Sandbox) -> dict[str, str]:
 
 def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
     """Runs couchdiscover with the arguments in a folder, and with the permissions of its Role."""
-    sandbox.api.forbid("*", "*")
-    for rule in find(folder, "Role")["rules"]:
-        for verb in rule["verbs"]:
-            for resource in rule["resources"]:
-                for name in rule.get("resourceNames", [None]):
-                    sandbox.api.allow(verb, resource, name)
+    sandbox.api.allow_only(find(folder, "Role")["rules"])
     (arguments,) = (
         container.get("args", [])
         for document in documents(folder)
@@ -89,29 +79,6 @@ def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
     words += [str(EXAMPLES / "job" / "couchdiscover")] if folder == "job" else []
     ended = fork_server().start(*words, environment={}, verbose=False).wait()
     assert ended.code == 0, ended.out + ended.err
-
-
-@pytest.mark.parametrize(("status", "code"), [(201, 0), (409, 0), (403, 1)])
-def test_credentials(loop: Loop, tmp_path: Path, status: int, code: int) -> None:
-    """The Job creates them once, with all keys that the other examples use."""
-    api = Api(loop)
-    api.answers = [Response(status, {"kind": "Status", "message": "of the test"})]
-    cluster = {"name": "x", "cluster": {"server": api.url}}
-    context = {"name": "x", "context": {"cluster": "x", "namespace": "db"}}
-    config = {"clusters": [cluster], "contexts": [context], "current-context": "x"}
-    (tmp_path / "config").write_text(json.dumps(config))
-    job = container(find("credentials", "Job")["spec"]["template"], "credentials")
-    command = [sys.executable, "-c", *job["args"]]
-    environment = {"KUBECONFIG": str(tmp_path / "config")}
-    ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert ended.returncode == code, ended.stderr
-    if status == 201:
-        secret, uuid = (request.json() for request in api.requests)
-        assert re.match(r"\[couchdb\]\nuuid = [0-9a-f]{32}\n", uuid["data"]["uuid.ini"])
-        assert not set(secret["stringData"].values()) & set(ended.stdout.split())
-        couchdb = container(find("job", "StatefulSet")["spec"]["template"], "couchdb")
-        sources = [entry.get("valueFrom", {}).get("secretKeyRef") for entry in couchdb["env"]]
-        assert {source["key"] for source in sources if source} == set(secret["stringData"])
 
 
 def is_ready(sandbox: Sandbox, pod: str, folder: Path) -> bool:

@@ -8,12 +8,17 @@ from tests.support.kubectl import Namespace
 
 DATABASES = ("orders", "users", "events")
 
+USER = {"name": "shop", "password": "password-of-the-shop", "roles": [], "type": "user"}
+"""Not the administrator, whose password a test may change."""
+
+MEMBERS = {"members": {"names": ["shop"]}}
+
 WRITER = """
-import itertools, os, sys, time, requests
+import itertools, sys, time, requests
 url, databases = sys.argv[1], sys.argv[2:]
 for number, database in enumerate(itertools.cycle(databases)):
     try:
-        login = os.environ["USER"], os.environ["PASSWORD"]
+        login = "shop", "password-of-the-shop"
         answer = requests.put(f"{url}/{database}/d{number}", json={}, auth=login, timeout=20)
         print(answer.status_code, database, f"d{number}", flush=True)
     except requests.RequestException:
@@ -27,19 +32,19 @@ def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[Non
     """Writes during the block. Then asserts that ``pod`` can read each acknowledged document."""
     for database in DATABASES:
         assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
+        assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
+    assert namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)["ok"]
     spec = namespace.get("pod", pod)["spec"]
     (couchdb,) = (
         container
         for container in [*spec.get("initContainers", []), *spec["containers"]]
         if container["name"] == "couchdb"
     )
-    variables = {variable["name"]: variable for variable in couchdb["env"]}
     container = {
         "name": "client",
         "image": namespace.images["ghcr.io/couchdiscover/couchdiscover"],
         "command": ["/opt/couchdiscover/bin/python3", "-c", WRITER, f"http://{service}:5984"],
         "args": DATABASES,
-        "env": [{**variables[f"COUCHDB_{name}"], "name": name} for name in ("USER", "PASSWORD")],
         "securityContext": couchdb["securityContext"],
     }
     client = {

@@ -1,4 +1,4 @@
-"""Runs Helm on the chart and on ``examples/helm``."""
+"""Runs Helm on the charts and on ``examples/helm``."""
 
 import functools
 import os
@@ -11,50 +11,51 @@ from typing import Any
 import pytest
 import yaml
 
-from couchdiscover.sandbox.conda import has_builds, install
+from couchdiscover.sandbox.conda import PackageSet, has_builds, install
 from tests.e2e.cluster.programs import HELM
 from tests.support.examples import EXAMPLES, ROOT
 
 CHART = ROOT / "charts" / "couchdiscover"
+CLUSTER_CHART = ROOT / "charts" / "couchdb-cluster"
+
+OFFICIAL_CHART = Path(os.getenv("E2E_COUCHDB_CHART") or ROOT / "tests" / "e2e" / "couchdb")
+"""A stand-in, unless the variable names the folder of the official chart."""
 
 UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
 """The only value that ``examples/helm`` requires."""
 
 
 @functools.cache
-def program() -> str:
-    """Returns the path of the pinned Helm release. On platforms without a pinned build, it uses the
+def program(version: PackageSet = HELM) -> str:
+    """Returns the path of a pinned Helm release. On platforms without a pinned build, it uses the
     Helm in PATH, and skips the test if Helm is not installed."""
     if has_builds():
-        return str(install(HELM, print) / "bin" / "helm")
+        return str(install(version, print) / "bin" / "helm")
     reason = "the pinned Helm runs only on Linux on x86-64, and helm is not in PATH"
     return shutil.which("helm") or pytest.skip(reason)
 
 
-def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
+def helm(*arguments: str, version: PackageSet = HELM) -> subprocess.CompletedProcess[str]:
     """Runs Helm. Its stdout includes its stderr if it has failed."""
-    command = [program(), *arguments]
+    command = [program(version), *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=2400, check=False)
     ended.stdout += ended.stderr if ended.returncode else ""
     return ended
 
 
 def example_chart(folder: Path) -> Path:
-    """Copies ``examples/helm`` with its dependencies into a folder, and returns the copy.
-
-    CouchDB's chart is a stand-in, unless E2E_COUCHDB_CHART names the folder of the official one.
-    """
+    """Copies ``examples/helm`` with its dependencies into a folder, and returns the copy."""
     chart = folder / "example"
     shutil.copytree(EXAMPLES / "helm", chart, ignore=shutil.ignore_patterns("charts", "Chart.lock"))
-    couchdb = os.getenv("E2E_COUCHDB_CHART") or ROOT / "tests" / "e2e" / "couchdb"
-    shutil.copytree(couchdb, chart / "charts" / "couchdb")
+    shutil.copytree(OFFICIAL_CHART, chart / "charts" / "couchdb")
     shutil.copytree(CHART, chart / "charts" / "couchdiscover")
     return chart
 
 
-def render(chart: Path, *values: str) -> dict[str, Any]:
+def render(chart: Path, *values: str, namespace: str = "default") -> dict[str, Any]:
     """Returns the objects of the release ``db`` by ``KIND/NAME``. Values are as for --set."""
-    ended = helm("template", "db", str(chart), *(f"--set={value}" for value in values))
+    options = [f"--namespace={namespace}", *(f"--set={value}" for value in values)]
+    ended = helm("template", "db", str(chart), *options)
     assert ended.returncode == 0, ended.stdout
     objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
     named = {f"{obj['kind']}/{obj['metadata']['name']}": obj for obj in objects}
@@ -92,3 +93,38 @@ class Release:
         """Changes the number of nodes. Raises AssertionError."""
         ended = self.upgrade(f"--set=couchdb.clusterSize={size}")
         assert ended.returncode == 0, ended.stdout
+
+
+@dataclass(frozen=True)
+class ClusterRelease:
+    """The release ``db`` of ``charts/couchdb-cluster``, with the images to test."""
+
+    namespace: str
+    image: str
+    couchdb_image: str
+    version: PackageSet = HELM
+
+    @property
+    def values(self) -> list[str]:
+        """The images, and a request for which many pods fit on two processors."""
+        images = [f"couchdiscover.image={self.image}", f"image={self.couchdb_image}"]
+        return [*images, "resources.requests.cpu=20m", "couchdiscover.resources.requests.cpu=10m"]
+
+    def helm(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return helm(f"--namespace={self.namespace}", *arguments, version=self.version)
+
+    def succeed(self, *arguments: str) -> str:
+        """Runs Helm, and returns its output. Raises AssertionError."""
+        ended = self.helm(*arguments)
+        assert ended.returncode == 0, ended.stdout
+        return ended.stdout
+
+    def installation(self, *values: str) -> list[str]:
+        """Returns the arguments of the README's command, with these values."""
+        options = [f"--set={value}" for value in (*self.values, *values)]
+        return ["upgrade", "--install", "db", str(CLUSTER_CHART), "--wait", *options]
+
+    def upgrade(self, *values: str) -> None:
+        """Changes values as the README says. Raises AssertionError."""
+        options = ["--reuse-values", "--timeout=30m", *(f"--set={value}" for value in values)]
+        self.succeed("upgrade", "db", str(CLUSTER_CHART), *options)

@@ -251,6 +251,21 @@ class Namespace:
         answer = self.kubectl("exec", pod, "--container=couchdb", "--", "bash", "-c", *request)
         return json.loads(answer.replace("\r\n", "\n").partition("\n\n")[2])
 
+    def assert_data_on(self, first: str, size: int) -> None:
+        """Asserts that exactly so many pods are connected members, and that each has copies."""
+        membership = self.ask(first, "/_membership")
+        assert (len(membership["all_nodes"]), len(membership["cluster_nodes"])) == (size, size)
+        rows = self.ask(first, "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
+        owners = {name for row in rows for name in row["doc"].get("by_node", ())}
+        assert owners == set(membership["all_nodes"])
+
+    def uids(self, *pods: str) -> list[str]:
+        """Returns what changes if one of these pods is replaced."""
+        return [self.get("pod", pod)["metadata"]["uid"] for pod in pods]
+
+    def wait_for_no_pods(self, selector: str = "app.kubernetes.io/name=couchdb") -> None:
+        self.kubectl("wait", "--for=delete", "pod", f"--selector={selector}", "--timeout=180s")
+
     def count_copies(self, pod: str) -> int:
         """Returns the number of shard files on a node."""
         files = self.ask(pod, "/_node/_local/_all_dbs")

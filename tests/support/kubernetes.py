@@ -1,7 +1,9 @@
-"""The sandbox's Kubernetes API with authentication, authorization and ``statefulsets/scale``."""
+"""The sandbox's Kubernetes API with authentication, authorization, ``create`` and scaling."""
 
 import re
-from collections.abc import Callable
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import product
 
 from couchdiscover.sandbox import kubernetes
 from couchdiscover.sandbox.couchdb.clock import Clock
@@ -13,6 +15,7 @@ SETUP_USER = "system:serviceaccount:default:couchdiscover"
 
 ANONYMOUS = "system:anonymous"
 
+_CREATE = re.compile(r"/api/v1/namespaces/([^/]+)/(secrets|configmaps)")
 _SCALE = re.compile(r"/apis/apps/v1/namespaces/([^/]+)/statefulsets/([^/]+)/scale")
 
 
@@ -43,6 +46,14 @@ class KubernetesApi(kubernetes.KubernetesApi):
     ) -> None:
         """Grants a right to a user. ``*`` is any verb, resource or namespace, None any name."""
         self._rules.append((user, True, Target(verb, "", namespace, resource, name)))
+
+    def allow_only(self, rules: Iterable[Mapping[str, list[str]]]) -> None:
+        """Gives SETUP_USER exactly the rules of a Role."""
+        self.forbid("*", "*")
+        for rule in rules:
+            names: Sequence[str | None] = rule.get("resourceNames") or [None]
+            for verb, resource, name in product(rule["verbs"], rule["resources"], names):
+                self.allow(verb, resource, name)
 
     def forbid(self, verb: str, resource: str, name: str | None = None) -> None:
         """Removes a right of SETUP_USER."""
@@ -86,7 +97,21 @@ class KubernetesApi(kubernetes.KubernetesApi):
         self._user(request)
         if request.method == "PATCH" and (path := _SCALE.fullmatch(request.path)):
             return self._scale(request, *path.groups())
+        if request.method == "POST" and (path := _CREATE.fullmatch(request.path)):
+            return self._create(request, *path.groups())
         return super().respond(request)
+
+    def _create(self, request: Request, namespace: str, plural: str) -> Response:
+        target, obj = Target("create", "", namespace, plural, None), request.json()
+        self.check(request, target)
+        name = obj["metadata"]["name"]
+        if name in [found["metadata"]["name"] for found in self.find(obj["kind"], namespace)]:
+            raise target.status(409, "AlreadyExists", f'{plural} "{name}" already exists')
+        for key, text in obj.pop("stringData", {}).items():
+            obj.setdefault("data", {})[key] = b64encode(text.encode()).decode()
+        obj["metadata"]["namespace"] = namespace
+        self.put(obj)
+        return Response(201, self.get(obj["kind"], namespace, name))
 
     def _scale(self, request: Request, namespace: str, name: str) -> Response:
         """Applies a merge patch. ``tests/e2e`` shows the same answers of a real API server."""

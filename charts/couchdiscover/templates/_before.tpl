@@ -1,6 +1,6 @@
 {{/*
-The hook that drains pods before Helm removes them. It refuses a scale-up onto old claims, and a rollback of CouchDB that
-would hide documents.
+The hook that drains pods before Helm removes them. It refuses a scale-up onto old claims, an installation with fewer pods
+than claims, and a rollback of CouchDB that would hide documents.
 
 A chart cannot see the values of its siblings, so the parent chart includes this template. It takes:
 
@@ -8,12 +8,12 @@ A chart cannot see the values of its siblings, so the parent chart includes this
   replicas        the replicas that the StatefulSet gets with this revision
   couchdbVersion  the tag of CouchDB's image in this revision
 
-The hook has permissions of its own, which are hooks, too. It also runs in the upgrade that first adds this chart, before
-Helm creates the chart's other objects. They are not deleted after the hook, because its Job goes on if Helm stops waiting.
+The hook has permissions of its own, which are hooks, too. It runs before Helm creates
+the chart's other objects. They are not deleted after the hook, because its Job goes on if Helm stops waiting.
 */}}
 {{- define "couchdiscover.before" -}}
 {{- $name := printf "%s-before" (include "couchdiscover.name" .chart) }}
-{{- $events := "pre-upgrade,pre-rollback" }}
+{{- $events := "pre-install,pre-upgrade,pre-rollback" }}
 {{- if not (regexMatch "^[0-9]+$" (toString .replicas)) }}
 {{- fail "Invalid `replicas` for the template couchdiscover.before. Pass the number of CouchDB's pods." }}
 {{- end }}
@@ -35,7 +35,7 @@ Helm creates the chart's other objects. They are not deleted after the hook, bec
   "helm.sh/hook-weight" "-1"
   "helm.sh/hook-delete-policy" "before-hook-creation"
 -}}
-{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations "lists" true) }}
+{{ include "couchdiscover.reader" (dict "chart" .chart "name" $name "annotations" $annotations "lists" true) }}
 ---
 {{ include "couchdiscover.hook" (dict "chart" .chart "name" $name "account" $name "events" $events "args" $args) }}
 {{- end }}

@@ -1,10 +1,7 @@
 {{/*
-A service account that can only read. Takes `chart` (this chart's context), `name`, and optionally `annotations` and
-`lists`: whether it may list claims and StatefulSets.
+A service account with a Role. Takes `chart` (this chart's context), `name`, `rules` as YAML, and optionally `annotations`.
 */}}
 {{- define "couchdiscover.rbac" -}}
-{{- $values := .chart.Values }}
-{{- $statefulset := include "couchdiscover.statefulset" .chart -}}
 apiVersion: v1
 kind: ServiceAccount
 {{ include "couchdiscover.metadata" . }}
@@ -13,35 +10,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "couchdiscover.metadata" . }}
 rules:
-  - apiGroups: [apps]
-    resources: [statefulsets]
-    resourceNames: [{{ $statefulset | quote }}]
-    verbs: [get]
-  - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices]
-    verbs: [list]
-  - apiGroups: [""]
-    resources: [services]
-    resourceNames: [{{ $values.service | default $statefulset | quote }}]
-    verbs: [get]
-  {{- if .lists }}
-  - apiGroups: [apps]
-    resources: [statefulsets]
-    verbs: [list]
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims]
-    verbs: [list]
-  {{- end }}
-  - apiGroups: [""]
-    resources: [secrets]
-    resourceNames: {{ prepend ($values.otherSecrets | default list) (include "couchdiscover.secret" .chart) | toJson }}
-    verbs: [get]
-  {{- with $values.configMaps }}
-  - apiGroups: [""]
-    resources: [configmaps]
-    resourceNames: {{ toJson . }}
-    verbs: [get]
-  {{- end }}
+  {{- .rules | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -56,7 +25,54 @@ subjects:
     namespace: {{ .chart.Release.Namespace | quote }}
 {{- end }}
 
-{{/* The metadata of an object. Takes the same. */}}
+{{/*
+A service account that can only read. Instead of `rules`, it optionally takes `lists`: whether it may list claims and
+StatefulSets.
+*/}}
+{{- define "couchdiscover.reader" -}}
+{{ include "couchdiscover.rbac" (set . "rules" (include "couchdiscover.readerRules" .)) }}
+{{- end }}
+
+{{- define "couchdiscover.readerRules" -}}
+{{- $values := .chart.Values -}}
+{{ include "couchdiscover.podRules" .chart }}
+{{- if .lists }}
+- apiGroups: [apps]
+  resources: [statefulsets]
+  verbs: [list]
+- apiGroups: [""]
+  resources: [persistentvolumeclaims]
+  verbs: [list]
+{{- end }}
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames: {{ prepend ($values.otherSecrets | default list) (include "couchdiscover.secret" .chart) | toJson }}
+  verbs: [get]
+{{- with $values.configMaps }}
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: {{ toJson . }}
+  verbs: [get]
+{{- end }}
+{{- end }}
+
+{{/* What `run` needs if it has the credentials. Takes this chart's context. */}}
+{{- define "couchdiscover.podRules" -}}
+{{- $statefulset := include "couchdiscover.statefulset" . -}}
+- apiGroups: [apps]
+  resources: [statefulsets]
+  resourceNames: [{{ $statefulset | quote }}]
+  verbs: [get]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [list]
+- apiGroups: [""]
+  resources: [services]
+  resourceNames: [{{ .Values.service | default $statefulset | quote }}]
+  verbs: [get]
+{{- end }}
+
+{{/* The metadata of an object. Takes `chart`, `name`, and optionally `annotations`. */}}
 {{- define "couchdiscover.metadata" -}}
 metadata:
   name: {{ .name }}

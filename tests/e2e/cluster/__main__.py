@@ -21,7 +21,7 @@ from pathlib import Path
 
 from couchdiscover.sandbox.conda import UnavailableError, has_builds, install
 from couchdiscover.sandbox.release import chosen_homes, download_couchdb
-from tests.e2e.cluster.programs import HELM, KIND, KUBERNETES
+from tests.e2e.cluster.programs import HELM, HELM_3, KIND, KUBERNETES
 
 CANNOT_START = 77
 """The exit code with which Automake and Meson report a skipped test."""
@@ -46,7 +46,8 @@ def main(command: Sequence[str]) -> int:
     """Runs the command beside a cluster, and returns the exit code."""
     try:
         if has_builds():
-            install(HELM, print)  # beside a cluster from packages, tests have no network
+            for helm in (HELM, HELM_3):  # beside a cluster from packages, tests have no network
+                install(helm, print)
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
             engine = find_engine()
             code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START

@@ -23,6 +23,18 @@ HELM = PackageSet(
     ),
 )
 
+HELM_3 = PackageSet(
+    "Helm",
+    "3.19.0",
+    (
+        Package(
+            "linux-64/kubernetes-helm-3.19.0-h519d9b9_0.conda",
+            13_138_650,
+            "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
+        ),
+    ),
+)
+
 KIND = PackageSet(
     "kind",
     "0.31.0",

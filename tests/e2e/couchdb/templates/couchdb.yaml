@@ -1,4 +1,5 @@
-{{- $name := printf "%s-couchdb" .Release.Name }}
+{{- $name := include "couchdb.fullname" . }}
+{{- $secret := .Values.extraSecretName | default $name }}
 {{- $labels := dict "app" "couchdb" "release" .Release.Name | toJson }}
 apiVersion: v1
 kind: Service
@@ -7,7 +8,7 @@ spec: {clusterIP: None, publishNotReadyAddresses: true, selector: {{ $labels }},
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: {{ .Release.Name }}-svc-couchdb}
+metadata: {name: {{ .Values.fullnameOverride | default .Release.Name }}-svc-couchdb}
 spec: {selector: {{ $labels }}, ports: [{port: 5984}]}
 ---
 apiVersion: v1
@@ -34,7 +35,7 @@ spec:
           image: "{{ .Values.image.repository | default "couchdb" }}:{{ .Values.image.tag }}"
           env:
             {{- range $variable, $key := dict "USER" "adminUsername" "PASSWORD" "adminPassword" "SECRET" "cookieAuthSecret" "ERLANG_COOKIE" "erlangCookie" }}
-            - {name: COUCHDB_{{ $variable }}, valueFrom: {secretKeyRef: {name: {{ $name }}, key: {{ $key }}}}}
+            - {name: COUCHDB_{{ $variable }}, valueFrom: {secretKeyRef: {name: {{ $secret }}, key: {{ $key }}}}}
             {{- end }}
             - {name: ERL_FLAGS, value: "-name couchdb -noshell {{ .Values.erlangFlags.noshell }}"}
           readinessProbe: {httpGet: {path: /_up, port: 5984}, periodSeconds: 2, timeoutSeconds: 5}

@@ -1,0 +1,29 @@
+{{- if .Values.networkPolicy.enabled -}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+{{ include "couchdb-cluster.metadata" (dict "chart" .) }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "couchdb-cluster.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    # Anyone who can reach the Erlang ports and has the cookie controls the node.
+    - ports:
+        - port: 4369
+        - port: 5984
+        - port: 9100
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "couchdb-cluster.selector" . | nindent 14 }}
+    - ports:
+        - port: 5984
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: couchdiscover
+        {{- with .Values.networkPolicy.clients }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+{{- end }}

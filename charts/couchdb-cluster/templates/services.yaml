@@ -1,0 +1,27 @@
+# For applications. It only leads to Ready pods.
+apiVersion: v1
+kind: Service
+{{ include "couchdb-cluster.metadata" (dict "chart" .) }}
+spec:
+  selector:
+    {{- include "couchdb-cluster.selector" . | nindent 4 }}
+  ports:
+    - name: couchdb
+      port: 5984
+---
+# Gives each pod a DNS name, also before it is Ready. The nodes reach each other by these names.
+apiVersion: v1
+kind: Service
+{{ include "couchdb-cluster.metadata" (dict "chart" . "suffix" "-nodes") }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "couchdb-cluster.selector" . | nindent 4 }}
+  ports:
+    - name: couchdb
+      port: 5984
+    - name: epmd
+      port: 4369
+    - name: erlang
+      port: 9100

@@ -1,0 +1,189 @@
+{{- /* Nothing in the pod template may depend on the replicas: scaling must not restart the pods that stay. */}}
+{{- $name := include "couchdb-cluster.name" . }}
+{{- $couchdiscover := (include "couchdb-cluster.hooks" . | fromJson).Values }}
+{{- $selector := dict "matchLabels" (include "couchdb-cluster.selector" . | fromYaml) }}
+{{- $restricted := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+{{ include "couchdb-cluster.metadata" (dict "chart" . "annotations" (dict "couchdiscover/ready-only-as-member" "true")) }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ .Values.replicas }}
+  podManagementPolicy: Parallel
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  selector:
+    {{- toYaml $selector | nindent 4 }}
+  template:
+    metadata:
+      labels:
+        {{- include "couchdb-cluster.labels" (list . .Values.podLabels) | nindent 8 }}
+      annotations:
+        {{- merge (dict
+          "kubectl.kubernetes.io/default-container" "couchdb"
+          "checksum/config" (include "couchdb-cluster.ini" . | sha256sum)
+        ) (.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
+    spec:
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: false # only couchdiscover gets the token
+      terminationGracePeriodSeconds: 60
+      {{- with $couchdiscover.imagePullSecrets }}
+      imagePullSecrets:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+      {{- range $key, $value := . }}
+      {{- if $value }}
+      {{ $key }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
+      {{- end }}
+      {{- /* Not two constraints: the scheduler would ignore both on machines without a zone. */}}
+      {{- $zones := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector }}
+      {{- $machines := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+      {{- $affinity := deepCopy (.Values.affinity | default dict) }}
+      {{- if not $affinity.podAntiAffinity }}
+      {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $machines)) }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- .Values.topologySpreadConstraints | default (list $zones) | toYaml | nindent 8 }}
+      affinity:
+        {{- toYaml $affinity | nindent 8 }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 5984 # the user couchdb of the official image
+        runAsGroup: 5984
+        fsGroup: 5984
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      # CouchDB starts first, and keeps running. Then couchdiscover decides when the pod may become Ready.
+      initContainers:
+        - name: couchdb
+          restartPolicy: Always
+          image: {{ .Values.image | quote }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          ports:
+            - name: couchdb
+              containerPort: 5984
+            - name: epmd
+              containerPort: 4369
+            - name: erlang
+              containerPort: 9100
+          {{- /* Erlang adds the pod's host name to -name. Without +Q, its memory grows with the limit of open files. */}}
+          {{- $flags := "-name couchdb +Q 65536" }}
+          env:
+            {{- include "couchdb-cluster.fromSecret" (dict "chart" . "keys" (list "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE")) | trim | nindent 12 }}
+            {{- range .Values.env }}
+            {{- if and (eq .name "ERL_FLAGS") .value }}
+            {{- $flags = printf "%s %s" $flags .value }}
+            {{- else if has .name (list "ERL_FLAGS" "NODENAME" "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE") }}
+            {{- fail (printf "Invalid env: the chart sets %s. Remove this variable. For credentials, use existingSecret." .name) }}
+            {{- else }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- end }}
+            - name: ERL_FLAGS
+              value: {{ quote $flags }}
+          startupProbe: # couchdiscover starts when this port is open
+            tcpSocket:
+              port: couchdb
+            periodSeconds: 1
+            failureThreshold: 300
+          readinessProbe:
+            httpGet:
+              path: /_up
+              port: couchdb
+            periodSeconds: 5
+            timeoutSeconds: 5
+          livenessProbe: # not /_up, because maintenance mode must not restart CouchDB
+            tcpSocket:
+              port: couchdb
+            periodSeconds: 20
+            timeoutSeconds: 5
+            failureThreshold: 6
+          securityContext: # the official image writes below /opt/couchdb when it starts
+            {{- toYaml $restricted | nindent 12 }}
+          resources:
+            {{- toYaml (.Values.resources | default dict) | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /opt/couchdb/data
+            - name: uuid
+              mountPath: /opt/couchdb/etc/default.d/20-uuid.ini
+              subPath: uuid.ini
+              readOnly: true
+            - name: config
+              mountPath: /opt/couchdb/etc/default.d/30-chart.ini
+              subPath: chart.ini
+              readOnly: true
+        - name: couchdiscover
+          image: {{ $couchdiscover.image | quote }}
+          imagePullPolicy: {{ $couchdiscover.imagePullPolicy }}
+          args: [run, --cluster-state={{ $couchdiscover.clusterState }}]
+          env:
+            {{- include "couchdb-cluster.fromSecret" (dict "chart" . "keys" (list "COUCHDB_USER" "COUCHDB_PASSWORD")) | trim | nindent 12 }}
+            {{- include "couchdb-cluster.couchdiscoverEnv" . | nindent 12 }}
+          securityContext:
+            runAsUser: 65532
+            runAsGroup: 65532
+            readOnlyRootFilesystem: true
+            {{- toYaml $restricted | nindent 12 }}
+          resources:
+            {{- toYaml $couchdiscover.resources | nindent 12 }}
+          volumeMounts:
+            - name: kubernetes-api
+              mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              readOnly: true
+      containers:
+        # A pod needs an ordinary container. CouchDB stops after it, so its delay lets the Service drop the pod first.
+        - name: idle
+          image: {{ .Values.image | quote }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          command: [sh, -c, "trap 'sleep 3; exit 0' TERM; sleep infinity & wait"]
+          securityContext:
+            readOnlyRootFilesystem: true
+            {{- toYaml $restricted | nindent 12 }}
+          resources:
+            requests:
+              cpu: 1m
+              memory: 4Mi
+            limits:
+              memory: 32Mi
+      volumes:
+        - name: uuid
+          configMap:
+            name: {{ $name }}-uuid
+        - name: config
+          configMap:
+            name: {{ $name }}
+        - name: kubernetes-api # the same files as with automountServiceAccountToken
+          projected:
+            sources:
+              - serviceAccountToken:
+                  path: token
+                  expirationSeconds: 3607
+              - configMap:
+                  name: kube-root-ca.crt
+                  items:
+                    - key: ca.crt
+                      path: ca.crt
+              - downwardAPI:
+                  items:
+                    - path: namespace
+                      fieldRef:
+                        fieldPath: metadata.namespace
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}

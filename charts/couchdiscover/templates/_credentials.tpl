@@ -1,0 +1,41 @@
+{{/*
+The hook that creates CouchDB's Secret and its UUID once. Takes `chart`, and the `variables` of
+couchdiscover/credentials.py.
+
+No release contains these two objects, so neither an uninstallation nor pruning deletes them. Kubernetes cannot limit
+`create` to certain names, so the permissions go when the hooks have succeeded.
+*/}}
+{{- define "couchdiscover.credentials" -}}
+{{- $name := printf "%s-secrets" (include "couchdiscover.name" .chart) }}
+{{- $events := "pre-install,pre-upgrade,pre-rollback" }}
+{{- $annotations := dict
+  "helm.sh/hook" $events
+  "helm.sh/hook-weight" "-3"
+  "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded"
+}}
+{{- $rules := include "couchdiscover.credentialsRules" .variables -}}
+{{ include "couchdiscover.rbac" (dict "chart" .chart "name" $name "annotations" $annotations "rules" $rules) }}
+---
+{{ include "couchdiscover.hook" (dict "chart" .chart "name" $name "account" $name "events" $events "weight" "-2"
+  "module" "couchdiscover.credentials" "variables" .variables) }}
+{{- end }}
+
+{{- define "couchdiscover.credentialsRules" -}}
+- apiGroups: [""]
+  resources: [persistentvolumeclaims]
+  verbs: [list]
+{{- with .SECRET_NAME }}
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [create]
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames: [{{ quote . }}]
+  verbs: [get]
+{{- end }}
+{{- if .UUID_CONFIG_MAP }}
+- apiGroups: [""]
+  resources: [configmaps]
+  verbs: [create]
+{{- end }}
+{{- end }}

@@ -1,0 +1,3 @@
+{{- if not .Values.includedByParent }}
+{{ include "couchdiscover.objects" . }}
+{{- end }}

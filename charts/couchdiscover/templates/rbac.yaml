@@ -1,1 +1,0 @@
-{{ include "couchdiscover.rbac" (dict "chart" . "name" (include "couchdiscover.name" .)) }}

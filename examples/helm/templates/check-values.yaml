@@ -1,0 +1,19 @@
+{{- /* Renders nothing. It fails for values that would otherwise be ignored, or that would hurt. */}}
+{{- with omit .Values "couchdb" "couchdiscover" "global" }}
+{{- fail (printf "These values would be ignored: %s. Move the values of the official chart under `couchdb:`." (keys . | sortAlpha | join ", ")) }}
+{{- end }}
+
+{{- if .Values.couchdb.createAdminSecret }}
+{{- fail "The official chart would render random secrets. Set couchdb.createAdminSecret=false, and name your Secret in couchdb.extraSecretName." }}
+{{- end }}
+
+{{- $hooks := .Subcharts.couchdiscover }}
+{{- $name := include "couchdb.fullname" .Subcharts.couchdb }}
+{{- if ne $name (include "couchdiscover.statefulset" $hooks) }}
+{{- fail (printf "The hooks would not find the StatefulSet. Set couchdiscover.statefulset=%s." $name) }}
+{{- end }}
+
+{{- $secret := .Values.couchdb.extraSecretName | default $name }}
+{{- if ne $secret (include "couchdiscover.secret" $hooks) }}
+{{- fail (printf "The hooks could not read the password. Set couchdiscover.secret=%s." $secret) }}
+{{- end }}

@@ -1,0 +1,1 @@
+{{ define "couchdb.fullname" }}{{ .Values.fullnameOverride | default .Release.Name }}-couchdb{{ end }}

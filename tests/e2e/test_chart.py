@@ -1,0 +1,155 @@
+"""The life of a cluster with ``charts/couchdb-cluster``, and the steps for one that exists."""
+
+import base64
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import yaml
+
+from couchdiscover.sandbox.conda import PackageSet
+from tests.e2e.cluster.programs import HELM, HELM_3
+from tests.support import argocd
+from tests.support.clients import writing_client
+from tests.support.examples import EXAMPLES
+from tests.support.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART, ClusterRelease, render
+from tests.support.kubectl import Json, Namespace
+
+FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
+STAYING = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+
+
+def identity(namespace: Namespace) -> tuple[Json, str]:
+    """Returns what must survive everything: the Secret's data, and the UUID that CouchDB uses."""
+    return namespace.get("secret", "db-couchdb")["data"], namespace.ask(FIRST, "/")["uuid"]
+
+
+def change_password(namespace: Namespace) -> None:
+    """As in docs/rotation.md."""
+    secret = namespace.get("secret", "db-couchdb")
+    data = secret["data"]
+    data["COUCHDB_FORMER_PASSWORD"] = data["COUCHDB_PASSWORD"]
+    data["COUCHDB_PASSWORD"] = base64.b64encode(b"another-password").decode()
+    namespace.kubectl("replace", "--filename=-", text=json.dumps(secret))
+    namespace.kubectl("rollout", "restart", STATEFULSET)
+    namespace.wait_for_rollout(STATEFULSET)
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
+def test_a_whole_life(namespace: Namespace, cluster: ClusterRelease, version: PackageSet) -> None:
+    cluster = replace(cluster, version=version)
+    cluster.succeed(*cluster.installation())
+    uids, before = namespace.uids(*STAYING), identity(namespace)
+    with writing_client(namespace, FIRST, "db-couchdb"):
+        for size in (5, 3, 5):  # the two pods return with their old volumes
+            cluster.upgrade(f"replicas={size}")
+            namespace.assert_data_on(FIRST, size)
+        assert (namespace.uids(*STAYING), identity(namespace)) == (uids, before)
+
+        cluster.upgrade("config.chttpd.require_valid_user=true")
+        namespace.wait_for_rollout(STATEFULSET)
+        setting = "/_node/_local/_config/chttpd/require_valid_user"
+        assert [namespace.ask(pod, setting) for pod in namespace.pods()] == ["true"] * 5
+
+        change_password(namespace)
+        cluster.succeed("test", "db")
+        before = identity(namespace)
+
+        namespace.kubectl("scale", STATEFULSET, "--replicas=0")
+        namespace.wait_for_no_pods()
+        namespace.kubectl("scale", STATEFULSET, "--replicas=5")
+        namespace.wait_for_rollout(STATEFULSET)
+
+        cluster.succeed("uninstall", "db")
+        namespace.wait_for_no_pods()
+        assert cluster.helm(*cluster.installation()).returncode != 0
+        assert namespace.pods() == []
+        cluster.succeed(*cluster.installation("replicas=5"), "--timeout=20m")
+        cluster.succeed("test", "db")
+    assert identity(namespace) == before
+
+
+def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """It follows the message, and creates a new Secret."""
+    cluster.succeed(*cluster.installation("databases={shop}"))
+    assert namespace.ask(FIRST, "/shop/first", "PUT", {})["ok"]
+    keys = namespace.get("secret", "db-couchdb")["data"]
+    namespace.kubectl("delete", "secret", "db-couchdb")
+    refused = cluster.helm(*cluster.installation())
+    assert "changes the password, the session secret and the Erlang cookie" in refused.stdout
+
+    literals = [f"--from-literal={key}=new-{key.lower()}" for key in keys]
+    namespace.kubectl("create", "secret", "generic", "db-couchdb", *literals)
+    namespace.kubectl("delete", "pods", "--selector=app.kubernetes.io/name=couchdb")
+    cluster.succeed(*cluster.installation())
+    assert namespace.ask("db-couchdb-2", "/shop/first")["_id"] == "first"
+
+
+@pytest.mark.timeout(1800)
+def test_the_phases_of_argo_cd(namespace: Namespace, cluster: ClusterRelease) -> None:
+    def sync(replicas: int) -> None:
+        values = [*cluster.values, f"replicas={replicas}"]
+        argocd.sync(namespace, render(CLUSTER_CHART, *values, namespace=namespace.name).values())
+
+    def state() -> object:
+        generation = namespace.get(STATEFULSET)["metadata"]["generation"]
+        return generation, namespace.uids(*namespace.pods()), identity(namespace)
+
+    sync(4)
+    first, uids, secrets = state(), namespace.uids(*STAYING), identity(namespace)
+    with writing_client(namespace, FIRST, "db-couchdb"):
+        sync(4)
+        assert state() == first
+        sync(3)
+    namespace.assert_data_on(FIRST, 3)
+    assert (namespace.uids(*STAYING), identity(namespace)) == (uids, secrets)
+
+
+def official_values(cluster: ClusterRelease, folder: Path) -> Path:
+    """Writes the values of a release with another name, and with its own Secret."""
+    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
+    repository, _, tag = cluster.couchdb_image.rpartition(":")
+    values["image"] = {"repository": repository, "tag": tag}
+    values["initImage"] |= values["image"]
+    values["couchdbConfig"]["couchdb"] = {"uuid": "0123456789abcdef" * 2}
+    values["resources"]["requests"]["cpu"] = "20m"
+    values |= {"fullnameOverride": "shop", "extraSecretName": "from-vault"}
+    (folder / "values.yaml").write_text(yaml.safe_dump(values))
+    return folder / "values.yaml"
+
+
+@pytest.mark.timeout(2400)
+def test_a_cluster_that_exists(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
+) -> None:
+    """Steps 1 to 3 of docs/existing-cluster.md."""
+    first, name = "shop-couchdb-0", "--statefulset=shop-couchdb"
+    keys = ("adminUsername", "adminPassword", "cookieAuthSecret", "erlangCookie")
+    literals = [f"--from-literal={key}=own-{key}" for key in keys]
+    namespace.kubectl("create", "secret", "generic", "from-vault", *literals)
+    upgrade = ["upgrade", "--install", "db", str(OFFICIAL_CHART), "--wait", "--timeout=15m"]
+    upgrade += [f"--values={official_values(cluster, tmp_path)}"]
+    cluster.succeed(*upgrade)
+    assert namespace.couchdiscover("run", name)["exit_code"] == 0  # its owner once used curl
+
+    wrong = namespace.couchdiscover("check", "--statefulset=db-couchdb")
+    assert f"`-n {namespace.name} -s shop-couchdb`" in wrong["message"]
+    assert namespace.couchdiscover("check", name)["exit_code"] == 0
+
+    values = ["statefulset=shop-couchdb", "secret=from-vault", "clusterState=existing"]
+    values += ["cronJob.enabled=true", f"image={cluster.image}"]
+    cluster.succeed("install", "watch", str(CHART), *(f"--set={value}" for value in values))
+    namespace.kubectl("create", "job", "now", "--from=cronjob/watch-couchdiscover")
+    assert namespace.wait_for_job("now").succeeded
+
+    with writing_client(namespace, first, "shop-svc-couchdb"):
+        for size in (4, 3):
+            plan = namespace.couchdiscover("scale", name, f"--replicas={size}", "--dry-run")
+            before, _, after = plan["message"].split("`")[1::2]
+            assert namespace.couchdiscover(*before.split()[1:], name)["exit_code"] == 0
+            cluster.succeed(*upgrade, f"--set=clusterSize={size}")
+            result = namespace.couchdiscover(*after.split()[1:], name)
+            assert result["exit_code"] == 0, result["message"]
+            namespace.assert_data_on(first, size)

@@ -1,0 +1,67 @@
+"""A cluster that another chart manages: finding it, and scaling it between the two phases."""
+
+import pytest
+
+from tests.bad_days.following import assert_readable
+from tests.bad_days.situations import make_cluster
+from tests.support.nodes import Make
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+
+
+def of_helm(make: Make, nodes: int) -> Sandbox:
+    sandbox = make_cluster(make, nodes)
+    sandbox.edit_statefulset("metadata", annotations={"meta.helm.sh/release-name": "db"})
+    return sandbox
+
+
+@pytest.mark.parametrize("name", ["", "wrong"])
+@pytest.mark.parametrize("sees_all", [True, False])
+def test_check_lists_what_it_may_see(make_sandbox: Make, name: str, sees_all: bool) -> None:
+    sandbox = make_cluster(make_sandbox, 1)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    sandbox.api.put(statefulset | {"metadata": {"namespace": "a", "name": "shop"}})
+    sandbox.api.put({"kind": "StatefulSet", "metadata": {"name": "redis"}})
+    if not sees_all:
+        sandbox.api.forbid("list", "statefulsets")
+        sandbox.api.allow("list", "statefulsets", namespace="default")
+    ended = run(sandbox, "check", COUCHDISCOVER_STATEFULSET=name)
+    options = ended.last_line.partition("These have CouchDB: ")[2].split("`")[1::2]
+    assert ended.code == (3 if name else 2)
+    assert options == ["-n default -s couchdb", *["-n a -s shop"] * sees_all]
+    assert run(sandbox, "check", *options[0].split(), COUCHDISCOVER_STATEFULSET=name).code == 0
+
+
+@pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
+@pytest.mark.parametrize("option", ["--dry-run", "--dry-run --force-replicas", ""])
+def test_the_last_line_gives_the_commands(
+    make_sandbox: Make, old: int, new: int, option: str
+) -> None:
+    sandbox = of_helm(make_sandbox, old)
+    ended = run(sandbox, "scale", f"--replicas={new}", *option.split())
+    assert (ended.code, ended.written) == (3 if option else 2, set())
+    before, upgrade, after = (command.split() for command in ended.last_line.split("`")[1::2])
+    assert upgrade == ["helm", "upgrade"]
+    assert run(sandbox, *before[1:]).code == 0
+    sandbox.scale(new)
+    assert run(sandbox, *after[1:]).code == 0
+    assert run(sandbox, "check").problems == {}
+    assert {request.method for request in sandbox.api.requests} == {"GET"}
+    assert_readable(sandbox, {("orders", "first")})
+
+
+@pytest.mark.parametrize("option", ["--dry-run", "--phase=before"])
+@pytest.mark.parametrize("has_backups", [False, True])
+def test_without_volumes_the_size_stays(make_sandbox: Make, option: str, has_backups: bool) -> None:
+    sandbox = of_helm(make_sandbox, 4)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    pod = statefulset["spec"]["template"]["spec"]
+    pod["volumes"] = [{"name": "data", "emptyDir": {}}]
+    statefulset["spec"]["volumeClaimTemplates"] = [{"metadata": {"name": "backups"}}] * has_backups
+    pod["containers"][0]["volumeMounts"] += [{"name": "backups", "mountPath": "/b"}] * has_backups
+    sandbox.api.put(statefulset)
+    for replicas in (3, 5):
+        ended = run(sandbox, "scale", f"--replicas={replicas}", option)
+        assert (ended.code, ended.written) == (6, set())
+        assert "has no persistent volumes" in ended.last_line
+    assert run(sandbox, "scale", "--phase=before", "--replicas=4").code == 0

@@ -1,0 +1,46 @@
+"""Runs the containers of rendered Jobs in the sandbox, with their variables and permissions."""
+
+import subprocess
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from tests.support.processes import Result
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+
+Objects = Mapping[str, Any]
+"""Kubernetes objects by ``KIND/NAME``."""
+
+
+def pod_of(obj: Any) -> Any:
+    """Returns a pod, or the pod template of an object. None if it has none."""
+    if obj["kind"] == "Pod":
+        return obj
+    spec = obj.get("spec", {})
+    return spec.get("jobTemplate", obj).get("spec", {}).get("template")
+
+
+def _prepare(sandbox: Sandbox, objects: Objects, name: str) -> tuple[list[str], dict[str, str]]:
+    spec = pod_of(objects[name])["spec"]
+    sandbox.api.allow_only(objects[f"Role/{spec['serviceAccountName']}"]["rules"])
+    (container,) = spec["containers"]
+    variables = {entry["name"]: entry["value"] for entry in container["env"] if "value" in entry}
+    return container["args"], variables
+
+
+def play(sandbox: Sandbox, objects: Objects, name: str) -> Result:
+    """Runs the command of a Job, a CronJob or a pod. It must not lack a permission."""
+    arguments, variables = _prepare(sandbox, objects, name)
+    ended = run(sandbox, *arguments, COUCHDISCOVER_STATEFULSET="", **variables)
+    assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
+    return ended
+
+
+def play_module(sandbox: Sandbox, objects: Objects, name: str) -> tuple[int, str]:
+    """Runs a Job that starts Python. Returns its exit code and its log."""
+    arguments, variables = _prepare(sandbox, objects, name)
+    variables["KUBECONFIG"] = str(sandbox.kubeconfig)
+    command = [sys.executable, *arguments]
+    ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    return ended.returncode, ended.stdout + ended.stderr
