@@ -7,6 +7,7 @@ which must have the `dev` extra.
 import os
 import shutil
 import sys
+import tarfile
 import tomllib
 from pathlib import Path
 
@@ -100,6 +101,11 @@ def package(session: nox.Session) -> None:
     shutil.rmtree(dist, ignore_errors=True)
     session.install("build")
     session.run("python", "-m", "build", "--outdir", str(dist), silent=True)
+    with tarfile.open(next(dist.glob("*.tar.gz"))) as sdist:
+        names = {name.partition("/")[2] for name in sdist.getnames()}
+    for folder in ("charts", "charts/couchdb-cluster/charts"):
+        if f"{folder}/couchdiscover/Chart.yaml" not in names:
+            session.error(f"The sdist lacks the chart couchdiscover in {folder}.")
     session.install(*map(str, dist.glob("*.whl")))
     for command in (
         ["python", "-m", "couchdiscover"],

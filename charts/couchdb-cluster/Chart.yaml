@@ -10,7 +10,8 @@ home: https://github.com/couchdiscover/couchdiscover
 annotations:
   licenses: Apache-2.0
 dependencies:
-  # charts/couchdiscover is a link to this folder, so Helm has nothing to download or to build.
+  # charts/couchdiscover is a link to this folder, so Helm has nothing to download or to build. Flux drops links, and
+  # uses `repository` instead.
   - name: couchdiscover
     version: 1.0.0
     repository: file://../couchdiscover

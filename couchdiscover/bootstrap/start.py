@@ -133,6 +133,8 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
         return None
     option = "If there is no cluster, use --start-alone." if node.pod == topology.first else ""
     if unseen := observation.unseen_pods:  # their reasons tell how to get them up
+        if topology.rollout:  # Kubernetes replaces them only after this pod is Ready
+            option = f"If they cannot start with their old template, delete them. {option}"
         return Wait(unseen, advice=f"This pod is empty, and they could have a cluster. {option}")
     strangers = observation.connected - observation.listed - observation.pods.keys()
     if running := join_names({*topology.leaving, *strangers}, shown=1):

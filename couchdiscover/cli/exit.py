@@ -4,6 +4,8 @@ import logging
 import os
 import stat
 import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import typer
@@ -21,6 +23,9 @@ from couchdiscover.output.text import as_text
 from couchdiscover.settings import CommandName
 
 DEFAULT_TERMINATION_LOG = Path("/dev/termination-log")
+
+PIPE_LOOKS = 50
+"""How often to look whether the result was read, in half a second."""
 
 JSON_PIECES = 10_000
 """Pieces of JSON to write at once. A usual report needs only one write."""
@@ -55,12 +60,27 @@ def end(
             with_message = on_terminal or _stdout_is_separate() or not LOGGER.isEnabledFor(level)
             if text := as_text(report, is_plan=bool(history.planned), with_message=with_message):
                 typer.echo(text)
+                if not with_message and "KUBERNETES_SERVICE_HOST" in os.environ:
+                    _wait_until_stdout_is_read()
             level = logging.DEBUG if on_terminal else level
         _write_termination_message(report.message, outputs.termination_log)
         conclude(level, ending.message)
     except Interrupted as error:
         return error.exit_code
     return ending.exit_code
+
+
+def _wait_until_stdout_is_read() -> None:
+    """A container's log merges two pipes in the order in which they are read. Without this, the
+    result could come after the log's last line."""
+    import fcntl  # pods run Linux, but other machines may lack these two
+    import termios
+
+    with suppress(OSError, ValueError):
+        for _ in range(PIPE_LOOKS):
+            if not any(fcntl.ioctl(sys.stdout.fileno(), termios.FIONREAD, bytes(4))):
+                return
+            time.sleep(0.01)
 
 
 def _stdout_is_separate() -> bool:

@@ -259,7 +259,8 @@ def _undeleted_among(editor: NodeReader, journal: Journal, leaves: Revisions) ->
 
 def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> Copy | None:
     """Returns a file on one of these nodes that no shard map names anywhere, unless a client has
-    deleted its database."""
+    deleted its database. Files that never had a document do not count: pods that create a database
+    at the same moment leave such files."""
     observation = readers.observation
 
     def is_replaced(copy: Copy) -> bool:
@@ -279,5 +280,6 @@ def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> C
         copy
         for copy in sorted(copies - journal.kept)
         if not (is_replaced(copy) or editor.is_deleted("_dbs", copy.file.database))
+        and not readers.of_node(copy.node).file_info(copy.file).blank
     )
     return next(unknown, None)

@@ -871,6 +871,14 @@ def test_a_drained_pod_has_an_unknown_file(make_sandbox: Make) -> None:
     assert_healthy(sandbox, ("secret", "only"))
 
 
+def test_a_blank_file_of_a_lost_race_stops_no_drain(make_sandbox: Make) -> None:
+    """Seen with four pods that finished the cluster at the same moment."""
+    sandbox = grown(make_sandbox)
+    sandbox.node("couchdb-3").volume.shards["shards/00000000-7fffffff/_users.9999999999"] = File()
+    succeed(sandbox, "scale --replicas=3")
+    assert_healthy(sandbox)
+
+
 def test_old_files_are_deleted(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("couchdiscover.move.plan.NOTABLE_BYTES", 1)
     sandbox = grown(make_sandbox)

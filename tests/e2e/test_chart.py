@@ -87,6 +87,15 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert namespace.ask("db-couchdb-2", "/shop/first")["_id"] == "first"
 
 
+def test_a_first_installation_is_corrected(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """As in the chart's README. The rollout would wait for a pod that waits for the others."""
+    failed = cluster.helm(*cluster.installation("image=localhost/missing:3.5"), "--timeout=45s")
+    assert failed.returncode != 0
+    assert cluster.helm(*cluster.installation(), "--timeout=45s").returncode != 0
+    namespace.kubectl("delete", "pods", "--selector=couchdiscover/statefulset=db-couchdb")
+    cluster.succeed(*cluster.installation())
+
+
 @pytest.mark.timeout(1800)
 def test_the_phases_of_argo_cd(namespace: Namespace, cluster: ClusterRelease) -> None:
     def sync(replicas: int) -> None:

@@ -110,7 +110,7 @@ def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> No
     claim = "database-storage-db-couchdb-3"
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
-    assert f"delete these unused claims: {claim}." in log.splitlines()[-1]
+    assert f"delete these unused claims: {claim}." in log
 
     onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
     assert onto_old_claim.returncode != 0

@@ -82,7 +82,8 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert (namespace.uids(*pods), namespace.restarts()) == (uids, {})
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
-    assert "delete these unused claims: data-db-couchdb-3." in log.splitlines()[-1]
+    last_line = namespace.wait_for_job("db-couchdiscover-before").message
+    assert "delete these unused claims: data-db-couchdb-3." in last_line
     documents = namespace.ask(first, "/orders")["doc_count"]
 
     cluster.succeed("uninstall", "db")

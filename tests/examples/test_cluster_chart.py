@@ -71,13 +71,18 @@ def test_nothing_deletes_a_claim() -> None:
 
 def test_the_config(tmp_path: Path) -> None:
     """Helm reads numbers in a file as floats, and would print 5e+07."""
-    config = {"couchdb": {"max_document_size": 50_000_000}, "chttpd": {"require_valid_user": True}}
+    config: dict[str, object] = {
+        "couchdb": {"max_document_size": 50_000_000},
+        "chttpd": {"require_valid_user": True},
+    }
+    config |= {"log": {"level": None}}  # how --reuse-values removes a setting
     (tmp_path / "values.json").write_text(json.dumps({"config": config}))
     only = "--show-only=templates/configmap.yaml"
     text = helm("template", "db", str(CLUSTER_CHART), f"--values={tmp_path}/values.json", only)
     assert parse_ini(yaml.safe_load(text.stdout)["data"]["chart.ini"]) == {
         "chttpd": {"require_valid_user": "true", "require_valid_user_except_for_up": "true"},
         "couchdb": {"max_document_size": "50000000"},
+        "log": {},
     }
 
 
@@ -121,7 +126,7 @@ def test_invalid_values(value: str, word: str) -> None:
 def test_the_schema_has_all_values() -> None:
     schema = json.loads((CLUSTER_CHART / "values.schema.json").read_text())
     values = yaml.safe_load((CLUSTER_CHART / "values.yaml").read_text())
-    assert schema["properties"].keys() - {"global"} == values.keys()
+    assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
     assert helm("lint", "--strict", str(CLUSTER_CHART)).returncode == 0
     example = container(find("initcontainer", "StatefulSet")["spec"]["template"], "couchdb")
     assert values["image"] == example["image"]

@@ -99,7 +99,9 @@ administrator's password could lock the account.
 {{- range $section, $settings := $config }}
 [{{ $section }}]
 {{- range $key, $value := $settings }}
+{{- if not (kindIs "invalid" $value) }}
 {{ $key }} = {{ kindIs "string" $value | ternary $value (toJson $value) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
