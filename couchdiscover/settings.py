@@ -12,7 +12,7 @@ MAX_SIZE = 1000
 """The highest number of nodes."""
 
 
-TIMEOUT, REQUEST_TIMEOUT, TOLERANCE = 300.0, 5.0, 0.1
+TIMEOUT, REQUEST_TIMEOUT, TOLERANCE = 300.0, 5.0, 0.2
 """The defaults of these options: seconds, seconds, and a share of the average."""
 
 DEFAULT_DATABASES = ("_users", "_replicator")

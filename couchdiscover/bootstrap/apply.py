@@ -25,6 +25,7 @@ from couchdiscover.bootstrap.steps import (
     RemoveOldName,
     RestoreUuid,
     SetSessionSecret,
+    SetZone,
     SyncSettings,
 )
 from couchdiscover.cluster.asking import Readers
@@ -136,7 +137,7 @@ def _apply(step: BootstrapStep, readers: Readers) -> Outcome:
 def _was_done_before(step: BootstrapStep, failure: ErrorAnswer) -> bool:
     """Whether CouchDB refuses a step because another run was faster."""
     match step:
-        case AddNode() | IntroduceMember():
+        case AddNode() | IntroduceMember() | SetZone():
             return failure.status == 409
         case CreateDatabase() | FinishCluster(copies_settings=False):
             return failure.status == 412
@@ -155,6 +156,8 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
         case AddNode(coordinator=pod) | IntroduceMember(member=pod):
             name = _node_of(observation, pod).name
             writer.add_member(name, readers.of_pod(pod).node_documents().get(name, {}))
+        case SetZone():
+            _set_zone(step, readers)
         case RemoveOldName():
             _remove_old_name(writer, step)
         case DeleteEmptyDatabases():
@@ -180,6 +183,16 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
             writer.create_file(CHECKSUM_MARKER)
         case _:
             assert_never(step)
+
+
+def _set_zone(step: SetZone, readers: Readers) -> None:
+    writer = NodeWriter(readers.of_pod(step.coordinator))
+    name = _node_of(readers.observation, step.pod).name
+    document = writer.node_documents().get(name)
+    if document is None:  # a new document would add the node without the checks of a join
+        raise CouchFailure(f"{step.coordinator} does not list it as a member")
+    if not document.get("zone"):
+        writer.put_member(name, {**document, "zone": step.zone})
 
 
 def _change_settings(

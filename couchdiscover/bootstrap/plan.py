@@ -28,6 +28,7 @@ from couchdiscover.bootstrap.steps import (
     RemoveOldName,
     RestoreUuid,
     SetSessionSecret,
+    SetZone,
     SyncSettings,
 )
 from couchdiscover.cluster.checksums import needs_checksum_marker
@@ -43,6 +44,7 @@ from couchdiscover.cluster.identity import (
 from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.cluster.spread import parse_placement
 from couchdiscover.cluster.volumes import former_names_of, lost_volumes, unmapped_databases
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.file_sets import FileSet, FrozenFileSet
@@ -122,6 +124,7 @@ def remaining_stages(
     yield introduce_members(observation)
     if await_connections:
         yield wait_for_connections(observation)
+    yield set_zones(observation, coordinator)
     if any(node.finished for node in observation.joined_nodes):
         yield wait_for_system_databases(observation)
         yield create_databases(observation, coordinator)
@@ -240,6 +243,25 @@ def wait_for_connections(observation: Observation) -> SetupStage:
     if observation.own_pod is None:
         pods = {pod: node.message for pod, node in observation.unavailable.items()} | pods
     return waiting_for(pods)
+
+
+def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
+    """Gives members the zones of their pods, if ``[cluster] placement`` names these. Without them,
+    CouchDB cannot create databases. It never replaces a zone, also not one that only the
+    unavailable members of a node with a new volume could know."""
+    wanted = parse_placement(coordinator.config.placement)
+    settings = [node.member_settings for node in observation.nodes]
+    if not wanted or (observation.unavailable and not coordinator.finished):
+        return Stage()
+    known = {name for found in settings if found for name in found.zones}
+    zones = {pod.name: pod.place.zone for pod in observation.topology.expected}
+    return Stage(
+        [
+            SetZone(node.pod, coordinator.pod, zones[node.pod])
+            for node in observation.joined_nodes
+            if zones.get(node.pod) in wanted and node.member_settings and node.name not in known
+        ]
+    )
 
 
 def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:

@@ -191,6 +191,25 @@ class AddCopies(SetupStep, frozen=True):
         return [self.database, *self.nodes]
 
 
+class SetZone(SetupStep, frozen=True):
+    """Writes the pod's zone into the document of its node, through the pod ``coordinator``."""
+
+    key = "set_zone"
+    symptom = "got a zone for `[cluster] placement`"
+
+    coordinator: str
+    zone: str
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.SET, f"the zone of {self.pod} to {self.zone}", "`[cluster] placement` names it"
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return [self.zone]
+
+
 class EnablePeruser(SetupStep, frozen=True):
     """Enables ``couch_peruser`` again."""
 
@@ -352,6 +371,7 @@ BootstrapStep = (
     | FinishCluster
     | CreateDatabase
     | AddCopies
+    | SetZone
     | EnablePeruser
     | SyncSettings
     | RestoreUuid

@@ -96,7 +96,6 @@ AllowOneCopy = Annotated[
     Option(
         "--allow-one-copy",
         envvar="COUCHDISCOVER_ALLOW_ONE_COPY",
-        rich_help_panel=FORMING,
         help="Accept a cluster that keeps only one copy of each database",
     ),
 ]
@@ -138,7 +137,7 @@ Tolerance = Annotated[
         envvar="COUCHDISCOVER_TOLERANCE",
         parser=parsers.percentage,
         metavar="PERCENT",
-        show_default="10%",
+        show_default="20%",
         help="Accepted difference between a node's amount of data and the average",
     ),
 ]
@@ -419,6 +418,7 @@ def drain(
             "again, and begin no move",
         ),
     ] = False,
+    allow_one_copy: AllowOneCopy = False,
     timeout: Timeout = TIMEOUT,
     dry_run: DryRun = False,
 ) -> int:
@@ -437,6 +437,7 @@ def drain(
         replicas=replicas,
         pods=pods,
         cancel=cancel,
+        allow_one_copy=allow_one_copy,
         timeout=timeout,
         dry_run=dry_run,
     )

@@ -13,6 +13,7 @@ from couchdiscover.cluster.problems import SEVERITIES, FoundProblem
 from couchdiscover.engine.history import History
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError, Interrupted
+from couchdiscover.kube.topology import Place
 from couchdiscover.output.listing import LONGEST, counted, first_of, join_names, shorten
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.report import NodeReport, ProblemReport, Report, StepReport, docs_url
@@ -85,7 +86,7 @@ def make_report(
         statefulset=history.statefulset,
         expected_pods=pods,
         coordinator=_coordinator_of(observation) if observation else None,
-        nodes=[_node(observation, pod, clean) for pod in pods] if observation else [],
+        nodes=[_placed_node(observation, pod, clean) for pod in pods] if observation else [],
         steps=[_step(step, step.describe().planned, clean) for step in history.planned]
         or [_step(step, step.describe().completed, clean) for step in history.completed],
         conditions=[
@@ -105,6 +106,12 @@ def _coordinator_of(observation: Observation) -> str | None:
         return None
     coordinator = observation.coordinator
     return coordinator.pod if coordinator else observation.topology.first
+
+
+def _placed_node(observation: Observation, pod: str, clean: Clean) -> NodeReport:
+    place = expected.place if (expected := observation.topology.pod(pod)) else Place()
+    node = _node(observation, pod, clean)
+    return replace(node, zone=place.zone or None, machine=place.machine or None)
 
 
 def _node(observation: Observation, pod: str, clean: Clean) -> NodeReport:

@@ -88,6 +88,8 @@ class Copies(Struct, frozen=True, dict=True):
     says whether the copies that the shard map names had other documents."""
     doubtful: AbstractSet[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
+    old_sizes: Mapping[Copy, int] = {}
+    """The bytes of those unnamed files that were read, are not tiny, and have named copies."""
     without_vote: AbstractSet[Copy] = frozenset()
     """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()

@@ -19,6 +19,7 @@ from couchdiscover.cluster.nodes import (
     is_address,
 )
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.spread import parse_placement
 from couchdiscover.cluster.volumes import (
     duplicated_volumes,
     former_names_of,
@@ -30,7 +31,7 @@ from couchdiscover.cluster.volumes import (
 )
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import ShardFile, ShardMap, is_replicator
-from couchdiscover.output.listing import counted, join_names
+from couchdiscover.output.listing import counted, describe_size, join_names
 from couchdiscover.settings import ClusterState
 
 Subjects = Mapping[str, str]
@@ -198,11 +199,8 @@ def _zones(observation: Observation) -> Mapping[str, _Zone]:
             continue  # they are read if there is a placement
         zone_of = node.member_settings.zones
         members = Counter(zone_of[name] for name in node.members & zone_of.keys())
-        # Like CouchDB, this strips no space (src/mem3/src/mem3.erl, ``decode_placement_string``).
-        for rule in filter(None, node.config.placement.split(",")):
-            match = re.fullmatch(r"([^:]+):([0-9]{1,3})", rule)
-            name, copies = match.groups() if match else (rule, "1")
-            zones[name] = _Zone(int(copies), members[name])
+        for name, copies in parse_placement(node.config.placement).items():
+            zones[name] = _Zone(copies, members[name])
     return zones
 
 
@@ -382,6 +380,36 @@ def files_unsaved(observation: Observation) -> Subjects:
     unmapped = unmapped_databases(observation)
     unsaved = FileSet(file for file in observation.copies.unshared if file.database not in unmapped)
     return _databases_with(observation, lambda files: files & unsaved)
+
+
+NOTABLE_BYTES = 10_000_000
+"""An amount of data that people notice on a volume."""
+
+
+def files_left(observation: Observation) -> Subjects:
+    """Pods that stay, each with the size of the files that moves have left there."""
+    sizes = Counter[str]()
+    for copy, size in observation.copies.old_sizes.items():
+        pod = observation.pods.get(copy.node, "")
+        if copy.node not in observation.leaving and copy.file in observation.unnamed.get(pod, ()):
+            sizes[pod] += size
+    return describe_sizes(sizes) if sizes.total() >= NOTABLE_BYTES else {}
+
+
+def describe_sizes(sizes: Mapping[str, int]) -> Subjects:
+    """Returns numbers of bytes as the details of their subjects."""
+    return {subject: describe_size(size) for subject, size in sizes.items()}
+
+
+def how_to_free(observation: Observation) -> str:
+    """Returns how old files are deleted. With ``_global_changes``, CouchDB would report there that
+    their databases were deleted."""
+    if "_global_changes" not in observation.maps:
+        return "restart these pods and run `couchdiscover rebalance` again"
+    return (
+        "restart these pods, delete the database `_global_changes`, run `couchdiscover rebalance`, "
+        "and create it again. That resets `_db_updates`"
+    )
 
 
 def _databases_with(observation: Observation, select: Callable[[FileSet], FileSet]) -> Subjects:

@@ -19,6 +19,7 @@ from couchdiscover.cluster.identity import (
 )
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.spread import concentrated_databases
 from couchdiscover.cluster.volumes import duplicated_volumes, incomplete_databases
 from couchdiscover.errors import CouchdiscoverError, Denied, Incomplete, InvalidConfig, Unsafe
 from couchdiscover.output.listing import SHOWN, first_names, first_of, shorten
@@ -199,6 +200,14 @@ RELEASE_ROLLED_BACK = Problem(
     BLOCKS,
 )
 """The only problem that a pod also looks for without the Kubernetes API."""
+
+FILES_LEFT = Problem(
+    "files_left",
+    finders.files_left,
+    "Old files of moved copies take space: {}. To free it, {fix}.",
+    INFORMS_CHECK,
+    fix=finders.how_to_free,
+)
 
 PROBLEMS = (
     Problem(
@@ -712,8 +721,7 @@ PROBLEMS = (
     Problem(
         "nodes_empty",
         finders.nodes_empty,
-        "Nodes have no data: {}. Run `couchdiscover rebalance`. With `[cluster] placement`, it "
-        "moves data only within a zone.",
+        "Nodes have no data: {}. Run `couchdiscover rebalance`.",
         INFORMS,
     ),
     Problem(
@@ -723,6 +731,14 @@ PROBLEMS = (
         "rebalance` to create more.",
         replace(WARNS, adopt=Effect.NOTHING),
     ),
+    Problem(
+        "copies_concentrated",
+        concentrated_databases,
+        "One zone or machine has most copies of a range: {}. If it fails, these copies are all "
+        "unavailable. Run `couchdiscover rebalance`.",
+        WARNS_CHECK,
+    ),
+    FILES_LEFT,
     Problem(
         "drain_active",
         lambda observation: without_details(

@@ -304,6 +304,7 @@ class CopyWatch(Struct):
             older=frozenset(self._older),
             unshared=self._unnamed.unshared,
             doubtful=self._unnamed.doubtful,
+            old_sizes=self._unnamed.old_sizes,
             without_vote=without_vote,
             lack_settings=lack_settings,
             unequal_security=frozenset(self._unequal_security),

@@ -30,14 +30,18 @@ from couchdiscover.output.progress import Progress, ProgressDisplay
 AT_ONCE = 500
 """The number of files whose readings are in memory at once."""
 
+TINY_BYTES = 10_000
+"""Sizes below this are not remembered: a cluster can have 100,000 such files."""
+
 
 class UnnamedFiles(Struct, frozen=True):
-    """``unshared`` and ``doubtful`` are as in ``Copies``. Other copies have everything that is in
-    the ``shared`` files, so these need not be read again."""
+    """``unshared``, ``doubtful`` and ``old_sizes`` are as in ``Copies``. Other copies have
+    everything that is in the ``shared`` files, so these need not be read again."""
 
     unshared: Mapping[ShardFile, bool] = {}
     doubtful: AbstractSet[Copy] = frozenset()
     shared: AbstractSet[Copy] = frozenset()
+    old_sizes: Mapping[Copy, int] = {}
 
 
 def read_unnamed_files(
@@ -53,7 +57,7 @@ def read_unnamed_files(
     copies = (Copy(node.name, file) for node in nodes for file in candidates[node].in_order())
     chosen = spread_sample(copies, sum(map(len, candidates.values())), sample)
     unshared, doubtful, shared = dict[ShardFile, bool](), CopySet(), CopySet(previous.shared)
-    unread = CopySet(chosen) - shared
+    unread, sizes = CopySet(chosen) - shared, {**previous.old_sizes}
     progress = Progress("Comparing", 0, len(unread), "old shard files")
     is_long = len(unread) > AT_ONCE
     for batch in batches_of(unread, AT_ONCE):
@@ -64,9 +68,10 @@ def read_unnamed_files(
         unshared |= found.unshared
         doubtful.update(found.doubtful)
         shared.update(found.shared)
+        sizes |= found.old_sizes
     if is_long:
         display.finish(progress)
-    return UnnamedFiles(unshared, doubtful, shared)
+    return UnnamedFiles(unshared, doubtful, shared, sizes)
 
 
 def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]) -> UnnamedFiles:
@@ -100,7 +105,10 @@ def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]
                 not readings[other].is_blank or could_be_lost(observation, other)
                 for other in others
             )
-    return UnnamedFiles(unshared, frozenset(named_instead.keys() - shared), frozenset(shared))
+    infos = {copy: readings[copy].info for copy in shared if read[copy]}
+    sizes = {copy: info.size for copy, info in infos.items() if info and info.size >= TINY_BYTES}
+    doubtful = frozenset(named_instead.keys() - shared)
+    return UnnamedFiles(unshared, doubtful, frozenset(shared), sizes)
 
 
 def _candidates(observation: Observation, node: Node) -> FileSet:

@@ -240,6 +240,20 @@ class ActiveTask(Struct):
     updated_on: int = 0
 
 
+class SchedulerJob(Struct, frozen=True):
+    """A replication. ``database`` is None if ``POST /_replicate`` has started it."""
+
+    id: str
+    node: str = ""
+    database: str | None = None
+
+
+class SchedulerJobs(Struct):
+    """``/_scheduler/jobs``."""
+
+    jobs: list[SchedulerJob]
+
+
 class Shards(Struct):
     """``/{db}/_shards``: node names by range."""
 
@@ -457,9 +471,6 @@ def _notes(value: object) -> NewCopies | None:
         stored = convert(value, _StoredMoves)
         if stored.version == MOVING_VERSION:
             return stored.moves
-    with suppress(ValidationError):  # before the format had a version, each note was a list
-        lists = convert(value, dict[str, tuple[str, str, bool, int]])
-        return {range_: NewCopy(*fields) for range_, fields in lists.items()}
     return {}
 
 

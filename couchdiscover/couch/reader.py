@@ -4,6 +4,7 @@ import json as jsonlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
+from itertools import count
 from urllib.parse import quote, urlencode
 
 from msgspec import Struct, field, json
@@ -26,6 +27,8 @@ from couchdiscover.couch.answers import (
     Revisions,
     Row,
     Rows,
+    SchedulerJob,
+    SchedulerJobs,
     SessionInfo,
     SetUp,
     SetupState,
@@ -58,6 +61,9 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.net.workers import batches, batches_of
 from couchdiscover.settings import DEFAULT_DATABASES
+
+INDEX_KINDS = ("views", "indexes", "nouveau")
+"""The keys of a design document that define indexes."""
 
 PAGE = 500
 """Documents to read at once. CouchDB 3.5.2 needed 0.2 s for so many shard maps on a busy
@@ -477,11 +483,37 @@ class NodeReader:
         """Returns the number of purges that CouchDB remembers for copies that missed them."""
         return self._read(f"/{quote(database, safe='')}/_purged_infos_limit", int)
 
-    def has_indexes(self, database: str) -> bool:
-        """Whether a design document of this database has indexes for CouchDB to build."""
+    def indexed_designs(self, database: str) -> list[Document]:
+        """Returns the design documents of a database whose indexes CouchDB builds by itself."""
         query = {"startkey": '"_design/"', "endkey": '"_design0"', "include_docs": "true"}
         rows = self._read(f"/{quote(database, safe='')}/_all_docs?{urlencode(query)}", Rows)
-        return any({"views", "indexes", "nouveau"} & document.keys() for document in rows.documents)
+        return [
+            document
+            for document in rows.documents
+            if any(map(document.get, INDEX_KINDS)) and document.get("autoupdate") is not False
+        ]
+
+    def build_view(self, file: ShardFile, design: str, view: str) -> bool:
+        """Reads a view of one file, so that CouchDB builds all views of its design document.
+        Returns False if CouchDB refuses, as it does if another range has this document."""
+        name = quote(design.removeprefix("_design/"), safe="")
+        try:
+            self._read(
+                f"{path_of(file)}/_design/{name}/_view/{quote(view, safe='')}?limit=0", object
+            )
+        except ErrorAnswer:
+            return False
+        return True
+
+    def transient_replications(self) -> list[SchedulerJob]:
+        """Returns the replications of all nodes that have no document."""
+        found = list[SchedulerJob]()
+        for skip in count(0, PAGE):
+            jobs = self._read(f"/_scheduler/jobs?limit={PAGE}&skip={skip}", SchedulerJobs).jobs
+            found += [job for job in jobs if job.database is None]
+            if len(jobs) < PAGE:
+                break
+        return found
 
     def split_jobs(self) -> dict[str, str]:
         """Returns the databases for which CouchDB has not finished splitting shards, each with the

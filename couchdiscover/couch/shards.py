@@ -119,13 +119,15 @@ class NewCopy(Struct, frozen=True):
     """The note in a shard map on a new copy that is not verified yet. Nodes have their node names.
 
     ``removes_source`` is false if the source keeps its copy, because the range gets one more.
-    ``purge_limit`` is the number of purges that the new copy must remember.
+    ``purge_limit`` is the number of purges that the new copy must remember. With ``drops``, no
+    copy is new: the target had one before, and the range gets one fewer.
     """
 
     source: str
     target: str
     removes_source: bool = False
     purge_limit: int = 0
+    drops: bool = False
 
 
 NewCopies = Mapping[str, NewCopy]

@@ -81,6 +81,7 @@ class Session:
         self._ignored_pods = frozenset()
         self._most_verified, self.copies_verified_at = 0, self.elapsed
         vars(self).pop("observer", None)
+        self.progress.frame = None
         self.progress.close()
 
     def close(self) -> None:

@@ -23,7 +23,7 @@ from couchdiscover.kube.objects import Container, DataKind, Port, Reference
 from couchdiscover.kube.service import ServiceProblem, check_service
 from couchdiscover.kube.statefulset import StatefulSet, cookie_warning, lacks_cookie
 from couchdiscover.kube.target import Target, suggest
-from couchdiscover.kube.topology import Pod, Topology
+from couchdiscover.kube.topology import Place, Pod, Topology
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.output.redaction import Confidential
 from couchdiscover.settings import MAX_SIZE, Settings, parse_number
@@ -55,6 +55,7 @@ class _ServiceState(Struct, frozen=True):
     problem: ServiceProblem | None
     may_omit_pods: bool
     hides_unready: bool
+    places: Mapping[str, Place] = {}
 
 
 class Discovery(Confidential, Struct):
@@ -227,7 +228,8 @@ class Discovery(Confidential, Struct):
             problem = check_service(self.kube, namespace, name, statefulset)
         may_omit_pods = listing.may_omit_pods or (problem is not None and problem.hides_pods)
         self._service_works = not (problem or may_omit_pods)
-        return _ServiceState(name, addresses, problem, may_omit_pods, listing.hides_unready)
+        places = listing.places(namespace)
+        return _ServiceState(name, addresses, problem, may_omit_pods, listing.hides_unready, places)
 
     def _pod(self, ordinal: int, service: _ServiceState) -> Pod:
         target = self.target
@@ -239,7 +241,8 @@ class Discovery(Confidential, Struct):
             addresses = endpoints.own_addresses(addresses, environment, self._port(()))
         elif service.addresses is None:
             addresses = (Address(host, self._port(())),)
-        return Pod(name, ordinal, host, addresses, obscure=service.may_omit_pods)
+        place = service.places.get(name, Place())
+        return Pod(name, ordinal, host, addresses, obscure=service.may_omit_pods, place=place)
 
     def _leaving(self, service: _ServiceState, wanted: set[str]) -> tuple[str, ...]:
         """Returns the StatefulSet's pods that still run, but are not wanted any more."""

@@ -16,6 +16,7 @@ from couchdiscover.kube.objects import (
     Reference,
 )
 from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.kube.topology import Place
 from couchdiscover.net.address import Address
 
 DEFAULT_PORTS = {"http": 5984, "https": 6984}
@@ -33,6 +34,7 @@ class Entry(Struct, frozen=True):
     host: str
     ports: Sequence[Port]
     conditions: Conditions
+    place: Place
 
 
 class Listing(Struct, frozen=True):
@@ -48,6 +50,15 @@ class Listing(Struct, frozen=True):
             not entry.conditions.ready and not entry.conditions.terminating
             for entry in self.entries
         )
+
+    def places(self, namespace: str) -> dict[str, Place]:
+        """Returns where the namespace's pods run, by pod name. A terminating pod counts last."""
+        entries = sorted(self.entries, key=lambda entry: not entry.conditions.terminating)
+        return {
+            entry.target.name: entry.place
+            for entry in entries
+            if entry.target.kind == "Pod" and entry.target.namespace == namespace
+        }
 
     def addresses(
         self, namespace: str, choose_port: Callable[[Sequence[Port]], int]
@@ -93,7 +104,13 @@ def _from_slices(slices: Sequence[EndpointSlice]) -> Listing:
     says nothing about the pods."""
     slices = [part for part in slices if part.metadata.labels.get(MANAGED_BY) in CONTROLLERS]
     entries = [
-        Entry(endpoint.target_ref, endpoint.addresses[0], part.ports, endpoint.conditions)
+        Entry(
+            endpoint.target_ref,
+            endpoint.addresses[0],
+            part.ports,
+            endpoint.conditions,
+            Place(endpoint.zone, endpoint.node_name),
+        )
         for part in slices
         for endpoint in part.endpoints
         if endpoint.addresses  # all addresses belong to the same pod
@@ -118,7 +135,10 @@ def _from_endpoints(endpoints: Endpoints, statefulset: StatefulSet) -> Listing:
 def _entries(
     addresses: Sequence[EndpointAddress], ports: Sequence[Port], conditions: Conditions
 ) -> list[Entry]:
-    return [Entry(address.target_ref, address.ip, ports, conditions) for address in addresses]
+    return [
+        Entry(address.target_ref, address.ip, ports, conditions, Place("", address.node_name))
+        for address in addresses
+    ]
 
 
 def find_port(scheme: str, *lists: Sequence[Port]) -> int:

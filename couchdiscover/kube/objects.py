@@ -173,6 +173,8 @@ class Endpoint(Object):
     addresses: list[str] = []
     conditions: Conditions = Conditions()
     target_ref: Reference = Reference()
+    zone: str = ""
+    node_name: str = ""
 
 
 class EndpointSlice(Object):
@@ -194,6 +196,7 @@ class EndpointAddress(Object):
 
     ip: str = ""
     target_ref: Reference = Reference()
+    node_name: str = ""
 
 
 class Subset(Object):

@@ -13,6 +13,13 @@ POD_HOST = re.compile(r"([\w-]+)\.[\w-]+\.([\w-]+)\.svc(?:\..+)?")
 (Kubernetes documentation, "DNS for Services and Pods")."""
 
 
+class Place(Struct, frozen=True):
+    """Where a pod runs: the zone, and the name of the Kubernetes node. What is unknown is ""."""
+
+    zone: str = ""
+    machine: str = ""
+
+
 class Pod(Struct, frozen=True):
     """An expected pod of the StatefulSet, which may not exist yet.
 
@@ -27,6 +34,7 @@ class Pod(Struct, frozen=True):
     host_name: str
     addresses: tuple[Address, ...] = ()
     obscure: bool = False
+    place: Place = Place()
 
 
 class Volume(Struct, frozen=True):

@@ -26,22 +26,24 @@ from couchdiscover.move.observe import (
     move_readers,
     read_departures,
     read_sizes,
+    warn_of_lost_work,
 )
 from couchdiscover.move.phases import (
+    REQUEST_SECONDS,
     accept_moving_copies,
     continue_moves,
     editor_of,
     find_sources,
+    rounds_of,
     wait_for_requests,
 )
-from couchdiscover.move.placement import needed_moves
+from couchdiscover.move.placement import Rules, needed_moves
 from couchdiscover.move.plan import (
     Leaving,
     copy_shards,
     cordon_nodes,
+    deletable_copies,
     delete_files,
-    describe_balance,
-    describe_drain,
     final_doubts,
     find_leaving,
     judge_problems,
@@ -52,9 +54,18 @@ from couchdiscover.move.plan import (
     save_late_writes,
     wait_until_ready,
 )
-from couchdiscover.move.progress import moving_sizes, nothing_done
+from couchdiscover.move.progress import Activity, Course
+from couchdiscover.move.results import (
+    describe_balance,
+    describe_drain,
+    measure_old_files,
+    warn_of_drops,
+    warn_of_narrower_spread,
+    warn_of_old_files,
+)
 from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
-from couchdiscover.output.listing import counted, join_names
+from couchdiscover.output.listing import counted, describe_size, join_names
+from couchdiscover.output.progress import Progress
 
 
 def rebalance(session: Session) -> str:
@@ -94,6 +105,9 @@ class Mover(Planner[MoveStep]):
         self._goal = goal
         self._journal = journal
         self._moves_seen_at = session.runtime.clock.now()
+        self._course = Course()
+        if not session.settings.dry_run:
+            session.progress.frame = self._course.frame
 
     def announce(self, nodes: str, statefulset: str) -> str:
         match self._goal:
@@ -117,14 +131,12 @@ class Mover(Planner[MoveStep]):
         ):
             return verdict
         cordoned, emptied = leaving = find_leaving(observation, self._goal)
-        sizes = self._journal.sizes
-        read_sizes(readers, sizes, self.session.progress)
-        # This comes first, so that nothing is written if too few nodes would remain.
-        moves = needed_moves(observation, self._goal, sizes, emptied, self._journal.kept, cordoned)
+        moves = self._plan_moves(readers, leaving)  # first: nothing is written for too few nodes
         sources = find_sources(observation) & cordoned
         to_restart = sources - find_restarted(readers, sources)
-        begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
-        self._show_begun_moves(observation)
+        age = self._age_of_moves(observation)
+        begun = continue_moves(observation, to_restart, age)
+        self._show_course(moves, cordoned, age)
         cordon = cordon_nodes(observation, cordoned)
         stages = [*cordon, *begun]
         if observation.policy.dry_run and any(stages):  # it also shows what would move afterwards
@@ -140,6 +152,17 @@ class Mover(Planner[MoveStep]):
             )
             or self._verify(readers, leaving, problems)
         )
+
+    def _plan_moves(self, readers: Readers, leaving: Leaving) -> Sequence[Move]:
+        """Returns all moves that have not begun, and warns of what a drain costs."""
+        session, journal, observation = self.session, self._journal, readers.observation
+        read_sizes(readers, journal.sizes, session.progress)
+        rules = Rules(leaving.emptied, leaving.cordoned, blocked=journal.kept)
+        moves = needed_moves(observation, self._goal, journal.sizes, rules, journal.planned)
+        if leaving.emptied:
+            session.warn([*warn_of_drops(moves), *warn_of_narrower_spread(observation, moves)])
+            session.warn(warn_of_lost_work(readers, [observation.pods[n] for n in leaving.emptied]))
+        return moves
 
     def _delete_again(self, readers: Readers) -> Apply[MoveStep] | None:
         """Respects deletions before all else: a database that came back could lack copies."""
@@ -170,12 +193,16 @@ class Mover(Planner[MoveStep]):
         journal.seen_moves = moving
         return now - self._moves_seen_at
 
-    def _show_begun_moves(self, observation: Observation) -> None:
-        """Shows what is left while the run waits for old requests and restarts."""
-        journal = self._journal
-        if journal.seen_moves and not observation.policy.dry_run:
-            sizes = moving_sizes(observation, journal.sizes, journal.seen_moves)
-            self.session.progress.show(nothing_done("Finishing", sizes))
+    def _show_course(self, moves: Sequence[Move], cordoned: NodeNames, age: float) -> None:
+        """Shows how far the run is while it waits for old requests and restarts."""
+        has_begun = bool(self._journal.seen_moves)
+        rounds = rounds_of(moves, cordoned)
+        self._course.note_plan(self._journal.finished_rounds, rounds, has_begun=has_begun)
+        if has_begun and not self.session.settings.dry_run:
+            seconds = int(min(age, REQUEST_SECONDS))
+            self.session.progress.show(
+                Progress(Activity.WAITING, seconds, int(REQUEST_SECONDS), "s")
+            )
 
     def _seconds_since_change(self) -> float:
         """Returns how long no run has changed any shard map."""
@@ -193,7 +220,10 @@ class Mover(Planner[MoveStep]):
             return stage
         is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
         if is_in_use and not observation.policy.dry_run:
-            return Stage(wait=wait_for_requests(self._seconds_since_change()))
+            wait = wait_for_requests(self._seconds_since_change())
+            if wait and self._course.has_rounds:
+                self.session.progress.show(Progress(Activity.WAITING, 0, 1, "s"))
+            return Stage(wait=wait)
         return Stage()
 
     def _verify(
@@ -206,7 +236,7 @@ class Mover(Planner[MoveStep]):
             pods = [node.pod for node in observation.nodes if node.name not in leaving.cordoned]
             return Done(f"These pods get new databases: {join_names(pods)}.")
         if isinstance(self._goal, Rebalance):
-            return Done(describe_balance(observation, journal.sizes, leaving.cordoned))
+            return Done(self._describe_balance(observation, leaving.cordoned, self._goal))
         if refused := refuse_immovable(observation, emptied):
             return refused
         copies = CopySet(copy for copy in old_copies(observation) if copy.node in emptied)
@@ -216,3 +246,13 @@ class Mover(Planner[MoveStep]):
             or refuse_unknown_file(observation, find_unknown_file(readers, journal, emptied))
             or Done(describe_drain(observation, emptied), verified=_verified_files(copies))
         )
+
+    def _describe_balance(
+        self, observation: Observation, cordoned: NodeNames, goal: Rebalance
+    ) -> str:
+        sizes = self._journal.sizes
+        copies = (copy for copy in deletable_copies(observation) if copy.node not in cordoned)
+        old = measure_old_files(observation, copies, sizes)
+        self.session.warn(warn_of_old_files(observation, old))
+        kept = f" Old files still take {describe_size(old.total())}." if old else ""
+        return describe_balance(observation, sizes, cordoned, goal.tolerance) + kept

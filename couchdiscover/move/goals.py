@@ -8,9 +8,14 @@ from couchdiscover.output.listing import join_names
 
 
 class Rebalance(Struct, frozen=True):
-    """All nodes get the same amount of data, within a ``tolerance`` such as 0.1."""
+    """All nodes get the same amount of data, within a ``tolerance`` such as 0.2.
+
+    ``created`` are the databases that ``run`` has just ensured. While they are empty, and there are
+    no others, the cluster is new.
+    """
 
     tolerance: float
+    created: tuple[str, ...] = ()
 
 
 class Drain(Struct, frozen=True):

@@ -22,11 +22,6 @@ from couchdiscover.couch.shards import (
     overlap,
 )
 
-REPLICATIONS_FOLLOW_MAPS = (3, 4)
-"""The first release that gives a replication to another node when the shard map of its replicator
-database changes. Older ones do it only a minute after a node has come or gone
-(src/couch_replicator/src/couch_replicator_clustering.erl)."""
-
 REDIRECTS = "mem3.redirects"
 """A section of the configuration. For a node name as its key, internal replication pushes to the
 node in the value instead (src/mem3/src/mem3_sync.erl, ``maybe_redirect``). So a shard map can name
@@ -76,7 +71,7 @@ def _quorum_placeholder(owners: Iterable[str]) -> str:
 
 def _needs_quorum_placeholder(range_: str, notes: NewCopies) -> bool:
     """A fill needs none: its placeholder never answers, so the majorities stay as they are."""
-    has_new_copy = any(not note.target.endswith(GHOST) for note in notes.values())
+    has_new_copy = any(not (note.target.endswith(GHOST) or note.drops) for note in notes.values())
     return has_new_copy and range_ not in notes and overlap(range_, QUORUM_RANGE)
 
 

@@ -1,6 +1,6 @@
 """What one ``rebalance`` or ``drain`` reads and remembers. The next run is safe without it."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from typing import NewType
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from couchdiscover.cluster.copies import Counts
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer
-from couchdiscover.move.steps import CopyLateWrites
+from couchdiscover.move.steps import CopyLateWrites, Move
 
 Digest = NewType("Digest", bytes)
 """A hash that stands for a value, because a move remembers several for each database."""
@@ -59,14 +59,13 @@ def map_digest(shard_map: ShardMap, revision: str | None = None) -> Digest:
     return digest([shard_map.database, shard_map.suffix, revision or shard_map.revision])
 
 
-class Amount(Struct, frozen=True):
-    """A number of databases, and the bytes of their copies that are moved."""
+class Prepared(Struct, frozen=True):
+    """A copy of a later round was filled and indexed when its source and the design documents of
+    its database were in these states."""
 
-    databases: int = 0
-    size: int = 0
-
-    def __add__(self, other: "Amount") -> "Amount":
-        return Amount(self.databases + other.databases, self.size + other.size)
+    source: SourceState
+    purge_limit: int
+    designs: Digest
 
 
 class Journal(Struct):
@@ -94,8 +93,11 @@ class Journal(Struct):
     kept: set[Copy] = field(default_factory=set)
     """Old files with documents that other copies lack. They stay, and block new copies there."""
     late_writes_copied: set[CopyLateWrites] = field(default_factory=set)
-    named: Amount = Amount()
-    """What this run has copied and named."""
+    planned: Sequence[Move] = ()
+    """The moves of the ranges that need a later round."""
+    prepared: dict[Copy, Prepared] = field(default_factory=dict)
+    """The new copies of later rounds."""
+    finished_rounds: int = 0
 
     def note_copied(self, states: Mapping[Transfer, TransferState]) -> None:
         """Notes that the targets have everything that their sources had in these states."""

@@ -9,7 +9,7 @@ from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
 from couchdiscover.cluster.comparison import REVISIONS, Comparison
 from couchdiscover.cluster.copies import Reading, Seqs
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import ErrorAnswer, Revisions, shard_map_of
+from couchdiscover.couch.answers import ErrorAnswer, Revisions, plain, shard_map_of
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import PAGE, NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
@@ -25,6 +25,7 @@ from couchdiscover.move.journal import (
 from couchdiscover.move.phases import editor_of
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.net.workers import batches_of
+from couchdiscover.output.listing import join_names
 from couchdiscover.output.progress import Progress, ProgressDisplay
 
 DBS = ShardFile("_dbs", "", "")
@@ -50,6 +51,25 @@ CLOCK_SECONDS = 600.0
 def move_readers(session: Session, observation: Observation) -> Readers:
     """Returns the readers for a move."""
     return replace(session.readers(observation), connections=CONNECTIONS)
+
+
+def warn_of_lost_work(readers: Readers, pods: Collection[str]) -> list[str]:
+    """Warns of the replications that end with these pods, because no other node knows of them."""
+    observation = readers.observation
+    try:
+        jobs = readers.of_node(editor_of(observation)).transient_replications()
+    except ErrorAnswer as failure:  # a replicator that does not work must not stop a drain
+        return [
+            f"Cannot tell whether replications without a document run on these pods: {failure}."
+        ]
+    pod_of = {job: observation.pods.get(job.node) for job in jobs}
+    ending = [f"{plain(job.id, 80)} on {pod}" for job, pod in pod_of.items() if pod in pods]
+    if not ending:
+        return []
+    return [
+        f"Replications without a document end with their pods: {join_names(ending, shown=2)}. "
+        "Start them again through another pod, or put them into `_replicator`."
+    ]
 
 
 def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Departure]:

@@ -10,7 +10,7 @@ each run measures the wait itself, from the moment at which it has first seen th
 """
 
 import math
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import IntEnum, auto
 
 from msgspec import Struct
@@ -22,7 +22,7 @@ from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
 from couchdiscover.engine.verdicts import Remaining, Stage, Unit, Wait
 from couchdiscover.move.internals import MapChange
-from couchdiscover.move.steps import CopyShard, FinishMoves, MoveStep, RestartNode
+from couchdiscover.move.steps import FinishMoves, Move, MoveStep, RestartNode
 
 REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
@@ -94,35 +94,47 @@ def continue_moves(
     nodes = [node for node in observation.nodes if node.name in to_restart]
     for number, node in enumerate(nodes, 1):  # one after the other
         yield Stage([RestartNode(node.pod, node.name, following=len(nodes) - number)])
-    databases = sorted(
-        shard_map.database
-        for shard_map in observation.maps.values()
-        if shard_map.moving is not None or _has_dead_names(observation, shard_map)
-    )
-    if databases:
-        yield Stage([FinishMoves(observation.pods[editor_of(observation)], tuple(databases))])
+    maps = observation.maps
+    moving = maps.where(lambda layout: layout.moving is not None)
+    with_dead = maps.where(lambda layout: _has_dead_names(observation, layout))
+    if databases := tuple(sorted({*moving, *with_dead})):
+        editor = observation.pods[editor_of(observation)]
+        yield Stage([FinishMoves(editor, databases, bool(moving), bool(with_dead))])
 
 
-def next_round(steps: Sequence[CopyShard], leaving: NodeNames) -> list[CopyShard]:
-    """Returns the steps that can begin together: one for each range.
+def rounds_of(moves: Iterable[Move], leaving: NodeNames) -> list[list[Move]]:
+    """Divides moves into rounds, each with at most one move for each range.
 
-    A node that is ``leaving`` gives up all of its copies in the same round, or waits for a later
-    one. So it is restarted only once.
+    Copies are dropped last, and one from each range in each round. So all ranges of a database keep
+    equally many copies: CouchDB takes its quorum from only one of them.
     """
-    by_source = dict[str, list[CopyShard]]()
-    for step in steps:
-        if step.move.source in leaving and step.move.removes_source:
-            by_source.setdefault(step.move.source, []).append(step)
+    rounds, moves = list[list[Move]](), list(moves)
+    for drops in (False, True):
+        left = [move for move in moves if move.drops is drops]
+        while left:
+            rounds.append(_next_round(left, frozenset() if drops else leaving))
+            begun = set(rounds[-1])
+            left = [move for move in left if move not in begun]
+    return rounds
+
+
+def _next_round(moves: Sequence[Move], leaving: NodeNames) -> list[Move]:
+    """A node that is ``leaving`` gives up all of its copies in the same round, or waits for a later
+    one. So it is restarted only once."""
+    by_source = dict[str, list[Move]]()
+    for move in moves:
+        if move.source in leaving and move.removes_source:
+            by_source.setdefault(move.source, []).append(move)
     taken, postponed = FileSet(), set[str]()
     for source, own in sorted(by_source.items()):
-        if any(step.move.file in taken for step in own):
+        if any(move.file in taken for move in own):
             postponed.add(source)
         else:
-            taken.update(step.move.file for step in own)
-    first = dict[ShardFile, CopyShard]()
-    for step in steps:
-        if step.move.source not in postponed:
-            first.setdefault(step.move.file, step)
+            taken.update(move.file for move in own)
+    first = dict[ShardFile, Move]()
+    for move in moves:
+        if move.source not in postponed:
+            first.setdefault(move.file, move)
     return [*first.values()]
 
 

@@ -5,7 +5,7 @@ nodes between them. ``phases.py`` decides how moves continue once they have begu
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import chain, dropwhile
+from itertools import chain
 from typing import NamedTuple, Never
 
 from couchdiscover.check.plan import refuse_loss, wait_for_fix, wait_for_run
@@ -27,17 +27,15 @@ from couchdiscover.move.steps import (
     CopyShard,
     CordonNode,
     DeleteFile,
+    DropCopy,
     Move,
     MoveStep,
     UncordonNode,
 )
-from couchdiscover.output.listing import counted, describe_size, join_names
+from couchdiscover.output.listing import join_names
 
 REPORTED_LAST = frozenset({"files_unmapped", "shards_lost"})
 """Problems that do not stop the moves, but end the command with an error afterwards."""
-
-NOTABLE_BYTES = 10_000_000
-"""The size of old files from which ``rebalance`` says how to delete them."""
 
 
 def wait_until_ready(
@@ -183,6 +181,7 @@ def delete_files(
             DeleteFile(observation.pods[copy.node], copy, journal.sizes.get(copy.file, 0))
             for copy in unused
             if copy not in journal.kept
+            and (copy not in journal.prepared or is_deleted(observation, copy.file))
         ]
     )
 
@@ -196,7 +195,14 @@ def is_deleted(observation: Observation, file: ShardFile) -> bool:
 def copy_shards(observation: Observation, moves: Iterable[Move]) -> Stage[MoveStep]:
     """Begins these moves."""
     pods = observation.pods
-    return Stage([CopyShard(pods[move.target], pods[move.source], move) for move in moves])
+    return Stage(
+        [
+            DropCopy(pods[move.source], move)
+            if move.drops
+            else CopyShard(pods[move.target], pods[move.source], move)
+            for move in moves
+        ]
+    )
 
 
 def final_doubts(
@@ -210,25 +216,6 @@ def final_doubts(
     if have_equal_maps(observation.nodes):
         return [*leaving]
     return [*leaving, *(step.describe().action for step in completed)]
-
-
-def describe_balance(
-    observation: Observation, sizes: Mapping[ShardFile, int], cordoned: NodeNames
-) -> str:
-    """Describes a balanced cluster, and how to delete old files if they are large."""
-    copies = deletable_copies(observation)
-    size = sum(sizes[copy.file] for copy in copies)
-    result = "The data is balanced."
-    if cordoned:
-        left_out = join_names([node.pod for node in observation.nodes if node.name in cordoned])
-        result = f"The data is balanced, except on pods that are being drained: {left_out}."
-    if size < NOTABLE_BYTES:
-        return result
-    pods = join_names({observation.pods[copy.node] for copy in copies})
-    stay = f"{result} Old files stay on {pods} ({describe_size(size)})"
-    if "_global_changes" in observation.maps:
-        return f"{stay}, because `_global_changes` exists."
-    return f"{stay}. To delete them, restart these pods and run `couchdiscover rebalance` again."
 
 
 def refuse_immovable(observation: Observation, leaving: NodeNames) -> Refuse | None:
@@ -283,22 +270,3 @@ def refuse_unknown_file(observation: Observation, copy: Copy | None) -> Refuse |
             "file, and drain again."
         )
     )
-
-
-def describe_drain(observation: Observation, emptied: NodeNames) -> str:
-    """Describes the result of a drain, and says only what a scale-down can do with it."""
-    topology = observation.topology
-    statefulset, all_pods = f"StatefulSet {topology.statefulset}", topology.pod_names
-    pods = [node.pod for node in observation.nodes if node.name in emptied]
-    if not pods:
-        return f"Nothing to drain: {statefulset} has only {counted(len(all_pods), 'pod')}."
-    result = f"All data of {join_names(pods)} is on other pods."
-    if observation.policy.dry_run:
-        return f"{result} Run the command without --dry-run before you scale down."
-    staying = [*dropwhile(pods.__contains__, reversed(all_pods))]
-    if len(staying) == len(all_pods):
-        return (
-            f"{result} Do not scale down: that removes {all_pods[-1]}. For a scale-down, run "
-            "`couchdiscover drain --cancel`, then drain with `--replicas`."
-        )
-    return f"{result} It is safe to scale {statefulset} to {len(staying)}."

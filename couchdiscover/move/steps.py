@@ -12,13 +12,14 @@ from couchdiscover.output.listing import counted, describe_size
 class Move(Struct, frozen=True):
     """A copy of ``size`` bytes that the node ``target`` gets from ``source``. Nodes have their node
     names. ``removes_source`` is false if the source keeps its copy, because the range gets one
-    more."""
+    more. With ``drops``, the target has a copy already, so the range gets one fewer."""
 
     file: ShardFile
     source: str
     target: str
     size: int
     removes_source: bool = True
+    drops: bool = False
 
     @property
     def transfer(self) -> Transfer:
@@ -82,6 +83,26 @@ class CopyShard(Step, frozen=True):
         return [self.move.file.path]
 
 
+class DropCopy(Step, frozen=True):
+    """Notes in the shard map that the copy on this pod goes, without a new one in its place."""
+
+    key = "drop_copy"
+    is_progress = True
+
+    move: Move
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.START,
+            f"to drop {self.move.file.path} on {self.pod}",
+            "all pods that stay have a copy",
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return [self.move.file.path]
+
+
 class RestartNode(Step, frozen=True):
     """Restarts CouchDB on a node that is emptied. That alone is not progress."""
 
@@ -110,12 +131,15 @@ class FinishMoves(Step, frozen=True):
     is_progress = True
 
     databases: tuple[str, ...]
+    has_moves: bool = True
+    has_dead_nodes: bool = False
 
     def describe(self) -> Description:
-        return Description(
-            Verb.REMOVE,
-            f"old copies and dead nodes from {counted(len(self.databases), 'shard map')}",
-        )
+        maps = counted(len(self.databases), "shard map")
+        if not self.has_moves:
+            return Description(Verb.REMOVE, f"dead nodes from {maps}")
+        also = ", without dead nodes" if self.has_dead_nodes else ""
+        return Description(Verb.FINISH, f"the moves in {maps}{also}")
 
     @property
     def subjects(self) -> Sequence[str]:
@@ -194,6 +218,7 @@ MoveStep = (
     CordonNode
     | UncordonNode
     | CopyShard
+    | DropCopy
     | RestartNode
     | FinishMoves
     | DeleteFile

@@ -20,6 +20,9 @@ LINE_SECONDS = 15.0
 pauses, so the lines are at most 30 s apart."""
 
 
+PER_MILLE = "per mille"
+
+
 class Bytes(Struct, frozen=True):
     """How many bytes of some work are done."""
 
@@ -37,6 +40,11 @@ class Progress(Struct, frozen=True):
     unit: str
     size: Bytes | None = None
 
+    @classmethod
+    def of_share(cls, title: str, share: float) -> "Progress":
+        """Returns a progress that is shown as a percentage. ``share`` is from 0 to 1."""
+        return cls(title, int(1000 * share), 1000, PER_MILLE)
+
     @property
     def amount(self) -> "Bytes | Progress":
         """What measures the work best: its bytes, or else its units."""
@@ -48,6 +56,8 @@ class Progress(Struct, frozen=True):
         return replace(self, done=self.done + count, size=bytes_)
 
     def __str__(self) -> str:
+        if self.unit == PER_MILLE:
+            return f"{self.title}: {self.done / 10:g} % done"
         done, left = f"{self.done:,} of {self.total:,} {self.unit}", f"{self.total - self.done:,}"
         if (size := self.size) is not None:
             done += f" ({describe_size(size.done)} of {describe_size(size.total)})"
@@ -62,6 +72,8 @@ class ProgressDisplay:
         self._now = now
         self.listener: Callable[[Progress], None] | None = None
         """Is told all progress that is shown."""
+        self.frame: Callable[[Progress], Progress] | None = None
+        """If the work is a part of a whole, this returns the progress that people see."""
         self._repeated: Progress | None = None
         self._logged_at = dict[str, float]()
         self._mutex = threading.Lock()
@@ -72,6 +84,7 @@ class ProgressDisplay:
         the log says it again until other work is shown, or until ``close``."""
         if self.listener is not None:
             self.listener(progress)
+        progress = self.frame(progress) if self.frame else progress
         output = terminal_output()
         if output is not None:
             bar = self._bar = self._bar or _start_bar(output)
@@ -95,7 +108,10 @@ class ProgressDisplay:
                 LOGGER.info(str(progress))
 
     def finish(self, progress: Progress) -> None:
-        """Removes the bar, and logs the final numbers."""
+        """Removes the bar, and logs the final numbers. But a whole goes on after its part."""
+        if self.frame and self.frame(progress) is not progress:
+            self.show(progress)
+            return
         self.close()
         LOGGER.info(str(progress))
 

@@ -22,6 +22,8 @@ class NodeReport(Struct, frozen=True):
     state: str | None = None
     members: int | None = None
     connected: int | None = None
+    zone: str | None = None
+    machine: str | None = None
     message: str | None = None
 
 

@@ -17,7 +17,7 @@ HEADER = ("POD", "CONNECTED", "ADDRESS", "STATE", "VERSION", "NODE NAME", "")
 def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
     """Returns a line for each node, the steps, the problems and the result. Without
     ``with_message``, the result is left to the log."""
-    lines = align([HEADER, *map(_node_row, report.nodes)]) if report.nodes else []
+    lines = _node_table(report.nodes) if report.nodes else []
     if report.steps:
         lines.append("Planned steps:" if is_plan else "Completed steps:")
         steps = list(dict.fromkeys(f"  {step.message}" for step in report.steps))
@@ -36,6 +36,15 @@ def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
     if report.exit_code:
         lines.append(f"Details: {report.docs_url}")
     return "\n".join(lines)
+
+
+def _node_table(nodes: Sequence[NodeReport]) -> list[str]:
+    """It has a column for zones only if Kubernetes knows some."""
+    rows = [HEADER, *map(_node_row, nodes)]
+    if any(node.zone for node in nodes):
+        zones = ["ZONE", *(node.zone or "-" for node in nodes)]
+        rows = [(pod, zone, *rest) for (pod, *rest), zone in zip(rows, zones, strict=True)]
+    return align(rows)
 
 
 def _node_row(node: NodeReport) -> Sequence[str]:

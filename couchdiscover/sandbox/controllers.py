@@ -13,7 +13,7 @@ from itertools import groupby
 from couchdiscover.sandbox.objects import Object, ServiceSpec, spec_of
 
 HOST_NAME = "sandbox"
-"""The only Kubernetes node."""
+"""The Kubernetes node of all pods, unless a test chooses others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +33,8 @@ class Pod:
     """The numbers of the named ports."""
     port_map: Mapping[int, int] = field(default_factory=dict)
     """The ports at which it listens on this machine, by the ports in the manifests."""
+    place: Mapping[str, str] = field(default_factory=dict)
+    """Its ``zone`` and its ``nodeName``."""
 
 
 def selected(service: Object, pods: Iterable[Pod]) -> list[Pod]:
@@ -131,6 +133,7 @@ def _endpoint(service: Object, spec: ServiceSpec, pod: Pod) -> Object:
         **({"hostname": pod.name} if pod.service == service["metadata"]["name"] else {}),
         "targetRef": reference,
         "nodeName": HOST_NAME,
+        **pod.place,
     }
 
 

@@ -140,6 +140,8 @@ class Sandbox:
     api_kind: type[KubernetesApi] = KubernetesApi
     user: Mapping[str, str] = {}
     """The credentials in the kubeconfig."""
+    places: Mapping[str, Mapping[str, str]] = {}
+    """The ``zone`` and the ``nodeName`` that EndpointSlices have, by pod."""
 
     def __init__(
         self,
@@ -525,6 +527,7 @@ class Sandbox:
                 terminating=pod.phase == "terminating",
                 ports=ports,
                 port_map=pod.port_map,
+                place=self.places.get(name, {}),
             )
             for name, pod in self.existing.items()
         ]

@@ -91,6 +91,7 @@ class Scaler:
         self._settings = session.settings
         self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
         self._unused_claims: Sequence[str] = ()
+        self._balance = ""
         self.after_dry_run = "Run the command without --dry-run."
         """What the user does to apply the plan of a dry run."""
 
@@ -307,7 +308,8 @@ class Scaler:
         is_scale_down = self._has_removed_pods(observation) and not cordoned
         if rebalance and (lacks_copies(observation) or not is_scale_down):
             session.begin(self._for_moves)
-            LOGGER.info(move_data(session, Rebalance(self._settings.tolerance)))
+            goal = Rebalance(self._settings.tolerance, self._settings.extra_databases)
+            self._balance = f" {move_data(session, goal)}"
         if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 
@@ -332,7 +334,7 @@ class Scaler:
         if observation is None or not observation.nodes:
             return f"StatefulSet {self._session.history.statefulset} is scaled to 0."
         result = f"The cluster is ready with {counted(len(observation.nodes), 'node')}."
-        return result + self._describe_claims("You can")
+        return result + (self._describe_claims("You can") or self._balance)
 
     def _describe_claims(self, start: str) -> str:
         """Returns a sentence on the claims that this run has seen to be unused, unless Kubernetes

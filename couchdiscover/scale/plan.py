@@ -6,7 +6,7 @@ from typing import Never
 
 from couchdiscover.cluster.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.cluster.finders import former_ordinals, release_rolled_back
-from couchdiscover.cluster.nodes import release_of
+from couchdiscover.cluster.nodes import DATA_FOLDER, release_of
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.cluster.problems import FoundProblem, Role, find_problems
 from couchdiscover.engine.verdicts import (
@@ -30,9 +30,6 @@ from couchdiscover.scale.steps import Change
 
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
 """An annotation of the StatefulSet. With "true", its pods are not Ready before they are members."""
-
-DATA_FOLDER = "/opt/couchdb/data"
-"""Where the official image keeps the databases."""
 
 ABSENT_MEMBERS = frozenset({"members_unknown", "members_stale"})
 """Problems that a change of the replicas, or of the seed list with it, can end."""

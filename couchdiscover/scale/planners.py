@@ -20,7 +20,7 @@ from couchdiscover.kube.client import Forbidden
 from couchdiscover.kube.objects import Claim
 from couchdiscover.move.command import Mover
 from couchdiscover.move.goals import Rebalance
-from couchdiscover.move.observe import move_readers, read_sizes
+from couchdiscover.move.observe import move_readers, read_sizes, warn_of_lost_work
 from couchdiscover.move.steps import MoveStep
 from couchdiscover.output.listing import join_names
 from couchdiscover.scale import preview
@@ -116,7 +116,8 @@ class Grow(_Resize):
         session, steps = self.session, preview.joins(observation, self._change)
         if not (session.settings.rebalance and observation.nodes):
             return steps
-        if observation.unavailable or observation.nodes[0].config.placement:
+        has_zones = any(pod.place.zone for pod in observation.topology.expected)
+        if observation.unavailable or has_zones or observation.nodes[0].config.placement:
             session.warn(["Cannot predict all moves with unavailable nodes, or with zones."])
         sizes = dict[ShardFile, int]()
         read_sizes(move_readers(session, observation), sizes, session.progress)
@@ -186,6 +187,9 @@ class Shrink(_Resize):
             self._drained = frozenset()  # it is verified again after the wait
             return verdict
         self.session.warn(removal_warnings(observation, reasons))
+        if observation.nodes:
+            readers = move_readers(self.session, observation)
+            self.session.warn(warn_of_lost_work(readers, self._change.pods))
         if verdict is None:
             self._is_draining = True
             return self._observe_without(outside_of_drain(observation, reasons))

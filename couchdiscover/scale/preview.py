@@ -11,7 +11,7 @@ from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Verdict, Wait
 from couchdiscover.move.goals import Rebalance
 from couchdiscover.move.placement import needed_moves
-from couchdiscover.move.steps import CopyShard, RestartNode
+from couchdiscover.move.steps import CopyShard, DropCopy, RestartNode
 from couchdiscover.output.listing import LONGEST, clip, counted, describe_size
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 
@@ -29,7 +29,7 @@ def moves_to_new_pods(
     zones, so with ``[cluster] placement`` it predicts no copies on them."""
     pods = {**observation.pods, **{f"new@{pod}": pod for pod in change.pods}}
     joining = [f"new@{pod}" for pod in change.pods]
-    moves = needed_moves(observation, goal, sizes, (), joining=joining)
+    moves = needed_moves(observation, goal, sizes, joining=joining)
     return [CopyShard(pods[move.target], pods[move.source], move) for move in moves]
 
 
@@ -49,6 +49,7 @@ def _rest(plan: Apply[Step], observation: Observation, change: Change) -> list[S
     steps = [*plan.steps, *plan.later]
     members = sorted((pod, name) for name, pod in observation.pods.items() if pod in change.pods)
     sources = {step.source for step in steps if isinstance(step, CopyShard)}
+    sources |= {step.pod for step in steps if isinstance(step, DropCopy)}
     sources -= {step.pod for step in steps if isinstance(step, RestartNode)}
     rest = [
         *(RestartNode(pod, name, following=0) for pod, name in members if pod in sources),
@@ -65,6 +66,8 @@ def summarize(steps: Sequence[Step], advice: str) -> str:
     if sizes:
         copies = counted(len(sizes), "shard copy", "shard copies")
         parts.append(f"move {copies} ({describe_size(sum(sizes))})")
+    if drops := sum(isinstance(step, DropCopy) for step in steps):
+        parts.append(f"drop {counted(drops, 'shard copy', 'shard copies')}")
     summary = f"{', and '.join(parts or [steps[0].describe().action])}"
     start = f"Changes needed in {counted(len(steps), 'step')}: {summary}."
     return f"{clip(start, LONGEST - len(advice) - 1)} {advice}"

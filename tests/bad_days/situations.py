@@ -18,12 +18,14 @@ from tests.support.nodes import (
     Make,
     ask,
     create_database_on,
+    create_large_database,
     finish_setup,
     intercept,
     put,
     remove_member,
     separate,
 )
+from tests.support.places import place, places_of
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -919,6 +921,32 @@ def a_drain_before_the_scale_down(make: Make) -> Iterator[Sandbox]:
     assert run(sandbox, "drain", "--replicas=3").code == 0
     yield sandbox
     assert run(sandbox, "drain", "--cancel").code == 0
+
+
+@situation("copies_concentrated", WARNS)
+def a_third_zone_that_was_added_later(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    sandbox.scale(4)
+    place(form_cluster(sandbox), "aabc")
+    yield sandbox
+    assert run(sandbox, "rebalance").code == 0
+    assert places_of(sandbox, "aabc") == {"abc"}
+
+
+@situation("files_left", WARNS)
+def a_rebalance_with_global_changes(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    put(sandbox, "couchdb-0", "/_global_changes")
+    create_large_database(sandbox, "large")
+    scaled = run(sandbox, "scale", "--replicas=4")
+    assert "Old files still take" in scaled.last_line
+    assert "delete the database `_global_changes`" in scaled.json["warnings"][0]
+    yield sandbox
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    ask(form_cluster(sandbox), "couchdb-0", "/_global_changes", "DELETE")
+    assert "delete_unused_copies" in run(sandbox, "rebalance").step_kinds
+    put(sandbox, "couchdb-0", "/_global_changes")
 
 
 @situation("copies_too_few", WARNS)

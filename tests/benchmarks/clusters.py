@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from couchdiscover.move.placement import plan_moves
+from couchdiscover.move.placement import Rules, plan_moves
 from couchdiscover.sandbox import Proceed
 from couchdiscover.sandbox.http import Request, Response, Wire
 from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row
@@ -412,7 +412,7 @@ def planning(databases: int) -> list[Row]:
     """Measures how long it takes to plan the move of data from three nodes to five."""
     maps, sizes = many(databases)
     started = time.process_time()
-    plan_moves(maps, sizes, [f"n{number}" for number in range(5)], tolerance=0.1)
+    plan_moves(maps, sizes, [f"n{number}" for number in range(5)], Rules(tolerance=0.1))
     seconds = time.process_time() - started
     return [row(f"moves of {databases} databases", "plan", [seconds], "s", at_most=10)]
 

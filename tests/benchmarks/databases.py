@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
-from itertools import pairwise
+from itertools import cycle, pairwise
 from pathlib import Path
 from typing import IO, Generic, TypeVar
 
@@ -28,7 +28,7 @@ from couchdiscover.sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
 from tests.benchmarks.versions import create_empty
 from tests.support.many import HERE, Work, cluster_for, measure
-from tests.support.nodes import ask
+from tests.support.nodes import ask, send_request
 from tests.support.processes import MAX_SECONDS
 from tests.support.sandbox import Sandbox
 from tests.support.usage import Usage, processor_seconds
@@ -52,6 +52,8 @@ INDEX = {
         }
     },
 }
+
+VIEW = {"_id": "_design/app", "views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
 
 LOGGED_AT = re.compile(r"^\d{4}-\d\d-\d\dT\S+", re.MULTILINE)
 
@@ -276,6 +278,83 @@ def _drain(databases: int, home: Path, has_index: bool, folder: Path) -> Drain:
             usage = measure(sandbox, Work.DRAIN.words, folder=folder, log=log)
         used = _processor_seconds_of(sandbox) - used
         return Drain(usage, before, during, _longest_silence(log), used)
+
+
+@dataclass(frozen=True)
+class Resize:
+    """The seconds of one ``scale``, and what a client has seen meanwhile."""
+
+    seconds: float
+    views: Reads
+    lost_writes: int
+
+
+def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
+    """Measures ``scale`` from three real nodes to five, and back. Each database has a view."""
+    results, rows = turns.take(partial(_up_and_down, databases, home)), list[Row]()
+    for at, (title, goal) in enumerate((("3 to 5", 0.4), ("5 to 3", 0.6))):
+        one = Results([pair[at] for pair in results.this], [pair[at] for pair in results.other])
+        compare = partial(
+            one.rows, f"`scale` from {title} nodes, {databases} databases with a view"
+        )
+        rows += compare("time", lambda r: r.seconds, "s", ratio=goal)
+        rows += compare("reads of a view", lambda r: len(r.views.times), "")
+        rows += compare("of these, failed or lacking old rows", lambda r: r.views.failed, "")
+        rows += compare("slowest read", lambda r: max(r.views.times), "ms")
+        rows += compare("lost writes", lambda r: r.lost_writes, "", limit=0)
+    return rows
+
+
+def _up_and_down(databases: int, home: Path, folder: Path) -> list[Resize]:
+    with _real_cluster(3, home, folder) as sandbox, _log_file() as log:
+        written = {f"db{number}": [f"d{n}" for n in range(100)] for number in range(databases)}
+        for database, names in written.items():
+            ask(sandbox, sandbox.pods[0], f"/{database}", "PUT")
+            documents = [*({"_id": name} for name in names), VIEW]
+            ask(sandbox, sandbox.pods[0], f"/{database}/_bulk_docs", "POST", {"docs": documents})
+        time.sleep(CALM_SECONDS)
+        resizes = []
+        for replicas in (5, 3):
+            with _using_views(sandbox, written) as views:
+                usage = measure(
+                    sandbox, ["scale", f"--replicas={replicas}"], folder=folder, log=log
+                )
+            lost = sum(
+                len({*written[name]} - _ids(sandbox, f"/{name}/_all_docs")) for name in written
+            )
+            resizes.append(Resize(usage.cost.seconds, views, lost))
+        return resizes
+
+
+def _ids(sandbox: Sandbox, path: str, pod: int = 0) -> set[str]:
+    rows = send_request(sandbox, f"couchdb-{pod}", path).json().get("rows", ())
+    return {row["id"] for row in rows}
+
+
+@contextmanager
+def _using_views(sandbox: Sandbox, written: dict[str, list[str]]) -> Iterator[Reads]:
+    """Writes a document, and reads a view, through the first three pods. A view may lack the newest
+    document, as without a move."""
+    reads, over = Reads(), threading.Event()
+
+    def work() -> None:
+        for database, pod in zip(cycle(written), cycle(range(3))):
+            older, name = {*written[database]}, f"d{time.time_ns()}"
+            if send_request(sandbox, f"couchdb-{pod}", f"/{database}/{name}", "PUT", {}).ok:
+                written[database].append(name)
+            started = time.monotonic()
+            reads.failed += not older <= _ids(sandbox, f"/{database}/_design/app/_view/all", pod)
+            reads.times.append(1000 * (time.monotonic() - started))
+            if over.wait(0.2):
+                return
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield reads
+    finally:
+        over.set()
+        thread.join()
 
 
 def _processor_seconds_of(sandbox: Sandbox) -> float:

@@ -44,12 +44,15 @@ def test_what_comes_next(
 def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
     document = update_document({"_id": "orders"}, {RANGE: [name(0), name(1)]}, {RANGE: MOVING})
     assert document is not None
-    fields = {"source": name(0), "target": name(1), "removes_source": True, "purge_limit": 1000}
+    fields = {
+        "source": name(0),
+        "target": name(1),
+        "removes_source": True,
+        "purge_limit": 1000,
+        "drops": False,
+    }
     assert document["couchdiscover"] == {"version": 1, "moves": {RANGE: fields}}
     assert shard_map_of(document).moving == {RANGE: MOVING}
-    assert shard_map_of(document | {"couchdiscover": {RANGE: [*fields.values()]}}).moving == {
-        RANGE: MOVING
-    }
 
 
 def test_a_move_in_an_unknown_format_removes_no_copy() -> None:

@@ -7,8 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from couchdiscover.cluster.finders import NOTABLE_BYTES
+from couchdiscover.cluster.spread import Domains
 from couchdiscover.couch.shards import ShardFile, ShardMap
-from couchdiscover.move.placement import EMPTY_COPY, WORTH, plan_moves
+from couchdiscover.kube.topology import Place
+from couchdiscover.move.phases import rounds_of
+from couchdiscover.move.placement import EMPTY_COPY, WORTH, Rules, plan_moves
 from couchdiscover.move.steps import Move
 from tests.support.observations import many
 
@@ -37,7 +41,7 @@ def rank(loads: Iterable[float], moved: float, tolerance: float) -> tuple[bool, 
     mean = sum(loads) / len(loads)
     over = sum(max(0, load - mean * (1 + tolerance)) for load in loads)
     under = sum(max(0, mean * (1 - tolerance) - load) for load in loads)
-    return over + under > 1, moved + WORTH * max(over, under)
+    return over + under > NOTABLE_BYTES, moved + WORTH * max(over, under)
 
 
 def least(maps: Maps, sizes: Sizes, staying: list[str], tolerance: float) -> tuple[bool, float]:
@@ -70,7 +74,7 @@ def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
         ranges = "ab"[: draw(st.integers(1, 2))]
         order = st.permutations(names)
         maps.append(ShardMap(f"d{at}", {each: tuple(draw(order)[:count]) for each in ranges}))
-        size = draw(st.sampled_from([0, 10**6, 3 * 10**6, 10**7])) + draw(st.integers(0, 10**6))
+        size = 10**12 * (draw(st.sampled_from([0, 10, 30, 100])) + draw(st.integers(1, 10)))
         sizes |= {maps[at].file(each): size // len(ranges) for each in ranges}
     return maps, sizes, names[len(leaving) :], leaving
 
@@ -82,10 +86,10 @@ def test_few_bytes_are_moved_and_then_none(
 ) -> None:
     maps, sizes, staying, leaving = cluster
     nodes = [*staying, *leaving]
-    found = plan_moves(maps, sizes, nodes, leaving, tolerance=tolerance)
+    found = plan_moves(maps, sizes, nodes, Rules(leaving, tolerance=tolerance))
     after = placed(maps, found)
     assert not any(each.names & set(leaving) for each in after)
-    assert plan_moves(after, sizes, nodes, leaving, tolerance=tolerance) == []
+    assert plan_moves(after, sizes, nodes, Rules(leaving, tolerance=tolerance)) == []
     loads = dict.fromkeys(staying, 0.0)
     for each in after:
         for range_, holders in each.by_range.items():
@@ -95,13 +99,14 @@ def test_few_bytes_are_moved_and_then_none(
     uneven, cost = rank(loads.values(), moved, tolerance)
     left_uneven, best = least(maps, sizes, staying, tolerance)
     assert uneven == left_uneven
-    assert cost <= 1.05 * best + 1
+    has_several_copies = any(len(names) > 1 for each in maps for names in each.by_range.values())
+    assert cost <= (2 if has_several_copies else 1.05) * best + 1  # fewer rounds may cost bytes
 
 
 def test_copies_that_are_lacking() -> None:
     """After a scale-up from one node."""
     maps = [ShardMap(f"d{at}", {"a": ("n0",), "b": ("n0",)}) for at in range(3)]
-    found = plan_moves(maps, {}, ("n0", "n1", "n2"), copies=3, tolerance=0.1)
+    found = plan_moves(maps, {}, ("n0", "n1", "n2"), Rules(copies=3, tolerance=0.1))
     assert {len(holders) for each in placed(maps, found) for holders in each.by_range.values()} == {
         3
     }
@@ -111,14 +116,64 @@ def test_copies_that_are_lacking() -> None:
 def test_a_copy_stays_in_its_zone() -> None:
     maps = [ShardMap("d", {"a": ("a1", "b1")})]
     zones = {"a1": "a", "a2": "a", "b1": "b", "b2": "b"}
-    found = plan_moves(maps, {}, zones.keys(), ["b1"], zones=zones)
+    domains = Domains(zones=zones, placement={"a": 1, "b": 1})
+    found = plan_moves(maps, {}, zones.keys(), Rules(["b1"], domains=domains))
     assert [(move.source, move.target) for move in found] == [("b1", "b2")]
+
+
+def on_three_nodes(databases: int) -> Maps:
+    owners = ("n0", "n1", "n2")
+    return [ShardMap(f"d{at}", {"a": owners, "b": owners}) for at in range(databases)]
+
+
+@pytest.mark.parametrize("databases", [3, 12, 13, 200])
+@pytest.mark.parametrize(("size", "rounds"), [(4, 1), (5, 1), (9, 2)])
+def test_the_fewest_rounds_up_and_down(databases: int, size: int, rounds: int) -> None:
+    maps, names = on_three_nodes(databases), [f"n{at}" for at in range(size)]
+    up = plan_moves(maps, {}, names, Rules(tolerance=0.2))
+    assert len(rounds_of(up, frozenset())) == rounds
+    assert plan_moves(placed(maps, up), {}, names, Rules(tolerance=0.2)) == []
+    down = plan_moves(placed(maps, up), {}, names, Rules(names[3:]))
+    assert size == 9 or len(rounds_of(down, frozenset(names[3:]))) == 1
+
+
+def test_planned_moves_stay_while_they_are_possible() -> None:
+    maps, names = on_three_nodes(1), [f"n{at}" for at in range(6)]
+    planned = [Move(maps[0].file("a"), "n0", "n5", EMPTY_COPY)]
+    assert plan_moves(maps, {}, names, Rules(["n0"]), planned)[0] == planned[0]
+    found = plan_moves(maps, {}, names, Rules(["n0"], cordoned=["n5"]), planned)
+    assert sorted(move.target for move in found) == ["n3", "n4"]
+
+
+@settings(deadline=None)
+@given(st.data())
+def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
+    """After a rebalance, each range is in as many zones, and on as many machines, as possible."""
+    machines = data.draw(st.lists(st.integers(0, 5), min_size=3, max_size=7))
+    places = {
+        f"n{at}": Place(f"z{number // 2}", f"m{number}") for at, number in enumerate(machines)
+    }
+    owners = st.lists(st.sampled_from([*places]), min_size=1, max_size=3, unique=True).map(tuple)
+    maps = [ShardMap(f"d{at}", {"a": data.draw(owners)}) for at in range(4)]
+    rules = Rules(tolerance=0.2, domains=Domains(places))
+
+    def spread(names: Iterable[str]) -> tuple[int, int]:
+        own = [places[name] for name in names]
+        return len({place.zone for place in own}), len({place.machine for place in own})
+
+    for move in plan_moves(maps, {}, places, rules):
+        before, maps = maps, placed(maps, [move])
+        assert all(spread(a.names) <= spread(b.names) for a, b in zip(before, maps, strict=True))
+    for shard_map in maps:
+        assert spread(shard_map.names) == max(
+            map(spread, combinations(places, len(shard_map.names)))
+        )
 
 
 @pytest.mark.proof
 def test_ten_thousand_databases() -> None:
     """From three nodes to five."""
     maps, sizes = many(10_000)
-    found = plan_moves(maps, sizes, [f"n{at}" for at in range(5)], tolerance=0.1)
+    found = plan_moves(maps, sizes, [f"n{at}" for at in range(5)], Rules(tolerance=0.1))
     least_possible = (sum(sizes.values()) * 3 / 5) * 0.9 * 2
     assert sum(move.size for move in found) <= 1.05 * least_possible

@@ -190,3 +190,44 @@ def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox: Make)
     assert_replications_run(sandbox)
     sandbox.stop(drained)
     assert_replications_run(sandbox)
+
+
+def test_three_nodes_become_one(real_sandbox: Make) -> None:
+    """Surplus copies are dropped, also after a kill. A replication without a document is named."""
+    sandbox = form_cluster(real_sandbox(3))
+    create(sandbox, "orders", "q=2")
+    put(sandbox, FIRST, "/orders/_local/checkpoint", {"seq": 7})
+    for pod in sandbox.pods:
+        put(sandbox, pod, "/_node/_local/_config/cluster/n", "1")
+    address = "http://{}:{}".format(*sandbox.address(FIRST))
+    login = {
+        "basic": {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
+    }
+    ends = {end: {"url": f"{address}/orders", "auth": login} for end in ("source", "target")}
+    for name in map(str, range(8)):  # CouchDB chooses the node by the replication's id
+        ask(sandbox, FIRST, "/_replicate", "POST", {**ends, "continuous": True, "doc_ids": [name]})
+    words = ["scale", "--replicas=1", "--allow-one-copy"]
+    assert "Replications without a document end" in run(sandbox, *words, "--dry-run").err
+    with writing_client(sandbox, "orders"):
+        process = start(sandbox, *words)
+        wait_until(lambda: "Restarted CouchDB" in process.read("err"), seconds=180)
+        process.kill()
+        process.wait()
+        run_to_end(sandbox, *words)
+    assert {name for name, _ in copies(sandbox)} == {sandbox.nodes[FIRST].name}
+    assert ask(sandbox, FIRST, "/orders/_local/checkpoint")["seq"] == 7
+    assert run(sandbox, "check", "--allow-one-copy").code == 0
+
+
+def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(3))
+    for number in range(4):
+        create(sandbox, f"db{number}", "q=1")
+        put(sandbox, FIRST, f"/db{number}/_design/by", VIEW)
+    ended = start(sandbox, "scale", "--replicas=4").wait(900)
+    assert (ended.code, "to build its indexes" in ended.err) == (0, False)
+    new = [path for path in ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs") if "/db" in path]
+    assert new
+    for path in new:
+        view = f"/_node/_local/{path.replace('/', '%2F')}/_design/by/_view/all?update=false&limit=0"
+        assert ask(sandbox, "couchdb-3", view)["total_rows"] == BULK

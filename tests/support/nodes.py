@@ -79,6 +79,20 @@ def create_documents(sandbox: Sandbox, pod: str, database: str) -> None:
         ask(sandbox, pod, f"/{database}/_bulk_docs", "POST", {"docs": documents})
 
 
+def create_large_database(sandbox: Sandbox, database: str) -> None:
+    """Creates a database whose simulated files say that they have 50 MB each."""
+    put(sandbox, "couchdb-0", f"/{database}")
+
+    def enlarge(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        body = answer.body if isinstance(answer, Response) else None
+        if isinstance(body, dict) and "sizes" in body and f"{database}." in request.path:
+            body["sizes"]["active"] = 50_000_000
+        return answer
+
+    sandbox.intercept = enlarge
+
+
 def create_database_on(sandbox: Sandbox, names: set[str]) -> str:
     """Creates a database whose copies are exactly on the nodes with these names.
 

@@ -19,7 +19,7 @@ from couchdiscover.engine.steps import Outcome
 from couchdiscover.engine.verdicts import Remaining, Unit
 from couchdiscover.move.apply.copies import create_copies
 from couchdiscover.move.apply.files import delete_unused, give_up_copies
-from couchdiscover.move.apply.finish import finish_moves
+from couchdiscover.move.apply.finish import drop_copies, finish_moves
 from couchdiscover.move.apply.pushes import copy_documents
 from couchdiscover.move.apply.room import VolumeFull
 from couchdiscover.move.apply.workplace import Workplace
@@ -33,6 +33,7 @@ from couchdiscover.move.steps import (
     CordonNode,
     DeleteAgain,
     DeleteFile,
+    DropCopy,
     FinishMoves,
     MoveStep,
     RestartNode,
@@ -51,7 +52,9 @@ def apply_moves(
     """Applies the steps of a stage. Raises CouchFailure, or Incomplete if a volume is full."""
     copies = [step for step in steps if isinstance(step, CopyShard)]
     deletions = [step for step in steps if isinstance(step, DeleteFile)]
+    drops = [] if copies else [step for step in steps if isinstance(step, DropCopy)]
     databases = {step.move.file.database for step in copies}
+    databases |= {step.move.file.database for step in drops}
     databases |= {step.copy.file.database for step in deletions}
     databases.update(observation.maps.where(lambda layout: layout.moving))
     readers, watch = move_readers(session, observation), session.observer.copies
@@ -60,10 +63,12 @@ def apply_moves(
     try:
         if copies:
             yield from map(Outcome, create_copies(work, copies))
+        if drops:
+            yield from map(Outcome, drop_copies(work, drops))
         if deletions:
             yield from map(Outcome, delete_unused(work, deletions))
         for step in steps:
-            if not isinstance(step, CopyShard | DeleteFile):
+            if not isinstance(step, CopyShard | DropCopy | DeleteFile):
                 _apply_one(work, step)
                 yield Outcome(step)
     except VolumeFull as full:
@@ -85,6 +90,7 @@ def _apply_one(
             work.waiter.note(Remaining(step.following, Unit.NODES))
         case FinishMoves():
             finish_moves(work, step.databases)
+            work.journal.finished_rounds += 1
         case CopyLateWrites():
             copy_documents(work, step.transfer, step.since)
             work.journal.late_writes_copied.add(step)

@@ -1,35 +1,37 @@
 """Creates new copies, and has the shard maps name them (see ``phases.py``).
 
 It works in batches of databases. While a filled batch waits for its indexes, the next ones are
-filled. So these waits overlap, however many databases there are.
+filled. So these waits overlap, however many databases there are. The copies of later rounds are
+filled together with those of the first one, so that they share its wait.
 """
 
-from collections import Counter, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from msgspec import Struct
 
+from couchdiscover.cluster.spread import REPLICATIONS_FOLLOW_MAPS
 from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.shards import NewCopy, Transfer, is_replicator
+from couchdiscover.couch.shards import Copy, NewCopy, Transfer, is_replicator
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import (
-    SHORT_PUSH_SECONDS,
     Fill,
     fill,
     fill_again,
     keep_files_with_own_revisions,
 )
 from couchdiscover.move.apply.finish import complete_named_copies
-from couchdiscover.move.apply.indexes import IndexWatch, have_indexes
+from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now, read_designs
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.workplace import Workplace
-from couchdiscover.move.internals import REPLICATIONS_FOLLOW_MAPS, with_new_copies
-from couchdiscover.move.journal import Amount
-from couchdiscover.move.phases import next_round
-from couchdiscover.move.progress import DATABASES, group_by_database
+from couchdiscover.move.internals import with_new_copies
+from couchdiscover.move.journal import Digest, Prepared
+from couchdiscover.move.observe import read_states
+from couchdiscover.move.phases import rounds_of
+from couchdiscover.move.progress import DATABASES, Activity, group_by_database
 from couchdiscover.move.steps import CopyShard
 from couchdiscover.net.workers import batches_of
 from couchdiscover.output.progress import Bytes, Progress
@@ -37,55 +39,54 @@ from couchdiscover.output.progress import Bytes, Progress
 LAST_BATCHES = 3
 """So many batches at the end are filled early. Then they wait while the others are named."""
 
+FEW_CHANGES = 1000
+"""The changes since a copy was prepared that its indexes catch up with at once."""
+
 
 class _FilledBatch(Struct, frozen=True):
-    """Steps whose copies are filled, but not named."""
+    """``steps`` whose copies are filled, but not named. The ``later`` copies are filled, too."""
 
     steps: Sequence[CopyShard]
+    later: Mapping[Copy, Prepared]
     fill: Fill
-    has_indexes: bool
+    waits_for_indexes: bool
+    size: int
 
 
 class _Tally:
-    """Counts what is copied, together with the earlier rounds of this run. A database counts when
-    all of its copies do."""
+    """Counts the bytes of a round twice: when they are filled, and when they are named."""
 
-    def __init__(self, before: Amount, steps: Sequence[CopyShard]) -> None:
-        self._copies_left = Counter(step.move.file.database for step in steps)
-        self.done = before
-        self.total = before + Amount(len(self._copies_left), _size_of(steps))
+    def __init__(self, steps: Sequence[CopyShard]) -> None:
+        self.done, self._total = 0, 2 * _size_of(steps)
 
-    def add(self, steps: Sequence[CopyShard]) -> None:
-        self._copies_left.subtract(step.move.file.database for step in steps)
-        complete = [name for name in _databases_of(steps) if not self._copies_left[name]]
-        self.done += Amount(len(complete), _size_of(steps))
-
-    @property
-    def progress(self) -> Progress:
-        size = Bytes(self.done.size, self.total.size)
-        return Progress("Copying", self.done.databases, self.total.databases, "databases", size)
+    def progress(self, activity: Activity) -> Progress:
+        return Progress(activity, 0, 1, "round", Bytes(self.done, self._total))
 
 
 def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyShard]:
-    """Creates at most one new copy of each range, and has the shard maps name it. Yields the steps
+    """Fills all new copies, and has the shard maps name at most one of each range. Yields the steps
     that are done."""
-    filled_so_far = _Tally(work.journal.named, steps)
-    named_so_far = _Tally(work.journal.named, steps)
-    work.show(filled_so_far.progress)
-    to_fill = deque(_batches(next_round(steps, work.observation.leaving)))
+    journal, tally = work.journal, _Tally(steps)
+    first, *later = map(set, rounds_of((step.move for step in steps), work.observation.leaving))
+    waiting = {move.file for moves in later for move in moves}
+    journal.planned = [step.move for step in steps if step.move.file in waiting]
+    to_fill = deque(_batches(steps))
     filled, indexes = deque[_FilledBatch](), IndexWatch(work)
     work.meanwhile = indexes.look
     while to_fill or filled:
         if to_fill and (not filled or _fills_first(filled[0], len(to_fill), indexes)):
-            filled.append(_fill_batch(work, to_fill.popleft(), indexes))
-            filled_so_far.add(filled[-1].steps)
-            work.show(filled_so_far.progress)
+            work.show(tally.progress(Activity.COPYING))
+            batch = to_fill.popleft()
+            rounds = [[step for step in batch if step.move in moves] for moves in (first, *later)]
+            filled.append(_fill_batch(work, rounds, indexes))
+            tally.done += filled[-1].size
         else:
-            named = _name_batch(work, filled.popleft(), indexes)
-            named_so_far.add(named)
-            work.journal.named = named_so_far.done
-            yield from named
-    work.display.finish(filled_so_far.progress)
+            oldest = filled.popleft()
+            work.show(
+                tally.progress(Activity.INDEXING if oldest.waits_for_indexes else Activity.COPYING)
+            )
+            yield from _name_batch(work, oldest, indexes)
+            tally.done += oldest.size
 
 
 def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
@@ -98,12 +99,55 @@ def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
 
 def _fills_first(oldest: _FilledBatch, batches_left: int, indexes: IndexWatch) -> bool:
     """Whether the next batch is filled before the oldest one is named."""
-    if not oldest.has_indexes:
+    if not oldest.waits_for_indexes:
         return False
     return batches_left <= LAST_BATCHES or indexes.seconds_left(oldest.fill.ended_at) > 0
 
 
-def _fill_batch(work: Workplace, steps: Sequence[CopyShard], indexes: IndexWatch) -> _FilledBatch:
+def _fill_batch(
+    work: Workplace, rounds: Sequence[Sequence[CopyShard]], indexes: IndexWatch
+) -> _FilledBatch:
+    """Fills the copies of these rounds. The first round comes last, so that it is the freshest."""
+    prepared = _take_prepared(work, [step for steps in rounds for step in steps])
+    later, size = dict[Copy, Prepared](), 0
+    for steps in filter(None, rounds[1:]):
+        filled = _fill(work, steps, indexes)[1]
+        designs = read_designs(work, _databases_of(steps)) if filled.states else {}
+        for (_, copy), state in filled.states.items():
+            limit, own = filled.purge_limits[copy.file.database], designs[copy.file.database]
+            later[copy] = Prepared(state.source, limit, digest_of(own))
+        size += _size_of(steps)
+        work.advance(_size_of(steps))
+    steps, filled = _fill(work, rounds[0], indexes)
+    targets = [*(transfer.target for transfer in filled.states), *later]
+    waits = not index_now(work, targets, prepared)
+    return _FilledBatch(steps, later, filled, waits, size + _size_of(rounds[0]))
+
+
+def _take_prepared(work: Workplace, steps: Sequence[CopyShard]) -> dict[Copy, Digest]:
+    """Returns the copies that an earlier round has filled and indexed, unless they are far behind,
+    each with the digest of its design documents.
+
+    If CouchDB could have forgotten purges that a copy lacks, it counts as an old file again.
+    """
+    journal, files = work.journal, {node.name: node.files for node in work.observation.nodes}
+    transfers = [
+        transfer for transfer in _transfers_of(steps) if transfer.target in journal.prepared
+    ]
+    indexed = {}
+    for (_, copy), state in read_states(work.readers, transfers).items():
+        then = journal.prepared.pop(copy)
+        if state.source.counts.purges - then.source.counts.purges > then.purge_limit:
+            journal.filled.discard(copy)
+        elif state.source.update_seq - then.source.update_seq <= FEW_CHANGES:
+            indexed[copy] = then.designs
+    return {copy: designs for copy, designs in indexed.items() if copy.file in files[copy.node]}
+
+
+def _fill(
+    work: Workplace, steps: Sequence[CopyShard], indexes: IndexWatch
+) -> tuple[list[CopyShard], Fill]:
+    """Fills at most one copy of each range. Returns the steps that are still possible."""
     steps = _without_deleted(work, steps)
     keep_files_with_own_revisions(work, _transfers_of(steps))
     steps = [step for step in steps if step.move.transfer.target not in work.journal.kept]
@@ -111,26 +155,21 @@ def _fill_batch(work: Workplace, steps: Sequence[CopyShard], indexes: IndexWatch
     targets = [transfer.target for transfer in transfers]
     files = {node.name: node.files for node in work.observation.nodes}
     work.journal.never_named.update(copy for copy in targets if copy.file not in files[copy.node])
-    asked_at = work.clock.now()
-    if has_indexes := have_indexes(work, _databases_of(steps)):
-        indexes.add(targets)
+    indexes.add(targets)
     sizes = {step.move.transfer: step.move.size for step in steps}
     with work.watching({copy.node: copy.file for copy in targets}), work.filling(sizes):
-        filled = fill(work, transfers)
-    is_outdated = filled.ended_at - asked_at > SHORT_PUSH_SECONDS  # a fill can take hours
-    if not has_indexes and is_outdated and have_indexes(work, _databases_of(steps)):
-        has_indexes = True
-        indexes.add(targets)
-    return _FilledBatch(steps, filled, has_indexes)
+        return steps, fill(work, transfers)
 
 
 def _name_batch(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> Sequence[CopyShard]:
     """Has the shard maps name the copies as soon as they are indexed. Returns their steps."""
     targets = [transfer.target for transfer in batch.fill.states]
-    with work.watching({copy.node: copy.file for copy in targets}):
-        if batch.has_indexes:
-            indexes.wait({copy.node for copy in targets}, batch.fill.ended_at)
-            indexes.remove(targets)
+    filled = [*targets, *batch.later]
+    with work.watching({copy.node: copy.file for copy in filled}):
+        if batch.waits_for_indexes:
+            indexes.wait({copy.node for copy in filled}, batch.fill.ended_at)
+        indexes.remove(filled)
+        work.journal.prepared |= batch.later
         _wait_for_replicators(work, batch.steps)
         steps = _without_deleted(work, batch.steps)
         transfers = _transfers_of(steps)

@@ -3,7 +3,9 @@
 from collections.abc import Collection, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
@@ -47,6 +49,23 @@ def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
 
     if transfers:
         work.wait(poll)
+
+
+def keep_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Gives targets the local documents that only their sources have, before these are dropped.
+
+    Raises CouchFailure if their permissions differ: the target's could be the outdated ones.
+    """
+    settings, lacking = _read_settings(work, transfers), dict[Transfer, _Difference]()
+    for transfer in transfers:
+        source, present = settings[transfer.source], settings[transfer.target]
+        if source.security != present.security:
+            database = transfer.file.database
+            raise CouchFailure(f"the copies of {database} differ in `_security`. Set it again")
+        if source.local_documents.keys() - present.local_documents.keys():
+            documents = {**source.local_documents, **present.local_documents}
+            lacking[transfer] = _Difference(replace(present, local_documents=documents), present)
+    _correct(work, lacking)
 
 
 def _read_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Copy, FileSettings]:

@@ -1,21 +1,24 @@
 """Takes old copies out of the shard maps, once the new copies have everything."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import product
 
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.move.apply.file_settings import equalize_settings
+from couchdiscover.move.apply.file_settings import equalize_settings, keep_settings
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.pushes import push_to_named
 from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.observe import find_changed, find_unchanged_files
-from couchdiscover.move.phases import without_old_copies
-from couchdiscover.move.progress import moving_sizes, show_batches
+from couchdiscover.move.phases import rounds_of, without_old_copies
+from couchdiscover.move.progress import Activity, in_batches, moving_sizes, show_batches
+from couchdiscover.move.steps import DropCopy
 
 PURGE_LIMIT = 1000
 """The purges that a new copy remembers: CouchDB's default for ``_purged_infos_limit``."""
@@ -32,12 +35,36 @@ def complete_named_copies(work: Workplace, transfers: Collection[Transfer]) -> N
     work.journal.note_copied(changed)
 
 
+def _complete_remaining_copies(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Does the same for the copies that stay when one is dropped. They keep their own settings."""
+    changed = find_changed(work.readers, work.journal, transfers)
+    push_to_named(work, changed)
+    keep_settings(work, transfers)
+    work.journal.note_copied(changed)
+
+
+def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy]:
+    """Notes one copy of each range as dropped, and yields these steps. From then on it is a move
+    like any other: the copy leaves the shard map when those that stay have everything."""
+    first = set(rounds_of((step.move for step in steps), frozenset())[0])
+    due = (step for step in steps if step.move in first)
+    for batch in in_batches(work.display, Activity.COPYING, due, lambda step: step.move.file, {}):
+        keep_settings(work, [step.move.transfer for step in batch])
+        notes = {
+            move.file: NewCopy(move.source, move.target, True, PURGE_LIMIT, drops=True)
+            for move in (step.move for step in batch)
+        }
+        databases = sorted({file.database for file in notes})
+        edit_maps(work, databases, partial(with_new_copies, notes=notes))
+        yield from batch
+
+
 def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
     """Finishes the moves of these databases. Then it reads the old files once more, which spares
     the next observation a comparison of those that have not changed."""
     sizes = moving_sizes(work.observation, work.journal.sizes, databases)
     old_copies = CopySet()
-    for batch in show_batches(work.display, "Finishing", sizes):
+    for batch in show_batches(work.display, Activity.FINISHING, sizes):
         notes = _read_named_copies(work, batch)
         with work.watching({transfer.target.node: None for transfer in notes}):
             _finish(work, batch, notes)
@@ -53,7 +80,9 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
 
 
 def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
-    complete_named_copies(work, notes)
+    dropped = {transfer for transfer, note in notes.items() if note.drops}
+    complete_named_copies(work, [transfer for transfer in notes if transfer not in dropped])
+    _complete_remaining_copies(work, dropped)
     sources = {
         note.source for note in notes.values() if note.removes_source
     } & work.observation.names
@@ -84,6 +113,7 @@ def _read_named_copies(work: Workplace, databases: Sequence[str]) -> dict[Transf
                 continue  # somebody has edited the map since, or the new copy is gone
             # If the source is gone, the new copy needs what the other copies have.
             sources = {note.source} if note.source in running else owners - {note.target}
-            for source in sources:
-                notes[Transfer.of(shard_map.file(range_), source, note.target)] = note
+            targets = owners - sources if note.drops else {note.target}
+            for source, target in product(sources, targets):
+                notes[Transfer.of(shard_map.file(range_), source, target)] = note
     return notes

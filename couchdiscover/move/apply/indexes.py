@@ -1,20 +1,24 @@
-"""Waits until CouchDB has indexed new copies, so that no view lacks rows.
+"""Gets new copies indexed before clients read them.
 
-It does so by itself after ``INDEX_SECONDS``. Nothing else can index copies without the design
-document. The time runs while the next copies are filled.
+A copy that has the design documents builds its views when it is asked for them. But a design
+document is in only one range of its database. CouchDB indexes the other copies by itself, after
+``INDEX_SECONDS``. That time runs while the next copies are filled.
 """
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import cycle
 
-from couchdiscover.couch.answers import ActiveTask
+from couchdiscover.couch.answers import ActiveTask, Document
 from couchdiscover.couch.file_sets import CopySet
-from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import INDEX_SECONDS
+from couchdiscover.move.journal import Digest, digest
+from couchdiscover.move.progress import group_by_database
 from couchdiscover.net.workers import batches_of
 
 LONG_SECONDS = 5
@@ -26,14 +30,55 @@ ASKED_AT_ONCE = 10
 BUILD = "to build its indexes"
 
 
-def have_indexes(work: Workplace, databases: Iterable[str]) -> bool:
-    """Whether CouchDB builds an index for any of these databases. All nodes share the work."""
-    for some in batches_of(databases, ASKED_AT_ONCE):
-        node_for = dict(zip(some, cycle(sorted(work.observation.names)), strict=False))
-        answers = work.readers.ask(some, node_for.__getitem__, NodeReader.has_indexes)
-        if any(answers.complete().values()):
-            return True
-    return False
+Designs = Mapping[str, Sequence[Document]]
+"""The design documents with indexes, by database."""
+
+
+def read_designs(work: Workplace, databases: Collection[str]) -> Designs:
+    """Reads the design documents of these databases. All nodes share the work."""
+    node_for = dict(zip(databases, cycle(sorted(work.observation.names)), strict=False))
+    return work.readers.ask(node_for, node_for.__getitem__, NodeReader.indexed_designs).complete()
+
+
+def digest_of(designs: Sequence[Document]) -> Digest:
+    """Returns what changes with any of these design documents."""
+    return digest([[design["_id"], design["_rev"]] for design in designs])
+
+
+def index_now(work: Workplace, copies: Iterable[Copy], prepared: Mapping[Copy, Digest]) -> bool:
+    """Builds the indexes of these filled copies, as far as that is possible. Returns False at the
+    first copy that must wait for CouchDB.
+
+    ``prepared`` copies were indexed before, each for the design documents with this digest.
+    """
+    by_database = group_by_database(copies, lambda copy: copy.file)
+    for databases in batches_of(by_database, ASKED_AT_ONCE):
+        designs = read_designs(work, databases)
+        unindexed = [
+            copy
+            for database, found in designs.items()
+            for copy in by_database[database]
+            if found and prepared.get(copy) != digest_of(found)
+        ]
+        work.renew_lease()
+        answers = work.readers.ask(unindexed, lambda copy: copy.node, partial(_build, designs))
+        if not all(map(answers.values.get, unindexed)):  # a long build goes on, and is watched
+            return False
+    return True
+
+
+def _build(designs: Designs, reader: NodeReader, copy: Copy) -> bool:
+    """Whether all indexes of a copy are views, and are built now."""
+    for design in designs[copy.file.database]:
+        kinds, views = [kind for kind in INDEX_KINDS if design.get(kind)], design.get("views")
+        names = [name for name in views if name != "lib"] if isinstance(views, dict) else []
+        if (
+            kinds != ["views"]
+            or not names
+            or not reader.build_view(copy.file, design["_id"], names[0])
+        ):
+            return False
+    return True
 
 
 class IndexWatch:

@@ -75,6 +75,11 @@ class Workplace(Struct):
         self._progress = progress
         self.display.show(progress)
 
+    def advance(self, size: int) -> None:
+        """Shows that so many more bytes are done."""
+        if self._progress is not None:
+            self.show(self._progress.advanced(0, size))
+
     @contextlib.contextmanager
     def filling(self, sizes: Mapping[Transfer, int]) -> Iterator[None]:
         """Lets ``show_filled`` count these copies, each with its bytes."""

@@ -266,7 +266,7 @@ class Node(Member):
                 return self.setup.get(request)
             case ["_active_tasks"]:  # there are no indexes to build
                 return Response(200, [])
-            case ["_reshard", "jobs"]:
+            case ["_reshard" | "_scheduler", "jobs"]:
                 return Response(200, {"jobs": [], "offset": 0, "total_rows": 0})
             case ["_reshard"]:
                 return Response(200, {"state": "running", "state_reason": None, **JOBS})

@@ -1,0 +1,112 @@
+"""What a move costs the cluster, and what it has achieved, in words. Pure."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from itertools import dropwhile
+
+from couchdiscover.cluster.finders import NOTABLE_BYTES, describe_sizes, how_to_free
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.problems import FILES_LEFT, sentence
+from couchdiscover.cluster.spread import Swap, domains_of
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.move.phases import without_old_copies
+from couchdiscover.move.placement import EMPTY_COPY
+from couchdiscover.move.steps import Move
+from couchdiscover.output.listing import counted, describe_size, join_names
+
+Sizes = Mapping[ShardFile, int]
+
+
+def warn_of_narrower_spread(observation: Observation, moves: Iterable[Move]) -> list[str]:
+    """Warns of the databases that a drain has to put into fewer zones, or on fewer machines."""
+    domains, before, after = domains_of(observation), {}, dict[ShardFile, NodeNames]()
+    if len({*domains.places.values()}) < 2:
+        return []
+    for move in (move for move in moves if move.removes_source and not move.drops):
+        if move.file not in before:
+            shard_map = without_old_copies(observation.maps[move.file.database])
+            before[move.file] = after[move.file] = frozenset(shard_map.by_range[move.file.range])
+        after[move.file] = Swap(move.source, move.target).applied_to(after[move.file])
+    narrower = {
+        file.database
+        for file in before
+        if domains.spread(after[file])[:3] < domains.spread(before[file])[:3]
+    }
+    if not narrower:
+        return []
+    return [
+        "The pods that stay are in too few zones, or on too few machines. These databases will be "
+        f"spread over fewer of them than before: {join_names(narrower, shown=3)}."
+    ]
+
+
+def warn_of_drops(moves: Iterable[Move]) -> list[str]:
+    """Warns of the databases that lose copies, because too few nodes remain for them."""
+    if not (databases := {move.file.database for move in moves if move.drops}):
+        return []
+    names = join_names(databases, shown=3)
+    return [f"Surplus copies are dropped, because too few pods stay for these databases: {names}."]
+
+
+def describe_balance(
+    observation: Observation, sizes: Sizes, cordoned: NodeNames, tolerance: float
+) -> str:
+    """Names the smallest and the largest pod, and says why if they are not within the tolerance."""
+    loads = {
+        node.pod: sum(sizes.get(file, 0) + EMPTY_COPY for file in observation.named_on(node.name))
+        for node in observation.nodes
+        if node.name not in cordoned
+    }
+    drained = join_names([node.pod for node in observation.nodes if node.name in cordoned])
+    left_out = f" These pods are being drained: {drained}." if drained else ""
+    if len(loads) < 2:
+        return f"There is nothing to balance.{left_out}"
+    least, most = min(loads, key=loads.__getitem__), max(reversed(loads), key=loads.__getitem__)
+    span = (
+        f"from {describe_size(loads[least])} on {least} to {describe_size(loads[most])} on {most}"
+    )
+    mean = sum(loads.values()) / len(loads)
+    if mean * (1 - tolerance) <= loads[least] and loads[most] <= mean * (1 + tolerance):
+        return f"The data is balanced, {span}.{left_out}"
+    largest = max(observation.maps.files, key=lambda file: sizes.get(file, 0))
+    if sizes.get(largest, 0) > max(EMPTY_COPY, 2 * tolerance * mean):
+        return (
+            f"The data is uneven, {span}. The ranges of {largest.database} are too large to "
+            f"balance: split them as in docs/moving-data.md.{left_out}"
+        )
+    return f"The data is balanced as far as moves help, {span}.{left_out}"
+
+
+def measure_old_files(
+    observation: Observation, copies: Iterable[Copy], sizes: Sizes
+) -> Counter[str]:
+    """Returns the bytes of these old files by pod, if they are notable together."""
+    by_pod = Counter[str]()
+    for copy in copies:
+        by_pod[observation.pods[copy.node]] += sizes.get(copy.file, 0)
+    return by_pod if by_pod.total() >= NOTABLE_BYTES else Counter()
+
+
+def warn_of_old_files(observation: Observation, by_pod: Mapping[str, int]) -> list[str]:
+    """Says the same as ``check``: how much space old files take, and how to free it."""
+    text = FILES_LEFT.text.replace("{fix}", how_to_free(observation))
+    return [sentence(text, describe_sizes(by_pod))] if by_pod else []
+
+
+def describe_drain(observation: Observation, emptied: NodeNames) -> str:
+    """Describes the result of a drain, and says only what a scale-down can do with it."""
+    topology = observation.topology
+    statefulset, all_pods = f"StatefulSet {topology.statefulset}", topology.pod_names
+    pods = [node.pod for node in observation.nodes if node.name in emptied]
+    if not pods:
+        return f"Nothing to drain: {statefulset} has only {counted(len(all_pods), 'pod')}."
+    result = f"All data of {join_names(pods)} is on other pods."
+    if observation.policy.dry_run:
+        return f"{result} Run the command without --dry-run before you scale down."
+    staying = [*dropwhile(pods.__contains__, reversed(all_pods))]
+    if len(staying) == len(all_pods):
+        return (
+            f"{result} Do not scale down: that removes {all_pods[-1]}. For a scale-down, run "
+            "`couchdiscover drain --cancel`, then drain with `--replicas`."
+        )
+    return f"{result} It is safe to scale {statefulset} to {len(staying)}."

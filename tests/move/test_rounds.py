@@ -1,0 +1,190 @@
+"""How many rounds a move takes, which waits it needs, and what it says about its result."""
+
+import re
+
+import pytest
+
+from couchdiscover.sandbox.couchdb.documents import Document
+from couchdiscover.sandbox.http import Response
+from tests.bad_days.following import advised, assert_readable, stored_documents, succeed
+from tests.bad_days.situations import configure, make_cluster, pass_time
+from tests.support.nodes import Make, ask, create_database_on, create_large_database, intercept, put
+from tests.support.places import layout
+from tests.support.processes import Result
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+
+VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
+FINISHED = "Finished the moves"
+
+
+def with_views(sandbox: Sandbox, databases: int, query: str = "") -> Sandbox:
+    for number in range(databases):
+        put(sandbox, "couchdb-0", f"/db{number}{query}")
+        put(sandbox, "couchdb-0", f"/db{number}/_design/app", VIEW)
+    pass_time(sandbox)
+    return sandbox
+
+
+def index_waits(ended: Result) -> int:
+    """Returns the number of rounds that have waited for CouchDB's indexer."""
+    rounds = ended.err.split(FINISHED)
+    return sum("to build its indexes" in part for part in rounds)
+
+
+def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
+    sandbox = with_views(form_cluster(make_sandbox(3)), 10)
+    for replicas in (5, 3):
+        ended = run(sandbox, "scale", f"--replicas={replicas}")
+        assert (ended.code, ended.err.count(FINISHED), index_waits(ended)) == (0, 1, 1)
+        assert run(sandbox, "rebalance").steps == []
+        assert "dead nodes" not in ended.err
+
+
+@pytest.mark.parametrize("nodes", [4, 5, 6, 7])
+def test_a_first_installation_moves_nothing(make_sandbox: Make, nodes: int) -> None:
+    ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b")
+    assert (ended.code, "copy_shards" in ended.step_kinds) == (0, False)
+
+
+def on_both_leaving_pods(make: Make) -> tuple[Sandbox, str]:
+    """Returns five nodes, and a database with a view whose range needs two rounds to leave."""
+    sandbox = form_cluster(make(5))
+    database = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
+    put(sandbox, "couchdb-0", f"/{database}/_design/app", VIEW)
+    pass_time(sandbox)
+    return sandbox, database
+
+
+def test_two_rounds_share_one_wait_and_one_measure(make_sandbox: Make) -> None:
+    sandbox, _ = on_both_leaving_pods(make_sandbox)
+    documents = stored_documents(sandbox)
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, ended.err.count(FINISHED), index_waits(ended)) == (0, 2, 1)
+    assert_readable(sandbox, documents)
+    lines = re.findall(r"Moving .*, round (\d) of 2, ([a-z ]+): ([\d.]+) % done", ended.err)
+    shares = [float(share) for *_, share in lines]
+    assert (shares == sorted(shares), shares[-1] > 90) == (True, True)
+    assert {("1", "copying"), ("1", "waiting for indexes"), ("2", "waiting for old requests")} < {
+        (number, phase) for number, phase, _ in lines
+    }
+    assert not re.search(r"\d of \d+ databases", ended.err)
+
+
+def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox: Make) -> None:
+    sandbox, database = on_both_leaving_pods(make_sandbox)
+    path = f"/{database}/_design/late"
+    call_after_requests(sandbox, "/_restart", lambda: put(sandbox, "couchdb-0", path, VIEW), 0)
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, index_waits(ended)) == (0, 2)
+
+
+def test_a_purge_between_the_rounds_stays(make_sandbox: Make) -> None:
+    sandbox, database = on_both_leaving_pods(make_sandbox)
+    purge = {"secret": [ask(sandbox, "couchdb-0", f"/{database}/secret", "PUT", {})["rev"]]}
+    pass_time(sandbox)
+    path = f"/{database}/_purge"
+    call_after_requests(
+        sandbox, "/_restart", lambda: ask(sandbox, "couchdb-0", path, "POST", purge), 0
+    )
+    succeed(sandbox, "scale --replicas=3")
+    pass_time(sandbox)
+    assert (database, "secret") not in stored_documents(sandbox)
+
+
+def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
+    """``test_scaling_real.py`` shows that real nodes answer if the file has the design document."""
+    sandbox = with_views(form_cluster(make_sandbox(3)), 4, "?q=1")
+    built = Response(200, {"rows": []})
+    intercept(sandbox, lambda _, request: built if "/_view/" in request.path else None)
+    ended = run(sandbox, "scale", "--replicas=4")
+    assert (ended.code, "copy_shards" in ended.step_kinds, index_waits(ended)) == (0, True, 0)
+
+
+# --- the result ---
+
+
+def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    span = r"from [\d.]+ .B on couchdb-\d to [\d.]+ .B on couchdb-\d\."
+    assert re.search(f"is balanced, {span}", run(sandbox, "scale", "--replicas=4").last_line)
+    sandbox = form_cluster(make_sandbox(3))
+    create_large_database(sandbox, "main")
+    for command in (["scale", "--replicas=5"], ["rebalance"]):
+        line = run(sandbox, *command).last_line
+        assert re.search(f"is uneven, {span} The ranges of main are too large to balance", line)
+
+
+def test_replications_without_a_document_are_named(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    nodes = [node.name for node in sandbox.nodes.values()]
+    jobs = [
+        {"id": "1a+continuous", "node": nodes[3], "database": None},
+        {"id": "2b", "node": nodes[3], "database": "_replicator"},
+        {"id": "3c", "node": nodes[0], "database": None},
+    ]
+    listing = Response(200, {"jobs": jobs})
+    intercept(sandbox, lambda _, request: listing if request.path == "/_scheduler/jobs" else None)
+    for command in (
+        "drain --replicas=3 --dry-run",
+        "scale --replicas=3 --dry-run",
+        "scale --replicas=3",
+    ):
+        (warning,) = run(sandbox, *command.split()).json["warnings"]
+        assert "end with their pods: 1a+continuous on couchdb-3." in warning
+
+
+# --- fewer nodes than copies ---
+
+
+@pytest.mark.parametrize(("old", "new"), [(3, 2), (3, 1), (4, 1)])
+def test_surplus_copies_are_dropped(make_sandbox: Make, old: int, new: int) -> None:
+    sandbox, command = make_cluster(make_sandbox, old), f"scale --replicas={new}"
+    pass_time(sandbox)
+    documents = stored_documents(sandbox)
+    advised(sandbox, f"{command} --allow-one-copy", 6, f"set `[cluster] n` to {new} on all nodes")
+    configure(sandbox, sandbox.pods, "cluster/n", str(new))
+    if new == 1:
+        advised(sandbox, command, 6, "--allow-one-copy")
+        command += " --allow-one-copy"
+    assert "drop " in advised(sandbox, f"{command} --dry-run", 3, "").last_line
+    succeed(sandbox, command, "check --allow-one-copy")
+    assert layout(sandbox, "orders") == [[*range(new)]] * 2
+    assert_readable(sandbox, documents)
+
+
+def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Make) -> None:
+    """While the drain waits, one copy gets a document and a local one. Nothing replicates them."""
+    sandbox = make_cluster(make_sandbox)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    shards = sandbox.node("couchdb-2").volume.shards
+    path = min(path for path in shards if "/orders." in path)
+    local = f"/_node/_local/{path.replace('/', '%2F')}/_local/checkpoint"
+
+    def write() -> None:
+        shards[path].put(Document.of("late", f"1-{'a' * 32}", {}))
+        put(sandbox, "couchdb-2", local, {"seq": 7})
+
+    call_after_requests(sandbox, "/_restart", write, 0)
+    succeed(sandbox, "scale --replicas=2")
+    for pod in sandbox.pods:
+        assert "late" in sandbox.node(pod).volume.shards[path].docs
+        assert ask(sandbox, pod, local)["seq"] == 7
+
+
+def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None:
+    sandbox, security = make_cluster(make_sandbox), {"members": {"names": ["ann"]}}
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    for path in sandbox.node("couchdb-2").volume.shards:
+        if "/orders." in path:
+            put(
+                sandbox,
+                "couchdb-2",
+                f"/_node/_local/{path.replace('/', '%2F')}/_security",
+                security,
+            )
+    ended = run(sandbox, "scale", "--replicas=2", "--timeout=20s")
+    assert (ended.code, "differ in `_security`. Set it again" in ended.last_line) == (4, True)
+    put(sandbox, "couchdb-0", "/orders/_security", security)
+    succeed(sandbox, "scale --replicas=2")
+    assert ask(sandbox, "couchdb-1", "/orders/_security") == security

@@ -1,0 +1,104 @@
+"""Zones and machines. A move could make the cluster less available, and nobody would be told."""
+
+import pytest
+
+from tests.bad_days.following import assert_readable, succeed
+from tests.bad_days.situations import configure, make_cluster, pass_time, set_zones
+from tests.support.nodes import Make, ask, put
+from tests.support.places import place, places_of
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+FIRST = {("orders", "first")}
+
+
+def zones_in_couchdb(sandbox: Sandbox) -> list[str | None]:
+    paths = (f"/_node/_local/_nodes/{node.name}" for node in sandbox.nodes.values())
+    return [ask(sandbox, "couchdb-0", path).get("zone") for path in paths]
+
+
+@pytest.mark.parametrize("field", ["zone", "nodeName"])
+def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> None:
+    sandbox = make_cluster(make_sandbox)
+    place(sandbox, "abcab", field)
+    for replicas in (5, 3):
+        ended = run(sandbox, "scale", f"--replicas={replicas}")
+        assert (ended.code, "copy_shards" in ended.step_kinds) == (0, True), ended.last_line
+        assert (places_of(sandbox, "abcab"), ended.json["warnings"]) == ({"abc"}, [])
+    assert_readable(sandbox, FIRST)
+
+
+def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    place(sandbox, "abca")
+    succeed(sandbox, "scale --replicas=4")
+    for command in ("drain --pod=couchdb-2 --dry-run", "drain --pod=couchdb-2"):
+        ended = run(sandbox, *command.split())
+        assert "spread over fewer of them than before" in ended.json["warnings"][0]
+    assert (ended.code, places_of(sandbox, "abca")) == (0, {"aab"})
+    assert "copies_concentrated" not in run(sandbox, "check").problems
+
+
+@pytest.mark.parametrize(("letters", "field"), [("aaaa", "nodeName"), ("aabb", "zone"), ("", "")])
+def test_no_warning_if_no_move_helps(make_sandbox: Make, letters: str, field: str) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    place(sandbox, letters, field)
+    assert "copies_concentrated" not in run(sandbox, "check").problems
+
+
+def test_the_zones_are_shown(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    assert "ZONE" not in run(sandbox, "check", "--output=text").out
+    place(sandbox, "ab")
+    assert [node["zone"] for node in run(sandbox, "check").json["nodes"]] == ["a", "b"]
+    rows = run(sandbox, "check", "--output=text").out.splitlines()[:3]
+    assert [row.split()[1] for row in rows] == ["ZONE", "a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("placement", "expected"), [("a:1,b:2", "abb"), ("a:2,b:2", "aabb"), ("b:1", "aab")]
+)
+def test_older_databases_follow_the_placement(
+    make_sandbox: Make, placement: str, expected: str
+) -> None:
+    """It wins over the spread, and no copy is dropped for it."""
+    sandbox = make_cluster(make_sandbox)
+    sandbox.scale(5)
+    succeed(sandbox, "run")
+    set_zones(sandbox, "aaabb")
+    place(sandbox, "xyzzz")
+    configure(sandbox, sandbox.pods, "cluster/placement", placement)
+    succeed(sandbox, "rebalance")
+    assert places_of(sandbox, "aaabb") == {expected}
+    assert run(sandbox, "rebalance").steps == []
+    assert_readable(sandbox, FIRST)
+
+
+@pytest.mark.parametrize("in_pods", [False, True])
+def test_run_sets_the_zones_that_the_placement_names(any_sandbox: Make, in_pods: bool) -> None:
+    sandbox = any_sandbox(3, ini={"cluster": {"placement": "a:1,b:1"}})
+    place(sandbox, "abc")
+    for pod in sandbox.pods if in_pods else [None]:
+        ended = run(sandbox, pod=pod)
+        assert ended.code == 0, ended.last_line
+    assert zones_in_couchdb(sandbox) == ["a", "b", None]
+    put(sandbox, "couchdb-2", "/orders")
+    assert (places_of(sandbox, "abc"), run(sandbox).steps) == ({"ab"}, [])
+
+
+def test_run_overwrites_no_zone_and_sets_no_placement(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    place(sandbox, "aa")
+    assert run(sandbox).steps == []
+    set_zones(sandbox, "ab")
+    configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1")
+    sandbox.lose_volume("couchdb-1")
+    succeed(sandbox, "run")
+    pass_time(sandbox)
+    assert zones_in_couchdb(sandbox) == ["a", "b"]
+
+    place(sandbox, "aab")
+    sandbox.scale(3)
+    configure(sandbox, ["couchdb-2"], "cluster/placement", "a:1,b:1")
+    succeed(sandbox, "run")
+    assert zones_in_couchdb(sandbox) == ["a", "b", "b"]
