@@ -186,9 +186,12 @@ def editor_of(observation: Observation) -> str:
     return min(observation.names)
 
 
-def without_old_copies(shard_map: ShardMap, dead_names: Collection[str] = ()) -> MapChange:
+def without_old_copies(
+    shard_map: ShardMap, dead_names: Collection[str] = (), cordoned: Collection[str] = ()
+) -> MapChange:
     """Returns a map without the copies that have moved away, without placeholders, and without
-    ``dead_names``. These stay if only they have some range."""
+    ``dead_names``. These stay if only they have some range. A copy is dropped only while its node
+    is ``cordoned``, so that a cancelled drain keeps it."""
     others_suffice = shard_map.count_copies(shard_map.names.difference(dead_names))
     removed = dead_names if others_suffice else ()
     by_range = {
@@ -197,7 +200,7 @@ def without_old_copies(shard_map: ShardMap, dead_names: Collection[str] = ()) ->
     }
     for range_, note in (shard_map.moving or {}).items():
         has_new_copy = note.target in by_range.get(range_, ()) and note.target not in dead_names
-        if note.removes_source and has_new_copy:
+        if note.removes_source and has_new_copy and (note.source in cordoned or not note.drops):
             by_range[range_] = [name for name in by_range[range_] if name != note.source]
     return MapChange({range_: names for range_, names in by_range.items() if names})
 

@@ -62,11 +62,16 @@ class Rules(Struct, frozen=True):
 
 
 class _Range(Struct, frozen=True):
-    """A shard range: its file, the bytes that each copy counts for, and the nodes with a copy."""
+    """A shard range: its file, the bytes that each copy counts for, and the nodes with a copy.
+
+    If it ``is_planned``, these are the nodes after moves that have not begun. It gets no further
+    move: its source could be an unnamed file, or its target a copy that clients use.
+    """
 
     file: ShardFile
     size: int
     owners: Sequence[str]
+    is_planned: bool = False
 
 
 class _Way(NamedTuple):
@@ -151,7 +156,7 @@ def needed_moves(
     maps = (
         shard_map
         if shard_map.moving is None
-        else replace(shard_map, by_range=without_old_copies(shard_map).by_range)
+        else replace(shard_map, by_range=without_old_copies(shard_map, (), rules.cordoned).by_range)
         for database, shard_map in observation.maps.items()
         if database not in immovable_databases(observation)
     )
@@ -229,7 +234,7 @@ def _keep_planned(
             given_up.add(move.file)
             continue
         owners = [name for name in range_.owners if name != move.source or not move.removes_source]
-        ranges[move.file] = replace(range_, owners=[*owners, move.target])
+        ranges[move.file] = replace(range_, owners=[*owners, move.target], is_planned=True)
         kept.append(move)
     return kept
 
@@ -300,6 +305,8 @@ class _Chooser:
     def ways(self, rounds: int) -> Sequence[_Way]:
         """Returns none if too few nodes remain, in total or for the placement."""
         owners, rules = self._range.owners, self._rules
+        if self._range.is_planned:
+            return [_Way((), frozenset(owners))]
         leaving = sorted(name for name in owners if name in rules.leaving)
         ways = [_Way((), frozenset(owners).difference(leaving))]
         for source in [*leaving, *[None] * (rules.copies - len(owners))]:

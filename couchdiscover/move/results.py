@@ -68,6 +68,9 @@ def describe_balance(
     mean = sum(loads.values()) / len(loads)
     if mean * (1 - tolerance) <= loads[least] and loads[most] <= mean * (1 + tolerance):
         return f"The data is balanced, {span}.{left_out}"
+    if _holds_for_spread(observation, most, sizes, cordoned):
+        reason = "so that ranges stay spread over zones and machines"
+        return f"The data is uneven, {span}, {reason}.{left_out}"
     largest = max(observation.maps.files, key=lambda file: sizes.get(file, 0))
     if sizes.get(largest, 0) > max(EMPTY_COPY, 2 * tolerance * mean):
         return (
@@ -75,6 +78,18 @@ def describe_balance(
             f"balance: split them as in docs/moving-data.md.{left_out}"
         )
     return f"The data is balanced as far as moves help, {span}.{left_out}"
+
+
+def _holds_for_spread(
+    observation: Observation, pod: str, sizes: Sizes, cordoned: NodeNames
+) -> bool:
+    """Whether other nodes could take the largest copy of a pod, but only with a narrower spread."""
+    name = next(node.name for node in observation.nodes if node.pod == pod)
+    file = max(observation.named_on(name), key=lambda file: sizes.get(file, 0))
+    owners = frozenset(observation.maps[file.database].by_range[file.range])
+    spread, free = domains_of(observation).spread, observation.names - cordoned - owners
+    others = [spread(Swap(name, target).applied_to(owners)) for target in free]
+    return bool(others) and max(others) < spread(owners)
 
 
 def measure_old_files(

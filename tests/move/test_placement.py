@@ -145,6 +145,16 @@ def test_planned_moves_stay_while_they_are_possible() -> None:
     assert sorted(move.target for move in found) == ["n3", "n4"]
 
 
+def test_a_planned_range_gets_no_further_move() -> None:
+    """One back to the source would copy a file that is outdated into a copy that clients use."""
+    maps, names = on_three_nodes(1), [f"n{at}" for at in range(4)]
+    maps.append(ShardMap("large", {"a": ("n3",)}))
+    planned = [Move(maps[0].file("a"), "n0", "n3", EMPTY_COPY)]
+    sizes = {maps[0].file("a"): 10**9, maps[1].file("a"): 10**9}
+    found = plan_moves(maps, sizes, names, Rules(tolerance=0.2), planned)
+    assert [move for move in found if move.file == planned[0].file] == planned
+
+
 @settings(deadline=None)
 @given(st.data())
 def test_no_move_narrows_the_spread(data: st.DataObject) -> None:

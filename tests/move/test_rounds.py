@@ -188,3 +188,15 @@ def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None
     put(sandbox, "couchdb-0", "/orders/_security", security)
     succeed(sandbox, "scale --replicas=2")
     assert ask(sandbox, "couchdb-1", "/orders/_security") == security
+
+
+def test_a_cancelled_drain_drops_no_copy(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    refusal = Response(500, {"error": "error", "reason": "of the test"})
+    intercept(sandbox, lambda _, request: refusal if request.path.endswith("/_restart") else None)
+    assert "drop_copy" in run(sandbox, "drain", "--replicas=2", "--timeout=20s").step_kinds
+    sandbox.intercept = None
+    succeed(sandbox, "drain --cancel")
+    assert layout(sandbox, "orders") == [[0, 1, 2]] * 2
+    assert "moves_unfinished" not in run(sandbox, "check").problems

@@ -4,7 +4,7 @@ import pytest
 
 from tests.bad_days.following import assert_readable, succeed
 from tests.bad_days.situations import configure, make_cluster, pass_time, set_zones
-from tests.support.nodes import Make, ask, put
+from tests.support.nodes import Make, ask, create_large_database, put
 from tests.support.places import place, places_of
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -26,6 +26,15 @@ def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> 
         assert (ended.code, "copy_shards" in ended.step_kinds) == (0, True), ended.last_line
         assert (places_of(sandbox, "abcab"), ended.json["warnings"]) == ({"abc"}, [])
     assert_readable(sandbox, FIRST)
+
+
+def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_large_database(sandbox, "main")
+    place(sandbox, "abcaa")
+    assert (
+        "so that ranges stay spread over zones" in run(sandbox, "scale", "--replicas=5").last_line
+    )
 
 
 def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:

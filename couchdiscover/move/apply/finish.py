@@ -94,7 +94,8 @@ def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, 
 
     redirect_placeholders(work, databases)
     put_move_notes()  # if the edit is interrupted, an older note would allow deleting the old files
-    edit_maps(work, databases, partial(without_old_copies, dead_names=work.observation.dead_names))
+    dead, cordoned = work.observation.dead_names, work.observation.leaving
+    edit_maps(work, databases, partial(without_old_copies, dead_names=dead, cordoned=cordoned))
     work.journal.note_finished(databases, work.clock.now())
     work.clock.sleep(TELLING_SECONDS)
     put_move_notes()
@@ -111,6 +112,8 @@ def _read_named_copies(work: Workplace, databases: Sequence[str]) -> dict[Transf
             owners = running.intersection(shard_map.by_range.get(range_, ()))
             if note.target not in owners:
                 continue  # somebody has edited the map since, or the new copy is gone
+            if note.drops and note.source not in work.observation.leaving:
+                continue  # the drain was cancelled
             # If the source is gone, the new copy needs what the other copies have.
             sources = {note.source} if note.source in running else owners - {note.target}
             targets = owners - sources if note.drops else {note.target}
