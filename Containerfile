@@ -3,7 +3,7 @@
 #   podman build -t couchdb --target couchdb .    the official CouchDB and couchdiscover, for postStart hooks
 #
 # Both use Debian's Python, because the official CouchDB image is based on Debian and has no Python.
-# Separate build stages keep pip and the sources out of the images. The sandbox of the demo stays out, too.
+# Separate build stages keep pip and the sources out of the images.
 ARG DEBIAN=docker.io/library/debian:trixie-20260918-slim
 ARG COUCHDB=docker.io/library/couchdb:3.5.2.1
 
@@ -21,8 +21,7 @@ COPY requirements.txt pyproject.toml README.md LICENSE /src/
 COPY couchdiscover /src/couchdiscover
 # The bytecode is compiled here, because Python cannot write it on a read-only file system. unchecked-hash
 # keeps it valid if the build changes the time stamps of the sources.
-RUN rm -r /src/couchdiscover/sandbox \
-    && python3 -m venv /opt/couchdiscover \
+RUN python3 -m venv /opt/couchdiscover \
     && /opt/couchdiscover/bin/pip install --no-cache-dir --no-compile --require-hashes --requirement /src/requirements.txt \
     && /opt/couchdiscover/bin/pip install --no-cache-dir --no-compile --no-deps /src \
     && /opt/couchdiscover/bin/pip uninstall --yes pip setuptools \
@@ -53,8 +52,7 @@ FROM python AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv
 COPY requirements.txt pyproject.toml README.md LICENSE /src/
 COPY couchdiscover /src/couchdiscover
-RUN rm -r /src/couchdiscover/sandbox \
-    && python3 -m venv /opt/couchdiscover \
+RUN python3 -m venv /opt/couchdiscover \
     && /opt/couchdiscover/bin/pip install --no-cache-dir --no-compile --require-hashes --requirement /src/requirements.txt \
     && /opt/couchdiscover/bin/pip install --no-cache-dir --no-compile --no-deps /src \
     && /opt/couchdiscover/bin/pip uninstall --yes pip setuptools \

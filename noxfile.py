@@ -39,7 +39,7 @@ nox.options.error_on_missing_interpreters = False
 def install_project(session: nox.Session, extra: str = "dev") -> None:
     """Installs the project as users do, with the tools in an extra."""
     if session.venv_backend != "none":
-        session.install(f".[{extra}]")
+        session.install(f".[{extra}]", "./sandbox")
 
 
 @nox.session

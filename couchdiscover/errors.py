@@ -7,7 +7,7 @@ class CouchdiscoverError(Exception):
     """Base class of all errors that this program raises on purpose.
 
     The text says what happened, why, and what to do next. ``reason`` is the key of the problem that
-    caused the error (``cluster.problems``), None if none of these did.
+    caused the error (``diagnose/problems.py``), None if none of these did.
     """
 
     exit_code: ClassVar[int] = 1

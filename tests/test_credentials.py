@@ -8,7 +8,7 @@ import pytest
 
 from couchdiscover.credentials import main
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.sandbox.http import Answer, Handler, Request, Wire
+from couchdiscover_sandbox.http import Answer, Handler, Request, Wire
 from tests.support.examples import container, documents, find
 from tests.support.jobs import play_module
 from tests.support.nodes import Make

@@ -40,5 +40,5 @@ jobs:
       - name: Tests
         run: |
           python3 -m venv .venv
-          .venv/bin/pip install --quiet '.[test]' nox
+          .venv/bin/pip install --quiet '.[test]' ./sandbox nox
           .venv/bin/nox --no-venv --session e2e

@@ -20,7 +20,7 @@ jobs:
           python-version: "3.13"
       - run: |
           python3 -m venv .venv
-          .venv/bin/pip install --quiet '.[dev]'
+          .venv/bin/pip install --quiet '.[dev]' ./sandbox
           for _ in 1 2 3 4; do yes >/dev/null & done
           failed=0
           for _ in 1 2 3 4 5 6 7 8 9 10; do .venv/bin/pytest -m proof || failed=1; done

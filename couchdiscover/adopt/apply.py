@@ -9,23 +9,23 @@ from msgspec.structs import replace
 from couchdiscover.adopt.plan import AdoptionNotes
 from couchdiscover.adopt.shard_maps import find_older_copies, new_ranges
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.asking import Readers
 from couchdiscover.bootstrap.apply import apply_steps
 from couchdiscover.bootstrap.steps import BootstrapStep, MarkChecksums, MarkVolume
-from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.comparison import read_copy
-from couchdiscover.cluster.copies import Reading, Readings, purge_checkpoints
+from couchdiscover.cluster.copy_states import Reading, Readings, purge_checkpoints
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.volumes import (
+from couchdiscover.copies.comparison import read_copy
+from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
+from couchdiscover.couch.reader import path_of
+from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, VolumeMarker
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.diagnose.volumes import (
     could_be_lost,
     former_names_of,
     new_names,
     retired_names,
     unmapped_databases,
 )
-from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
-from couchdiscover.couch.reader import path_of
-from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, VolumeMarker
-from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome

@@ -15,12 +15,12 @@ from couchdiscover.adopt.plan import (
     replicators_to_open,
 )
 from couchdiscover.adopt.steps import AdoptStep
-from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.copies import Copies
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.copy_states import Copies
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import Role, find_problems
-from couchdiscover.cluster.search import SAMPLE
-from couchdiscover.cluster.volumes import new_names
+from couchdiscover.copies.search import SAMPLE
+from couchdiscover.diagnose.problems import Role, find_problems
+from couchdiscover.diagnose.volumes import new_names
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session

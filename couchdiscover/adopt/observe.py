@@ -2,11 +2,11 @@
 
 from itertools import chain
 
-from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.join_conflicts import unknown_revisions
+from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.couch.reader import NodeReader, path_of
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap
+from couchdiscover.observe.join_conflicts import unknown_revisions
 
 
 def find_conflicts(readers: Readers) -> dict[str, str]:

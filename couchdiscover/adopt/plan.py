@@ -21,11 +21,12 @@ from couchdiscover.bootstrap.plan import (
     sync_settings,
     wait_for_connections,
 )
-from couchdiscover.cluster.coverage import verified_copies
 from couchdiscover.cluster.nodes import UNHEARD, Node
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import FoundProblem, warnings_of
-from couchdiscover.cluster.volumes import (
+from couchdiscover.couch.shards import NodeNames, is_replicator
+from couchdiscover.diagnose.coverage import verified_copies
+from couchdiscover.diagnose.problems import FoundProblem, warnings_of
+from couchdiscover.diagnose.volumes import (
     former_names_of,
     incomplete_databases,
     new_names,
@@ -34,7 +35,6 @@ from couchdiscover.cluster.volumes import (
     retired_names,
     unmapped_databases,
 )
-from couchdiscover.couch.shards import NodeNames, is_replicator
 from couchdiscover.engine.verdicts import (
     Done,
     Refuse,

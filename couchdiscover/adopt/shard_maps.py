@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterable, Mapping
 from itertools import permutations, starmap
 
-from couchdiscover.cluster.comparison import Comparison
-from couchdiscover.cluster.copies import Readings
+from couchdiscover.cluster.copy_states import Readings
+from couchdiscover.copies.comparison import Comparison
 from couchdiscover.couch.shards import (
     Copy,
     FileInfo,

@@ -7,6 +7,7 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
+from couchdiscover.asking import Readers
 from couchdiscover.bootstrap.steps import (
     AddCopies,
     AddNode,
@@ -28,23 +29,22 @@ from couchdiscover.bootstrap.steps import (
     SetZone,
     SyncSettings,
 )
-from couchdiscover.cluster.asking import Readers
-from couchdiscover.cluster.checksums import writes_xxhash
-from couchdiscover.cluster.config import config_of
-from couchdiscover.cluster.file_settings import BATCH, read_refills
 from couchdiscover.cluster.nodes import UNSAVED, Node
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.file_settings import BATCH, read_refills
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import CHECKSUM_MARKER, Copy, ShardMap
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.diagnose.checksums import writes_xxhash
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.kube.topology import Topology
 from couchdiscover.net.deadline import Clock
 from couchdiscover.net.workers import batches
+from couchdiscover.observe.config import config_of
 from couchdiscover.settings import DEFAULT_DATABASES
 
 NODE_COUNT = 3

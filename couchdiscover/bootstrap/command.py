@@ -11,8 +11,7 @@ from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
 from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
 from couchdiscover.bootstrap.steps import BootstrapStep, RestoreUuid, SetSessionSecret, SyncSettings
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.observe import finds_rollback
-from couchdiscover.cluster.suspects import Depth
+from couchdiscover.copies.watch import Depth
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import Server
@@ -23,6 +22,7 @@ from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
 from couchdiscover.errors import CouchdiscoverError
 from couchdiscover.net.deadline import Deadline
+from couchdiscover.observe.observer import finds_rollback
 
 OWN_NODE_SECONDS = 10.0
 """Seconds for asking this pod's node if the Kubernetes API did not answer until the deadline."""

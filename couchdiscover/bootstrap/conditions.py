@@ -17,8 +17,8 @@ from couchdiscover.bootstrap.steps import (
     SetSessionSecret,
     SyncSettings,
 )
-from couchdiscover.cluster.identity import differing_administrators
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.diagnose.identity import differing_administrators
 from couchdiscover.engine.steps import Step
 from couchdiscover.output.report import Condition
 

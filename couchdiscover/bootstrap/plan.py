@@ -31,24 +31,24 @@ from couchdiscover.bootstrap.steps import (
     SetZone,
     SyncSettings,
 )
-from couchdiscover.cluster.checksums import needs_checksum_marker
-from couchdiscover.cluster.copies import CopyState
-from couchdiscover.cluster.coverage import verified_nodes
-from couchdiscover.cluster.identity import (
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import SECRET, UUID, Node
+from couchdiscover.cluster.observation import Observation, describe_cluster
+from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.file_sets import FileSet, FrozenFileSet
+from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.diagnose.checksums import needs_checksum_marker
+from couchdiscover.diagnose.coverage import verified_nodes
+from couchdiscover.diagnose.identity import (
     Repair,
     compare_administrators,
     compare_settings,
     kept_uuid,
     uuid_to_keep,
 )
-from couchdiscover.cluster.nodes import SECRET, UUID, Node
-from couchdiscover.cluster.observation import Observation, describe_cluster
-from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
-from couchdiscover.cluster.spread import parse_placement
-from couchdiscover.cluster.volumes import former_names_of, lost_volumes, unmapped_databases
-from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.file_sets import FileSet, FrozenFileSet
-from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.diagnose.spread import parse_placement
+from couchdiscover.diagnose.volumes import former_names_of, lost_volumes, unmapped_databases
 from couchdiscover.engine.verdicts import (
     Done,
     Remaining,

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from couchdiscover.bootstrap.plan import remaining_stages, success
 from couchdiscover.bootstrap.steps import BootstrapStep
-from couchdiscover.cluster.copies import CopyState
-from couchdiscover.cluster.coverage import verified_copies
+from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import (
+from couchdiscover.diagnose.coverage import verified_copies
+from couchdiscover.diagnose.problems import (
     RELEASE_ROLLED_BACK,
     Effect,
     FoundProblem,
@@ -23,7 +23,7 @@ from couchdiscover.cluster.problems import (
     sentence,
     warnings_of,
 )
-from couchdiscover.cluster.volumes import incomplete_databases, unmapped_databases
+from couchdiscover.diagnose.volumes import incomplete_databases, unmapped_databases
 from couchdiscover.engine.verdicts import (
     Apply,
     Done,

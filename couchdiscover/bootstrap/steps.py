@@ -312,7 +312,7 @@ class RefillCopies(SetupStep, frozen=True):
 
 
 class CopyFileSettings(SetupStep, frozen=True):
-    """Gives refilled copies what CouchDB does not bring (``cluster/file_settings.py``)."""
+    """Gives refilled copies what CouchDB does not bring (``copies/file_settings.py``)."""
 
     key = "copy_database_settings"
     symptom = "got the settings of refilled shard copies"

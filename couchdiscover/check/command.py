@@ -2,14 +2,14 @@
 
 from typing import Never
 
+from couchdiscover.asking import Readers
 from couchdiscover.check.plan import for_serving, plan_check, plan_serving
 from couchdiscover.check.write_test import run_write_test
-from couchdiscover.cluster.asking import Readers
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import Role, find_problems
-from couchdiscover.cluster.suspects import Depth
+from couchdiscover.copies.watch import Depth
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
+from couchdiscover.diagnose.problems import Role, find_problems
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from couchdiscover.bootstrap.plan import remaining_stages
 from couchdiscover.bootstrap.steps import RemoveOldName, SetupStep
-from couchdiscover.cluster.coverage import verified_nodes
 from couchdiscover.cluster.observation import Observation, describe_cluster
-from couchdiscover.cluster.problems import Effect, FoundProblem, warnings_of
+from couchdiscover.diagnose.coverage import verified_nodes
+from couchdiscover.diagnose.problems import Effect, FoundProblem, warnings_of
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
 from couchdiscover.output.listing import SHOWN, counted, join_names
 

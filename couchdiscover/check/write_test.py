@@ -9,7 +9,7 @@ import contextlib
 import secrets
 import time
 
-from couchdiscover.cluster.asking import Readers
+from couchdiscover.asking import Readers
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter

@@ -78,14 +78,14 @@ def demo(
     it lists what it did not simulate. It prints no value of a Secret. It exits like run or check,
     or with 4 if a pod does not become Ready.
     """
-    if find_spec("couchdiscover.sandbox") is None:
+    if find_spec("couchdiscover_sandbox") is None:
         raise InvalidConfig(
-            "The container image does not contain the demo. Install couchdiscover with pip, as its "
-            "README says."
+            "This installation does not contain the demo. In a clone of the repository, run `pip "
+            "install . ./sandbox`."
         )
-    from couchdiscover.sandbox.demo import play
-    from couchdiscover.sandbox.errors import SandboxError
-    from couchdiscover.sandbox.rehearsal import DEFAULT_TIMEOUT, rehearse
+    from couchdiscover_sandbox.demo import play
+    from couchdiscover_sandbox.errors import SandboxError
+    from couchdiscover_sandbox.rehearsal import DEFAULT_TIMEOUT, rehearse
 
     files = [*(manifest or ()), *(more or ())]
     if not files and (statefulset or namespace or timeout is not None):

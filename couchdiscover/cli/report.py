@@ -9,7 +9,7 @@ from couchdiscover.bootstrap.conditions import find_conditions
 from couchdiscover.cli.process import interruption
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import SEVERITIES, FoundProblem
+from couchdiscover.diagnose.problems import SEVERITIES, FoundProblem
 from couchdiscover.engine.history import History
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError, Interrupted

@@ -1,4 +1,1 @@
-"""What is observed of the nodes, and what is wrong with them. Nothing here writes.
-
-``observe.py`` asks the nodes, and returns an ``Observation``. ``problems.py`` judges it.
-"""
+"""The records of what is known about a cluster. Nothing here sends a request."""

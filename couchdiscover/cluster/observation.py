@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from couchdiscover.cluster.copies import Copies
+from couchdiscover.cluster.copy_states import Copies
 from couchdiscover.cluster.nodes import LOOPBACK, Node, UnavailableNode, host_of, is_address
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps

@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from couchdiscover.cluster.coverage import not_checked
 from couchdiscover.cluster.nodes import host_of
 from couchdiscover.cluster.observation import Memory, Observation
-from couchdiscover.cluster.problems import FoundProblem
+from couchdiscover.diagnose.coverage import not_checked
+from couchdiscover.diagnose.problems import FoundProblem
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Done
 from couchdiscover.kube.topology import Topology

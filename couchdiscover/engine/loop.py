@@ -17,7 +17,7 @@ from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
-from couchdiscover.cluster.copies import Copies
+from couchdiscover.cluster.copy_states import Copies
 from couchdiscover.couch.answers import CouchFailure, Failure
 from couchdiscover.engine.history import Attempts
 from couchdiscover.engine.planner import Applier, OwnStep, Pending, Planner

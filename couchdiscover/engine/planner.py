@@ -7,7 +7,7 @@ from typing import ClassVar, Generic, Protocol, TypeVar
 from msgspec import Struct
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.suspects import Depth
+from couchdiscover.copies.watch import Depth
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import Done, Refuse, Remaining, Verdict, Wait

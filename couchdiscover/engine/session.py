@@ -6,11 +6,10 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from couchdiscover.cluster.asking import Readers
+from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Memory, Observation
-from couchdiscover.cluster.observe import Observer
-from couchdiscover.cluster.suspects import CopyWatch, Depth
+from couchdiscover.copies.watch import CopyWatch, Depth
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import CouchAccess
@@ -25,6 +24,7 @@ from couchdiscover.kube.topology import Topology
 from couchdiscover.net.address import Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
+from couchdiscover.observe.observer import Observer
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.progress import ProgressDisplay
 from couchdiscover.output.redaction import Redactor

@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import FoundProblem, warnings_of
 from couchdiscover.couch.answers import Failure
+from couchdiscover.diagnose.problems import FoundProblem, warnings_of
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError
 from couchdiscover.output.listing import LONGEST, clip, join_names, shorten
@@ -114,7 +114,7 @@ class Done(Struct, Generic[AnyStep], frozen=True):
     """End with exit code 0. The ``closing`` steps leave evidence for later runs. If they fail, that
     is only a warning.
 
-    ``verified`` and ``not_checked`` are phrases for the last line (``cluster/coverage.py``). The
+    ``verified`` and ``not_checked`` are phrases for the last line (``diagnose/coverage.py``). The
     loop adds what the observation has not read.
     """
 

@@ -3,12 +3,12 @@
 from collections.abc import Sequence, Sized
 from functools import partial
 
-from couchdiscover.cluster.asking import Readers
+from couchdiscover.asking import Readers
 from couchdiscover.cluster.observation import Observation, describe_cluster
-from couchdiscover.cluster.problems import FoundProblem, Role, find_problems, warnings_of
-from couchdiscover.cluster.suspects import Depth
+from couchdiscover.copies.watch import Depth
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import NodeNames
+from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
 
-from couchdiscover.cluster.copies import checkpoint_name
+from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.couch.answers import LAST_SEQ, PURGES_CHECKPOINT, Document
 from couchdiscover.couch.shards import (
     GHOST,

@@ -7,7 +7,7 @@ from typing import NewType
 from msgspec import Struct, field, json
 from msgspec.structs import replace
 
-from couchdiscover.cluster.copies import Counts
+from couchdiscover.cluster.copy_states import Counts
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer
 from couchdiscover.move.steps import CopyLateWrites, Move

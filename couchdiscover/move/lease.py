@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 
-from couchdiscover.cluster.asking import Readers
+from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer

@@ -5,10 +5,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from couchdiscover.cluster.asking import SECONDS_A_REQUEST, Readers
-from couchdiscover.cluster.comparison import REVISIONS, Comparison
-from couchdiscover.cluster.copies import Reading, Seqs
+from couchdiscover.asking import SECONDS_A_REQUEST, Readers
+from couchdiscover.cluster.copy_states import Reading, Seqs
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.comparison import REVISIONS, Comparison
 from couchdiscover.couch.answers import ErrorAnswer, Revisions, plain, shard_map_of
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import PAGE, NodeReader

@@ -11,11 +11,11 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.cluster.finders import NOTABLE_BYTES
 from couchdiscover.cluster.nodes import SYSTEM_DATABASES
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.spread import Domains, Swap, domains_of, pinned_databases
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap
+from couchdiscover.diagnose.finders import NOTABLE_BYTES
+from couchdiscover.diagnose.spread import Domains, Swap, domains_of, pinned_databases
 from couchdiscover.errors import Unsafe
 from couchdiscover.kube.topology import Place
 from couchdiscover.move.goals import CancelDrain, Goal, Rebalance

@@ -9,13 +9,13 @@ from itertools import chain
 from typing import NamedTuple, Never
 
 from couchdiscover.check.plan import refuse_loss, wait_for_fix, wait_for_run
-from couchdiscover.cluster.copies import Seqs
-from couchdiscover.cluster.finders import members_scaled_away, way_back, without_details
+from couchdiscover.cluster.copy_states import Seqs
 from couchdiscover.cluster.nodes import have_equal_maps
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import FoundProblem, sentence
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.diagnose.finders import members_scaled_away, way_back, without_details
+from couchdiscover.diagnose.problems import FoundProblem, sentence
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
 from couchdiscover.errors import Incomplete

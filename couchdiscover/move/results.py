@@ -4,11 +4,11 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import dropwhile
 
-from couchdiscover.cluster.finders import NOTABLE_BYTES, describe_sizes, how_to_free
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import FILES_LEFT, sentence
-from couchdiscover.cluster.spread import Swap, domains_of
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.diagnose.finders import NOTABLE_BYTES, describe_sizes, how_to_free
+from couchdiscover.diagnose.problems import FILES_LEFT, sentence
+from couchdiscover.diagnose.spread import Swap, domains_of
 from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.placement import EMPTY_COPY
 from couchdiscover.move.steps import Move

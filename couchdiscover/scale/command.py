@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from couchdiscover.bootstrap.apply import apply_steps
 from couchdiscover.bootstrap.steps import RemoveOldName
-from couchdiscover.cluster.finders import former_ordinals
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.diagnose.finders import former_ordinals
 from couchdiscover.engine.loop import ask_kubernetes, converge, inspect
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session

@@ -4,11 +4,11 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Never
 
-from couchdiscover.cluster.checksums import reads_only_md5, writes_xxhash
-from couchdiscover.cluster.finders import former_ordinals, release_rolled_back
 from couchdiscover.cluster.nodes import DATA_FOLDER, release_of
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import FoundProblem, Role, find_problems
+from couchdiscover.diagnose.checksums import reads_only_md5, writes_xxhash
+from couchdiscover.diagnose.finders import former_ordinals, release_rolled_back
+from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems
 from couchdiscover.engine.verdicts import (
     Confirm,
     Done,

@@ -8,9 +8,8 @@ from msgspec.structs import replace
 from couchdiscover.bootstrap.command import Bootstrap
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.observe import read_member_settings
-from couchdiscover.cluster.problems import Role, find_problems
 from couchdiscover.couch.shards import ShardFile
+from couchdiscover.diagnose.problems import Role, find_problems
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Step
@@ -22,6 +21,7 @@ from couchdiscover.move.command import Mover
 from couchdiscover.move.goals import Rebalance
 from couchdiscover.move.observe import move_readers, read_sizes, warn_of_lost_work
 from couchdiscover.move.steps import MoveStep
+from couchdiscover.observe.observer import read_member_settings
 from couchdiscover.output.listing import join_names
 from couchdiscover.scale import preview
 from couchdiscover.scale.plan import (

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from couchdiscover.sandbox.release import chosen_homes
+from couchdiscover_sandbox.release import chosen_homes
 from tests.benchmarks import clusters, databases, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from couchdiscover.move.placement import Rules, plan_moves
-from couchdiscover.sandbox import Proceed
-from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox import Proceed
+from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row
 from tests.benchmarks.startup import BY_HAND
 from tests.support.nodes import ask, has_equal_copies, send_request, without_shard_requests

@@ -22,9 +22,9 @@ from typing import IO, Generic, TypeVar
 
 import requests
 
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.real import RealNode
-from couchdiscover.sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.real import RealNode
+from couchdiscover_sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
 from tests.benchmarks.versions import create_empty
 from tests.support.many import HERE, Work, cluster_for, measure

@@ -20,14 +20,14 @@ from couchdiscover.bootstrap.steps import (
     SetSessionSecret,
     SyncSettings,
 )
-from couchdiscover.cluster.copies import Copies, CopyState
+from couchdiscover.cluster.copy_states import Copies, CopyState
 from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.problems import Role, find_problems
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, ShardFile, Trace, VolumeMarker
+from couchdiscover.diagnose.problems import Role, find_problems
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply
 from couchdiscover.output.listing import LONGEST

@@ -5,10 +5,10 @@ import itertools
 import pytest
 
 from couchdiscover.bootstrap import command
-from couchdiscover.cluster import comparison
+from couchdiscover.copies import comparison
 from couchdiscover.engine.verdicts import Confirm, Done, Wait
-from couchdiscover.sandbox.http import Request, Wire
-from couchdiscover.sandbox.real import RealNode
+from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.real import RealNode
 from tests.support.copies import paths_by_pod, write
 from tests.support.nodes import (
     Make,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from couchdiscover.sandbox.couchdb.volume import File
+from couchdiscover_sandbox.couchdb.volume import File
 from tests.support.nodes import (
     QUICK,
     Make,

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import (
     ANN,
     USER,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from couchdiscover.cluster import search
-from couchdiscover.sandbox.http import Request
+from couchdiscover.copies import search
+from couchdiscover_sandbox.http import Request
 from tests.support.copies import write
 from tests.support.nodes import Make, has_equal_copies, intercept, put
 from tests.support.processes import Result

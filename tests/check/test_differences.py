@@ -2,7 +2,7 @@
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, intercept, put
 from tests.support.runs import form_cluster, run
 from tests.support.shard_files import edit_map

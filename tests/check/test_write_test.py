@@ -1,8 +1,8 @@
 """``check --write-test``: it finds nodes that cannot write, and leaves nothing behind."""
 
 from couchdiscover.check.write_test import CLUSTER, PREFIX, VOLUME
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
 from tests.support.nodes import Make, ask, intercept, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from couchdiscover import __version__
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
 from tests.support.nodes import Make
 from tests.support.processes import MAX_SECONDS
 from tests.support.runs import fork_server, form_cluster, run, start

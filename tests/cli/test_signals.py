@@ -8,7 +8,7 @@ import pytest
 
 from couchdiscover.cli import process
 from couchdiscover.move import observe
-from couchdiscover.sandbox.http import Request, Wire
+from couchdiscover_sandbox.http import Request, Wire
 from tests.support.nodes import Make, intercept
 from tests.support.processes import MAX_SECONDS
 from tests.support.runs import form_cluster, run, start

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.cluster.logins import LOCKOUT_SECONDS, Logins
 from couchdiscover.cluster.nodes import Refusal
 from couchdiscover.couch import wire
 from couchdiscover.couch.answers import ErrorAnswer, NoAnswer
@@ -18,7 +17,8 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.kube.topology import Pod
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock, Deadline
-from couchdiscover.sandbox.http import Response, Wire
+from couchdiscover.observe.logins import LOCKOUT_SECONDS, Logins
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.api import Answer, Api
 from tests.support.nodes import Make
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from couchdiscover.sandbox.conda import PackageSet
+from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support import argocd
 from tests.support.clients import writing_client

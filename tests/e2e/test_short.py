@@ -127,7 +127,7 @@ def test_pods_that_join_by_themselves(namespace: Namespace, example: str) -> Non
 def test_the_image_contains_nothing_of_the_demo(namespace: Namespace) -> None:
     script = (
         "import json; from importlib.util import find_spec; "
-        "names = ['couchdiscover.cli', 'couchdiscover.sandbox', 'rattler']; "
+        "names = ['couchdiscover.cli', 'couchdiscover_sandbox', 'rattler']; "
         "print(json.dumps({'found': [name for name in names if find_spec(name)]}))"
     )
     container = "/spec/template/spec/containers/0"

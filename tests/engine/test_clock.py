@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from couchdiscover.sandbox.couchdb import clock
+from couchdiscover_sandbox.couchdb import clock
 from tests.support.nodes import Make, create_documents
 from tests.support.runs import form_cluster, run
 

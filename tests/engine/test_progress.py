@@ -8,7 +8,7 @@ import pytest
 from couchdiscover.output import log
 from couchdiscover.output.progress import Bytes, Progress, ProgressDisplay
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
 from tests.support.runs import form_cluster, run
 

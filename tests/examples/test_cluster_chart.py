@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from couchdiscover.sandbox.image import parse_ini
+from couchdiscover_sandbox.image import parse_ini
 from tests.support.examples import ROOT, container, find
 from tests.support.helm import CLUSTER_CHART, helm, render
 from tests.support.jobs import play, pod_of

@@ -14,15 +14,15 @@ from couchdiscover import errors
 from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume
 from couchdiscover.cli.app import app
-from couchdiscover.cluster.problems import PROBLEMS, Effect
+from couchdiscover.diagnose.problems import PROBLEMS, Effect
 from couchdiscover.scale.command import RELEASE_VARIABLE
 from couchdiscover.scale.plan import SAFE_PROBE
 from couchdiscover.scale.steps import ScaleStep
-from tests.bad_days.situations import SITUATIONS
 from tests.support.examples import ROOT, find_matches, texts
 from tests.support.markdown import anchors, code, rows
 from tests.support.nodes import Make
 from tests.support.runs import run
+from tests.support.situations import SITUATIONS
 
 PROGRAM = typer.main.get_command(app)
 assert isinstance(PROGRAM, TyperGroup)

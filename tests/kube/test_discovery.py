@@ -1,4 +1,4 @@
-"""Discovery with recorded objects of a real API server. ``tests/field`` has more StatefulSets."""
+"""Discovery with recorded objects of a real API server."""
 
 import re
 import socket
@@ -16,9 +16,9 @@ from couchdiscover.kube.names import PodIdentity
 from couchdiscover.kube.objects import Container, parse
 from couchdiscover.kube.target import Target, find_target
 from couchdiscover.kube.topology import Topology
-from couchdiscover.sandbox.http import Loop, Response
-from couchdiscover.sandbox.kubernetes import kubeconfig
 from couchdiscover.settings import Scope, Settings
+from couchdiscover_sandbox.http import Loop, Response
+from couchdiscover_sandbox.kubernetes import kubeconfig
 from tests.support.api import connect_kube
 from tests.support.kubernetes import KubernetesApi
 from tests.support.recorded import recorded

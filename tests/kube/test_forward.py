@@ -11,7 +11,7 @@ import pytest
 
 from couchdiscover.kube import forward
 from couchdiscover.net.address import Address
-from couchdiscover.sandbox.http import Loop, Response
+from couchdiscover_sandbox.http import Loop, Response
 from tests.support.api import Api
 from tests.support.laptop import Laptop, hide_pods
 from tests.support.nodes import Make, assert_ready, publish_address

@@ -23,8 +23,8 @@ from couchdiscover.kube.client import DeniedForNow, InvalidAnswer, Kube, Missing
 from couchdiscover.kube.objects import DataKind
 from couchdiscover.kube.proxy import find_proxy
 from couchdiscover.net import http
-from couchdiscover.sandbox.http import Loop, Response, Wire
 from couchdiscover.settings import Settings
+from couchdiscover_sandbox.http import Loop, Response, Wire
 from tests.support.api import SECRET, TOKEN, Answer, Api, connect_kube
 from tests.support.api import kubeconfig as config
 from tests.support.proxy import ConnectProxy, running_proxy

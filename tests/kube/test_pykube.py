@@ -15,7 +15,7 @@ import pykube
 import pytest
 import yaml
 
-from couchdiscover.sandbox.http import Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.api import SECRET, TOKEN, Api, kubeconfig
 
 

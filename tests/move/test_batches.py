@@ -8,7 +8,7 @@ import pytest
 from couchdiscover.move.internals import INDEX_SECONDS
 from couchdiscover.move.phases import REQUEST_SECONDS
 from couchdiscover.output.log import LOGGER
-from couchdiscover.sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, ask, has_equal_copies, intercept, put, send_request
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox

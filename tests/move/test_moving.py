@@ -7,10 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover.move import observe
-from couchdiscover.sandbox.couchdb.documents import Document, edit
-from couchdiscover.sandbox.couchdb.volume import File
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import Proceed
+from couchdiscover_sandbox.couchdb.documents import Document, edit
+from couchdiscover_sandbox.couchdb.volume import File
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.moves import dies_when_copies_are_named
 from tests.support.nodes import (
     DOCUMENTS,
     Make,
@@ -360,20 +361,6 @@ def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox: Ma
     assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
     assert merged
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == DOCUMENTS
-
-
-def dies_when_copies_are_named(sandbox: Sandbox) -> None:
-    """Nobody answers any more once the maps name new copies beside the old ones."""
-    dead = False
-
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
-        nonlocal dead
-        if dead:
-            return Wire(reset=True)
-        dead = b'"couchdiscover": {"' in request.body and b"fill" not in request.body
-        return proceed()
-
-    sandbox.intercept = intercept
 
 
 def test_what_was_interrupted_is_left_to_do(make_sandbox: Make) -> None:

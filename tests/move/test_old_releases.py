@@ -6,8 +6,8 @@ import pytest
 
 from couchdiscover.couch.shards import GHOST
 from couchdiscover.move import observe
-from couchdiscover.sandbox.couchdb.volume import checkpoint_id
-from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.couchdb.volume import checkpoint_id
+from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.nodes import Make, ask, intercept, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox

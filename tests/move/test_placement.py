@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from couchdiscover.cluster.finders import NOTABLE_BYTES
-from couchdiscover.cluster.spread import Domains
 from couchdiscover.couch.shards import ShardFile, ShardMap
+from couchdiscover.diagnose.finders import NOTABLE_BYTES
+from couchdiscover.diagnose.spread import Domains
 from couchdiscover.kube.topology import Place
 from couchdiscover.move.phases import rounds_of
 from couchdiscover.move.placement import EMPTY_COPY, WORTH, Rules, plan_moves

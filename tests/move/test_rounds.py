@@ -4,15 +4,15 @@ import re
 
 import pytest
 
-from couchdiscover.sandbox.couchdb.documents import Document
-from couchdiscover.sandbox.http import Response
-from tests.bad_days.following import advised, assert_readable, stored_documents, succeed
-from tests.bad_days.situations import configure, make_cluster, pass_time
+from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.http import Response
+from tests.support.following import advised, assert_readable, stored_documents, succeed
 from tests.support.nodes import Make, ask, create_database_on, create_large_database, intercept, put
 from tests.support.places import layout
 from tests.support.processes import Result
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.situations import configure, make_cluster, pass_time
 
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
 FINISHED = "Finished the moves"

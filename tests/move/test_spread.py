@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.bad_days.following import assert_readable, succeed
-from tests.bad_days.situations import configure, make_cluster, pass_time, set_zones
+from tests.support.following import assert_readable, succeed
 from tests.support.nodes import Make, ask, create_large_database, put
 from tests.support.places import place, places_of
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.situations import configure, make_cluster, pass_time, set_zones
 
 FIRST = {("orders", "first")}
 

@@ -12,8 +12,8 @@ import requests
 from couchdiscover.net import http
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.net.workers import LIMIT, for_each
-from couchdiscover.sandbox.couchdb.clock import Clock as SimulatedTime
-from couchdiscover.sandbox.http import Loop, Response, Wire
+from couchdiscover_sandbox.couchdb.clock import Clock as SimulatedTime
+from couchdiscover_sandbox.http import Loop, Response, Wire
 from tests.support.api import Answer, Api
 
 OK = b"HTTP/1.1 200 OK\r\n"

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import API, Proceed
-from tests.bad_days.situations import ANY, SITUATIONS, way_out
-from tests.proof.guard import DRAWS, Answer, Guard, random_for
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import API, Proceed
+from tests.support.guard import DRAWS, Answer, Guard, random_for
 from tests.support.nodes import Make
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.situations import ANY, SITUATIONS, way_out
 
 Fault = Callable[[str, Request, Proceed], Answer]
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import requests
 
-from tests.proof.guard import UNNECESSARY, Guard
+from tests.support.guard import UNNECESSARY, Guard
 from tests.support.nodes import DEAD, Make, ask, finish_setup, put
 from tests.support.runs import form_cluster
 from tests.support.sandbox import Sandbox

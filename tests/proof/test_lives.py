@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from tests.proof.guard import DRAWS, Guard, random_for, run_and_kill
+from tests.support.guard import DRAWS, Guard, random_for, run_and_kill
 from tests.support.nodes import DEAD, Make, send_request, separate
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox

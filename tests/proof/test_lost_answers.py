@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import Proceed
-from tests.proof.guard import DRAWS
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.guard import DRAWS
 from tests.support.nodes import Make, create_documents, finish_setup, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox

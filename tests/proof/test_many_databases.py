@@ -7,7 +7,7 @@ import pytest
 import requests
 
 from tests.benchmarks.versions import create_empty
-from tests.proof.guard import DRAWS, random_for
+from tests.support.guard import DRAWS, random_for
 from tests.support.nodes import Make, put, send_request
 from tests.support.runs import form_cluster, start
 from tests.support.sandbox import Sandbox

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.proof.guard import DRAWS, Guard, random_for
+from tests.support.guard import DRAWS, Guard, random_for
 from tests.support.nodes import (
     DEAD,
     DOCUMENTS,

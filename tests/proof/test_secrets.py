@@ -7,9 +7,9 @@ from urllib.parse import quote, quote_plus
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response
-from couchdiscover.sandbox.testbed import API, Proceed
-from tests.proof.guard import Answer, Guard
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.testbed import API, Proceed
+from tests.support.guard import Answer, Guard
 from tests.support.nodes import Make
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox

@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.bad_days.following import assert_readable
-from tests.bad_days.situations import make_cluster
+from tests.support.following import assert_readable
 from tests.support.nodes import Make
 from tests.support.runs import run
 from tests.support.sandbox import Sandbox
+from tests.support.situations import make_cluster
 
 
 def of_helm(make: Make, nodes: int) -> Sandbox:

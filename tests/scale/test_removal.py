@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.nodes import Make, ask, assert_ready, intercept, put, start_pod, stop_pods
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox

@@ -2,8 +2,8 @@
 
 import pytest
 
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import API, Proceed
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import API, Proceed
 from tests.support.nodes import Make, ask, assert_ready, intercept
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox

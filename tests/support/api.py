@@ -5,8 +5,8 @@ from typing import Any
 from couchdiscover.kube.client import Kube
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.sandbox.http import Loop, Request, Response, Server, Wire
 from couchdiscover.settings import Settings
+from couchdiscover_sandbox.http import Loop, Request, Response, Server, Wire
 
 TOKEN = "eyJhbGciOiJ.t0ken.s3cret"
 

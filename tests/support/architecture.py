@@ -11,7 +11,6 @@ import grimp
 PROGRAM = "couchdiscover"
 PAGE = Path(__file__).parents[2] / "docs" / "how-it-works.md"
 BLOCK = re.compile(r"(?<=^```mermaid\n).*?(?=^```$)", re.DOTALL | re.MULTILINE)
-SHOWN = {"sandbox": "sandbox: a Kubernetes API and CouchDB nodes on loopback"}
 EXCLUDED = {"__init__", "__main__"}
 
 
@@ -46,7 +45,6 @@ def draw() -> str:
     """Returns the picture as Mermaid text."""
     imports = read_imports()
     lines = [f"    {source} --> {target}" for source, target in sorted(reduce(imports))]
-    lines += [f'    {name}["{text}"]' for name, text in SHOWN.items() if name in imports]
     return "\n".join(["graph TD", *lines]) + "\n"
 
 

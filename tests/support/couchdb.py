@@ -5,8 +5,8 @@ import json
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from couchdiscover.sandbox.couchdb import Network, Node
-from couchdiscover.sandbox.http import Request, Response
+from couchdiscover_sandbox.couchdb import Network, Node
+from couchdiscover_sandbox.http import Request, Response
 
 T = TypeVar("T")
 

@@ -55,10 +55,9 @@ REQUEST_TIMEOUT = "30s"
 
 
 def import_all() -> None:
-    """Imports the program except for the sandbox, and builds the command line."""
+    """Imports the program, and builds the command line."""
     for module in pkgutil.walk_packages(couchdiscover.__path__, "couchdiscover."):
-        if not module.name.startswith("couchdiscover.sandbox"):
-            importlib.import_module(module.name)
+        importlib.import_module(module.name)
     program()
     gc.collect()
     gc.freeze()  # otherwise each process would copy this memory during garbage collection
@@ -168,8 +167,8 @@ def accelerate_demo(pauses: float) -> None:
 
     A second process does the forking, because it must not have threads.
     """
-    from couchdiscover.sandbox import command as demo_command
-    from couchdiscover.sandbox import demo, rehearsal
+    from couchdiscover_sandbox import command as demo_command
+    from couchdiscover_sandbox import demo, rehearsal
 
     demo.play = partial(demo.play, pace=PACE)
     rehearsal.rehearse = partial(rehearsal.rehearse, pace=PACE)
@@ -248,8 +247,8 @@ def main() -> None:
             for line in lines:
                 order = json.loads(line)
                 if order["arguments"][:1] == ["demo"]:
-                    importlib.import_module("couchdiscover.sandbox.rehearsal")
-                    importlib.import_module("couchdiscover.sandbox.demo")
+                    importlib.import_module("couchdiscover_sandbox.rehearsal")
+                    importlib.import_module("couchdiscover_sandbox.demo")
                 pid = os.fork()
                 if pid == 0:
                     execute(order)

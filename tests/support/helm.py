@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from couchdiscover.sandbox.conda import PackageSet, has_builds, install
+from couchdiscover_sandbox.conda import PackageSet, has_builds, install
 from tests.e2e.cluster.programs import HELM
 from tests.support.examples import EXAMPLES, ROOT
 

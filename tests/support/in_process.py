@@ -21,7 +21,7 @@ import requests
 from couchdiscover.cli.main import exit_code
 from couchdiscover.net.deadline import Clock
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.sandbox.http import SERVERS, Request, Response, Wire
+from couchdiscover_sandbox.http import SERVERS, Request, Response, Wire
 from tests.support.processes import Result, check_output
 from tests.support.sandbox import Sandbox
 

@@ -5,10 +5,10 @@ from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import product
 
-from couchdiscover.sandbox import kubernetes
-from couchdiscover.sandbox.couchdb.clock import Clock
-from couchdiscover.sandbox.http import Request, Response
-from couchdiscover.sandbox.kubernetes import StatusError, Target
+from couchdiscover_sandbox import kubernetes
+from couchdiscover_sandbox.couchdb.clock import Clock
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.kubernetes import StatusError, Target
 
 SETUP_USER = "system:serviceaccount:default:couchdiscover"
 """The user of all requests if there are no tokens. By default, it may do everything."""

@@ -15,10 +15,10 @@ from enum import StrEnum
 from pathlib import Path
 from typing import IO
 
-from couchdiscover.sandbox.couchdb.documents import Json, edit
-from couchdiscover.sandbox.couchdb.volume import ShardMap
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import Proceed
+from couchdiscover_sandbox.couchdb.documents import Json, edit
+from couchdiscover_sandbox.couchdb.volume import ShardMap
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
 from tests.support.nodes import pretend_uptime
 from tests.support.runs import form_cluster
 from tests.support.sandbox import Sandbox

@@ -6,9 +6,9 @@ from typing import Any
 
 import requests
 
-from couchdiscover.sandbox.couchdb import Node
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import CouchRequest, Proceed
+from couchdiscover_sandbox.couchdb import Node
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import CouchRequest, Proceed
 from tests.support.processes import MAX_SECONDS
 from tests.support.sandbox import Sandbox
 

@@ -4,7 +4,7 @@ import random
 from collections.abc import Iterable
 from typing import Any
 
-from couchdiscover.cluster.copies import Copies, CopyState
+from couchdiscover.cluster.copy_states import Copies, CopyState
 from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node, UnavailableNode
 from couchdiscover.cluster.observation import Memory, Observation
 from couchdiscover.couch.answers import SetupState

@@ -13,7 +13,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from couchdiscover.sandbox.testbed import CouchRequest
+from couchdiscover_sandbox.testbed import CouchRequest
 
 MAX_SECONDS = 300.0
 """The longest time to wait for something, in seconds. It is enough for a busy machine."""

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from couchdiscover.sandbox.conda import NoBuildError, UnavailableError
-from couchdiscover.sandbox.release import (
+from couchdiscover_sandbox.conda import NoBuildError, UnavailableError
+from couchdiscover_sandbox.release import (
     COUCHDB,
     chosen_homes,
     download_couchdb,

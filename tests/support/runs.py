@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 
-from couchdiscover.sandbox.http import Request, Response, Wire
-from couchdiscover.sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
 from tests.support.in_process import folder, run_here
 from tests.support.processes import ForkServer, Result, Running
 from tests.support.sandbox import Sandbox

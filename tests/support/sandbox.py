@@ -7,9 +7,9 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
 
-from couchdiscover import sandbox
-from couchdiscover.sandbox.couchdb import Node
-from couchdiscover.sandbox.testbed import AnyVolume, Phase
+import couchdiscover_sandbox as sandbox
+from couchdiscover_sandbox.couchdb import Node
+from couchdiscover_sandbox.testbed import AnyVolume, Phase
 from tests.support.kubernetes import SETUP_USER, KubernetesApi
 
 

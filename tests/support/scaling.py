@@ -3,7 +3,7 @@
 import itertools
 
 from couchdiscover.couch.shards import has_hash
-from couchdiscover.sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.couchdb.documents import Document
 from tests.support.nodes import (
     DOCUMENTS,
     Make,

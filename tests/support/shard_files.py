@@ -1,9 +1,10 @@
 """Clusters of simulated nodes whose shard maps do not fit the files on the volumes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from couchdiscover.sandbox.couchdb.volume import File, has_hash
+from couchdiscover_sandbox.couchdb.volume import File, has_hash
+from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.nodes import (
     DEAD,
     DOCUMENTS,
@@ -118,3 +119,15 @@ def name_wrong_node(sandbox: Sandbox, wrong: str = DEAD) -> str:
     sandbox.network.skip(60)  # otherwise CouchDB still replicates the documents
     name_owners(sandbox, name, [wrong])
     return name
+
+
+def start_on_volumes(
+    make: Make, volumes: Sequence[AnyVolume], order: Sequence[int | None], **options: object
+) -> Sandbox:
+    """Starts new pods on existing volumes. ``order`` has the number of each pod's volume, or None
+    for a new volume."""
+    name = options.get("statefulset", "couchdb")
+    mounted = {f"{name}-{pod}": volumes[n] for pod, n in enumerate(order) if n is not None}
+    sandbox = make(len(order), volumes=mounted, **{"namespace": "restored", **options})
+    sandbox.network.skip(60)
+    return sandbox

@@ -11,10 +11,10 @@ from functools import partial
 
 from msgspec import Struct
 
-from couchdiscover.cluster.spread import REPLICATIONS_FOLLOW_MAPS
 from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NewCopy, Transfer, is_replicator
+from couchdiscover.diagnose.spread import REPLICATIONS_FOLLOW_MAPS
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import (

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
 
-from couchdiscover.cluster.comparison import REVISIONS
+from couchdiscover.copies.comparison import REVISIONS
 from couchdiscover.couch.answers import CouchFailure, Document
 from couchdiscover.couch.reader import ChangedDocuments, NodeReader
 from couchdiscover.couch.shards import Transfer

@@ -4,8 +4,8 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from itertools import cycle
 
-from couchdiscover.cluster.comparison import REVISIONS, Comparison
-from couchdiscover.cluster.copies import Seqs
+from couchdiscover.cluster.copy_states import Seqs
+from couchdiscover.copies.comparison import REVISIONS, Comparison
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter

@@ -9,7 +9,7 @@ it has, which needs one block on the disk.
 import contextlib
 from collections.abc import Iterator, Mapping
 
-from couchdiscover.cluster.asking import Readers
+from couchdiscover.asking import Readers
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile

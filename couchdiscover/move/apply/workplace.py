@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 
 from msgspec import Struct, field
 
-from couchdiscover.cluster.asking import Readers
+from couchdiscover.asking import Readers
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.cluster.suspects import CopyWatch
+from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter

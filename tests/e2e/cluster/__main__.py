@@ -19,8 +19,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from couchdiscover.sandbox.conda import UnavailableError, has_builds, install
-from couchdiscover.sandbox.release import chosen_homes, download_couchdb
+from couchdiscover_sandbox.conda import UnavailableError, has_builds, install
+from couchdiscover_sandbox.release import chosen_homes, download_couchdb
 from tests.e2e.cluster.programs import HELM, HELM_3, KIND, KUBERNETES
 
 CANNOT_START = 77

@@ -1,9 +1,9 @@
 """The programs of a throw-away cluster, from conda-forge. They need no library but the system's.
 
-``couchdiscover/sandbox/release.py`` says how to update such a list.
+``sandbox/couchdiscover_sandbox/release.py`` says how to update such a list.
 """
 
-from couchdiscover.sandbox.conda import Package, PackageSet
+from couchdiscover_sandbox.conda import Package, PackageSet
 
 KUBECTL = Package(
     "linux-64/kubernetes-client-1.34.3-h6950dcc_0.conda",

@@ -1,0 +1,164 @@
+"""Remembers which nodes were away during a run, and which shard files cannot be read."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from msgspec import Struct, field
+
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.copy_states import Seqs
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.comparison import REVISIONS, read_copy
+from couchdiscover.couch.answers import BrokenAnswer, ErrorAnswer, Revisions
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
+
+GRACE_SECONDS = 30.0
+"""Seconds after which a node that has stopped to answer counts as down, and a file with errors as
+unreadable. A busy node misses single requests."""
+
+UPTIME_SECONDS = 2.0
+"""How far a node's uptime can seem to go back: its clock is read in whole seconds."""
+
+
+class _Seen(Struct, frozen=True):
+    at: float
+    uptime: float
+    volume: str
+
+
+class Returns(Struct, frozen=True):
+    """The nodes that could have missed writes since the last observation, because they were
+    unavailable, cut off or ``restarted``, and those that have a ``new_volume``."""
+
+    restarted: NodeNames
+    new_volume: NodeNames
+
+
+class Outages(Struct):
+    """What the observations of a run have shown. Times are on the program's clock."""
+
+    grace: float = GRACE_SECONDS
+    """Seconds after which a file with errors counts as unreadable."""
+    _now: float = 0.0
+    _seen: dict[str, _Seen] = field(default_factory=dict)
+    _away: NodeNames = frozenset()
+    _failing_since: dict[Copy, float] = field(default_factory=dict)
+    _has_errors: set[Copy] = field(default_factory=set)
+    _failing_pushes: Seqs = field(default_factory=dict)
+
+    def note_nodes(self, observation: Observation, now: float) -> Returns:
+        """Notes the nodes of an observation, and returns those that have come back."""
+        self._now = now
+        known = [node for node in observation.nodes if node.name in self._seen]
+        cut_off = {node.name for node in observation.nodes if _is_cut_off(observation, node)}
+        restarted = {
+            node.name
+            for node in known
+            if node.name in self._away - cut_off
+            or has_restarted(node, self._seen[node.name].uptime)
+        }
+        new_volume = {node.name for node in known if node.uuid != self._seen[node.name].volume}
+        self._seen |= {node.name: _Seen(now, node.uptime, node.uuid) for node in observation.nodes}
+        self._away = frozenset(self._seen.keys() - observation.names | cut_off)
+        return Returns(frozenset(restarted), frozenset(new_volume))
+
+    def has_just_answered(self, node: str) -> bool:
+        """Whether a node has answered within ``GRACE_SECONDS``."""
+        return node in self._seen and self._now - self._seen[node].at < GRACE_SECONDS
+
+    def read_files(self, readers: Readers, more: Iterable[Copy], pushes: Seqs) -> None:
+        """Reads the files that have failed before, and ``more``.
+
+        A damaged file can still tell its counts. So for each of the ``pushes`` that seem stuck
+        after a sequence, it also reads what CouchDB needs next of the two files.
+        """
+        pushes = {**self._failing_pushes, **pushes}
+        damaged = _find_damaged(readers, pushes)
+        self._failing_pushes = {
+            push: seq for push, seq in pushes.items() if not damaged.isdisjoint(push)
+        }
+        copies = [*self._failing_since, *more, *damaged]
+        answers = readers.ask_copies(copies, _is_readable)
+        for copy in copies:
+            if copy not in answers.values:  # no answer says nothing about the file
+                self._failing_since[copy] = self._now
+            elif answers.values[copy] and copy not in damaged:
+                self._failing_since.pop(copy, None)
+                self._has_errors.discard(copy)
+            else:
+                self._failing_since.setdefault(copy, self._now)
+                self._has_errors.add(copy)
+
+    def is_failing(self, copy: Copy) -> bool:
+        """Whether the last read of a file has failed."""
+        return copy in self._failing_since
+
+    def is_unreadable(self, copy: Copy) -> bool:
+        """Whether its node has answered with errors for ``grace`` seconds."""
+        return copy in self._has_errors and self._now - self._failing_since[copy] >= self.grace
+
+    @property
+    def failing(self) -> CopySet:
+        """The files whose last read has failed."""
+        return CopySet(self._failing_since)
+
+    @property
+    def unreadable(self) -> set[Copy]:
+        """The files for which ``is_unreadable`` is true."""
+        return {*filter(self.is_unreadable, self._failing_since)}
+
+
+def has_restarted(node: Node, earlier_uptime: float) -> bool:
+    """Whether a node has started again since it had this uptime, in seconds."""
+    return node.uptime < earlier_uptime - UPTIME_SECONDS
+
+
+def _is_cut_off(observation: Observation, node: Node) -> bool:
+    return not node.members & observation.names <= node.connected
+
+
+def _is_readable(reader: NodeReader, file: ShardFile) -> bool:
+    return _succeeds(partial(read_copy, reader, file))
+
+
+def _find_damaged(readers: Readers, pushes: Seqs) -> set[Copy]:
+    """Returns the files whose nodes fail to read what these pushes need next. A request without any
+    answer proves nothing: the documents could just be large."""
+    pages = dict[Transfer, Revisions]()
+
+    def read_source(reader: NodeReader, push: Transfer) -> None:
+        reader.scan_documents(push.file, pushes[push], REVISIONS)
+        pages[push] = reader.file_revisions(push.file, pushes[push], REVISIONS).revisions
+
+    def read_target(reader: NodeReader, push: Transfer) -> None:
+        reader.file_lacks(push.target.file, pages.get(push, {}))
+        reader.scan_documents(push.target.file, 0, REVISIONS)
+
+    def failing(
+        copy_of: Callable[[Transfer], Copy], read: Callable[[NodeReader, Transfer], None]
+    ) -> set[Copy]:
+        answers = readers.ask(
+            pushes,
+            lambda push: copy_of(push).node,
+            lambda reader, push: _succeeds(partial(read, reader, push)),
+        )
+        return {copy_of(push) for push, succeeded in answers.values.items() if not succeeded}
+
+    sources = failing(lambda push: push.source, read_source)
+    return sources | failing(lambda push: push.target, read_target)
+
+
+def _succeeds(read: Callable[[], object]) -> bool:
+    """Whether a file can be read, or does not exist. Raises CouchFailure if that is unknown."""
+    try:
+        read()
+    except BrokenAnswer:
+        return False
+    except ErrorAnswer as failure:
+        if failure.status in (401, 403):
+            raise
+        return failure.reason == "no_db_file"
+    return True

@@ -1,0 +1,135 @@
+"""Searches for shard copies that could be incomplete. With many databases, it reads only some."""
+
+import random
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain, islice
+
+from msgspec import Struct, field
+
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.copy_states import Reading, Readings, knows_later_state
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.comparison import Comparison, read_copy
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
+from couchdiscover.net.workers import batches_of
+
+SAMPLE = 160
+"""The shard ranges in a sample: so many with two copies, and so many other ones."""
+
+AT_ONCE = 80
+"""The shard ranges whose readings are in memory at once."""
+
+
+class Findings(Struct, frozen=True):
+    """What a search has found in some shard ranges."""
+
+    files: Sequence[ShardFile]
+    readings: Readings
+    behind: Collection[Transfer]
+    """Transfers whose checkpoints do not prove that the target has everything."""
+    empty: Collection[Copy]
+    """Copies that are empty although others are not."""
+    doubtful: Collection[Copy]
+    """Copies one of whose sources was not read."""
+    unread: Collection[Copy]
+    """Copies for which a request has failed."""
+    older: Collection[str]
+    """Databases with a copy that is older than its peers remember."""
+
+
+class Search(Struct):
+    """Reads shard ranges of the nodes ``names`` once, on all ``available`` nodes: a random sample,
+    and with ``reads_all`` the rest, too. ``began_at`` is on the program's clock.
+
+    Ranges with two copies come first: if the next pod stops, an outdated copy is the only one.
+    """
+
+    names: NodeNames = frozenset()
+    available: NodeNames = frozenset()
+    began_at: float = 0.0
+    reads_all: bool = False
+    _read: FileSet = field(default_factory=FileSet)
+
+    @property
+    def files_read(self) -> FileSet:
+        """The ranges whose copies the search has compared, on all available nodes."""
+        return self._read
+
+    def has_more(self, observation: Observation) -> bool:
+        """Whether ranges are left that it should read."""
+        return any(self._room(group, self.reads_all) for group in self._groups(observation))
+
+    def advance(self, readers: Readers, until: float) -> Iterator[Findings]:
+        """Reads more ranges, until the program's clock shows this time or none is left."""
+        for files in self._batches(readers.observation):
+            yield _read_ranges(readers, self.names, files)
+            self._read.update(files)
+            if readers.pool.runtime.clock.now() >= until:
+                return
+
+    def _batches(self, observation: Observation) -> Iterator[list[ShardFile]]:
+        yield from batches_of(self._files_left(observation, whole=False), AT_ONCE)
+        if self.reads_all:  # the sample could have been the reason
+            yield from batches_of(self._files_left(observation, whole=True), AT_ONCE)
+
+    def _files_left(self, observation: Observation, *, whole: bool) -> Iterator[ShardFile]:
+        for group in self._groups(observation):
+            if room := self._room(group, whole):
+                left = group - self._read
+                databases = left.databases
+                random.shuffle(databases)
+                yield from islice(chain.from_iterable(map(left.of_database, databases)), room)
+
+    def _room(self, group: FileSet, whole: bool) -> int:
+        """Returns how many more ranges of a group are read."""
+        wanted = len(group) if whole else min(len(group), SAMPLE)
+        return max(0, wanted - len(group & self._read))
+
+    def _groups(self, observation: Observation) -> tuple[FileSet, FileSet]:
+        files = FileSet().union(*map(observation.named_on, self.names)) - observation.new_files
+        pairs = files & observation.maps.files_where(lambda names: len(names) == 2)
+        return pairs, files - pairs
+
+
+def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile]) -> Findings:
+    observation = readers.observation
+    copies = dict.fromkeys(
+        copy
+        for file in files
+        for copy in observation.copies_near(file)
+        if copy.node in readers.names
+    )
+    answers = readers.ask_copies(copies, read_copy)
+    readings, empty, doubtful = answers.values, set[Copy](), set[Copy]()
+    transfers = [
+        Transfer(source, target)
+        for target in copies
+        if target.node in names
+        for source in observation.copies_near(target.file)
+        if source.node != target.node and source in copies
+    ]
+    witnesses = dict[Copy, list[Reading]]()
+    for source, target in transfers:
+        own, peer = readings.get(target), readings.get(source)
+        if peer is None:
+            doubtful.add(target)
+        elif own is not None and own.is_blank and not peer.is_blank:
+            empty.add(target)
+        is_same_range = source.file == target.file
+        if is_same_range and own and own.info and peer and knows_later_state(peer, own.info):
+            witnesses.setdefault(target, []).append(peer)
+    behind = Comparison().judge(transfers, readings)
+    older = _still_older(readers, witnesses)
+    unread = answers.failures.keys()
+    return Findings(files, readings, behind.keys(), empty, doubtful, unread, older)
+
+
+def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) -> set[str]:
+    """Reads copies again whose peers know a later state, since a client could have written between
+    two answers. Returns the databases of those that are still older."""
+    return {
+        copy.file.database
+        for copy, reading in readers.ask_copies(witnesses, read_copy).values.items()
+        if reading.info and any(knows_later_state(peer, reading.info) for peer in witnesses[copy])
+    }

@@ -1,0 +1,559 @@
+"""Watches shard copies that could be incomplete, until they are verified."""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from enum import Enum, auto
+from itertools import chain, islice
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+from pyroaring import BitMap
+
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.copy_states import (
+    Copies,
+    CopyState,
+    CopyStates,
+    Equalizing,
+    Readings,
+    Tally,
+)
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.backlog import Backlog
+from couchdiscover.copies.comparison import Comparison
+from couchdiscover.copies.file_settings import BATCH, find_unequal_security, read_refills
+from couchdiscover.copies.outages import GRACE_SECONDS, Outages
+from couchdiscover.copies.search import Findings, Search
+from couchdiscover.copies.unnamed_files import UnnamedFiles, read_unnamed_files
+from couchdiscover.couch.file_sets import CopySet, FileSet, file_of, partition
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, count_copies, overlap
+from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.net.workers import batches
+from couchdiscover.output.progress import ProgressDisplay
+
+WATCHED = 250
+"""The highest number of copies that one observation compares with their sources."""
+
+UNNAMED_SAMPLE = 500
+"""The highest number of files that no shard map names in a sample. ``rebalance`` can leave
+thousands."""
+
+SEARCH_SECONDS = 20.0
+"""The longest time for which one observation searches. A pod searches no longer if no other pod
+serves clients."""
+
+STUCK_PUSHES = 50
+"""The highest number of pushes whose files one observation tests for damage."""
+
+SHORTEST_SEARCH = 1.0
+"""Seconds that a search may take even if the deadline is near."""
+
+WRITE_SECONDS = 1.5
+"""Seconds in which a write reaches all copies. CouchDB confirms it when most have it."""
+
+STALL_SECONDS = 15.0
+"""Seconds without progress after which a push counts as lost. CouchDB does not repeat it: a
+restarted node once got nothing for 170 s (src/mem3/src/mem3_sync_event.erl, ``wait_for_rexi``)."""
+
+
+class Depth(Enum):
+    """How much a command reads beyond the questions that every node gets. Each depth includes the
+    copies on lost volumes, and those whose files are missing."""
+
+    QUICK = auto()
+    """A sample of the copies on volumes without a marker, and a sample of unnamed files."""
+    CATCH_UP = auto()
+    """A sample of the copies on the nodes of this run with their security objects, and a sample of
+    unnamed files. If a copy is behind, it reads all copies, for at most ``--timeout``."""
+    THOROUGH = auto()
+    """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
+    drains and shard splits."""
+
+
+class _Stalls(Struct):
+    """Counts how often the incomplete copies have stopped to advance."""
+
+    count: int = 0
+    _progress: int | None = None
+    _since: float = math.inf
+
+    def note(self, progress: int, now: float) -> bool:
+        """Returns whether this is a stall."""
+        if progress != self._progress:
+            self._progress, self._since = progress, now
+        elif now - self._since >= STALL_SECONDS:
+            self.count, self._since = self.count + 1, now
+            return True
+        return False
+
+
+class CopyWatch(Struct):
+    """What a run knows about copies that could be incomplete, from all its observations."""
+
+    display: ProgressDisplay
+    _search: Search = field(default_factory=Search)
+    _comparison: Comparison = field(default_factory=Comparison)
+    _suspects: CopySet = field(default_factory=CopySet)
+    _had_turn: CopySet = field(default_factory=CopySet)
+    """The suspects that were compared in this round."""
+    _backlog: Backlog = field(default_factory=Backlog)
+    _refilled: CopySet = field(default_factory=CopySet)
+    _settled: CopySet = field(default_factory=CopySet)
+    """The refilled copies whose settings are verified."""
+    _outages: Outages = field(default_factory=Outages)
+    _older: set[str] = field(default_factory=set)
+    _unequal_security: set[str] = field(default_factory=set)
+    _unnamed: UnnamedFiles = UnnamedFiles()
+    _stalls: _Stalls = field(default_factory=_Stalls)
+    _maps: ShardMaps = field(default_factory=ShardMaps)
+    _has_found_lag: bool = False
+    """Whether the search has found a copy that is behind, on a volume that was not lost."""
+    _first_search_at: float = math.inf
+    _behind_since: float = math.inf
+    _reachable: NodeNames = frozenset()
+    """The nodes whose files can be read now, also through another node."""
+
+    def read(self, readers: Readers, depth: Depth) -> Copies:
+        """Searches the copies of finished members for evidence that they are incomplete, and
+        verifies those. The search begins again if more nodes answer, or if one was away."""
+        observation = readers.observation
+        readers = replace(readers, relays=_find_relays(observation))
+        self._reachable = readers.names
+        self._forget_outdated(readers)
+        self._suspect_new_files(observation)
+        if depth is Depth.CATCH_UP:
+            self._suspect_added_copies(observation)
+        is_cut_short = self._advance_search(readers, depth)
+        # Without a deadline, a command only describes what it sees now.
+        describes = depth is Depth.THOROUGH and not readers.pool.deadline.allows_waiting
+        self._outages.grace = 0.0 if describes else GRACE_SECONDS
+        copies = self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
+        self._extend_search(depth)
+        has_more = self._search.has_more(observation)
+        return replace(
+            copies,
+            is_searching=has_more and not is_cut_short,
+            could_lag=has_more and is_cut_short and self._has_found_lag,
+        )
+
+    def read_all(self, readers: Readers, report: Callable[[str], None]) -> Copies:
+        """Like ``read``, but searches all copies of all nodes, and all unnamed files. It calls
+        ``report`` with the database of each range that it has read."""
+        names = self._reachable = readers.names
+        self._search = Search(names, names, reads_all=True)
+        for findings in self._search.advance(readers, math.inf):
+            self._suspect(readers, findings)
+            for file in findings.files:
+                report(file.database)
+        return self._verify(readers, None)
+
+    def expect_equal(
+        self, observation: Observation, shard_map: ShardMap, readings: Readings
+    ) -> None:
+        """Watches the copies in a shard map until each has what the others have in these readings.
+        If too many copies are watched, they must have what later readings show."""
+        has_room, lost = self._backlog.has_room(len(self._suspects)), lost_volumes(observation)
+        for range_, names in shard_map.by_range.items():
+            for copy in (Copy(name, shard_map.file(range_)) for name in names):
+                transfers = _transfers_to(copy, shard_map)
+                self._backlog.expect(copy)
+                self._comparison.judge(transfers, readings)
+                if copy in self._suspects:
+                    continue
+                if copy.node not in lost and all(map(self._comparison.is_verified, transfers)):
+                    self._backlog.verified.add(copy)
+                    self._comparison.drop(transfers)
+                elif has_room:
+                    self._suspects.add(copy)
+                else:
+                    self._backlog.postponed.add(copy)
+                    self._comparison.drop(transfers)
+
+    def note_shared(self, copies: Iterable[Copy]) -> None:
+        """Notes that a copy in the shard map has everything that is in these unnamed files."""
+        self._unnamed = replace(self._unnamed, shared=CopySet(self._unnamed.shared) | copies)
+
+    def expect_purges(self, transfer: Transfer, seq: int) -> None:
+        """Verifies a target only after the source has replicated its purges up to ``seq``."""
+        self._comparison.expect_purges(transfer, seq)
+
+    # --- finding suspects ---
+
+    def _advance_search(self, readers: Readers, depth: Depth) -> bool:
+        """Searches for a while. Returns whether the time for the whole search is over."""
+        observation, clock = readers.observation, readers.pool.runtime.clock
+        policy, names = observation.policy, _nodes_to_search(observation, depth)
+        if names - self._search.names or (names and readers.names - self._search.available):
+            self._search = Search(names, readers.names, clock.now(), policy.all_copies)
+            self._first_search_at = min(self._first_search_at, clock.now())
+        search, suspects = self._search, len(self._suspects)
+        self._extend_search(depth)
+        end = self._end_of_search(readers, depth)
+        if clock.now() >= end:
+            return True
+        for findings in search.advance(readers, min(end, clock.now() + _search_seconds(readers))):
+            self._suspect(readers, findings)
+            if depth is Depth.QUICK:
+                continue
+            if policy.all_copies or not search.reads_all:  # after the sample, only lag matters
+                databases = {file.database for file in findings.files}
+                self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
+            self._suspect_if_behind(readers, findings)
+            self._extend_search(depth)
+        if search.reads_all and suspects < len(self._suspects):
+            self._stalls.count += 1  # CouchDB has not been told to refill the new ones
+        return clock.now() >= end
+
+    def _extend_search(self, depth: Depth) -> None:
+        self._search.reads_all |= depth is Depth.CATCH_UP and self._has_found_lag
+
+    def _end_of_search(self, readers: Readers, depth: Depth) -> float:
+        """Returns when the search gives up, on the program's clock."""
+        policy = readers.observation.policy
+        if policy.all_copies or depth is not Depth.CATCH_UP:
+            return math.inf
+        seconds = min(SEARCH_SECONDS, policy.timeout / 4 or SEARCH_SECONDS)
+        end = self._search.began_at + max(SHORTEST_SEARCH, seconds)
+        if _may_search_long(readers):
+            return max(end, self._first_search_at + policy.timeout)
+        return end
+
+    def _forget_outdated(self, readers: Readers) -> None:
+        """Forgets what was verified on nodes that were away since, or have another volume. A node
+        that is being drained does not need what it has missed."""
+        observation = readers.observation
+        returns = self._outages.note_nodes(observation, readers.pool.runtime.clock.now())
+        for name in returns.restarted - observation.leaving:
+            self._comparison.begin_again(name)
+            self._backlog.begin_again()
+            self._search = Search()
+        for name in returns.new_volume:
+            self._comparison.forget(name)
+            self._backlog.begin_again()
+            self._settled.discard_node(name)
+            self._search = Search()
+
+    def _suspect_new_files(self, observation: Observation) -> None:
+        """Suspects the copies on lost volumes, and those without a file. CouchDB refills them."""
+        members = _finished_members(observation)
+        for node in (node for node in observation.nodes if node.name in members):
+            named = observation.named_on(node.name) - observation.new_files
+            files = named if node.name in lost_volumes(observation) else named - node.files
+            self._refilled.add_files(node.name, files)
+            self._suspects.add_files(node.name, files)
+
+    def _suspect_added_copies(self, observation: Observation) -> None:
+        """Suspects the copies that ranges have got since the last observation. The search could
+        have read these ranges before, and CouchDB can lose the push that fills a new copy."""
+        before, self._maps = self._maps, observation.maps
+        for node in observation.target_nodes:
+            added = observation.named_on(node.name) - before.files_by_node.get(node.name, ())
+            self._suspects.add_files(node.name, (added & before.files) - observation.new_files)
+
+    def _suspect(self, readers: Readers, findings: Findings) -> None:
+        self._older.update(findings.older)
+        self._suspects.update([*findings.empty, *findings.doubtful, *findings.unread])
+        if findings.unread:
+            self._outages.read_files(readers, findings.unread, {})
+
+    def _suspect_if_behind(self, readers: Readers, findings: Findings) -> None:
+        """Checkpoints lag after each write, and for good after a purge. So the last revisions are
+        compared at once, and only copies that lack some become suspects."""
+        comparison = Comparison()
+        behind = comparison.compare_readings(readers, findings.behind, findings.readings, pages=1)
+        self._comparison.judge(behind, findings.readings)  # this sets their goals
+        self._suspects.update(transfer.target for transfer in behind)
+        lagging = (transfer.target for transfer in behind if transfer not in comparison.failed)
+        self._note_lag(readers.observation, chain(lagging, findings.empty))
+
+    def _note_lag(self, observation: Observation, copies: Iterable[Copy]) -> None:
+        """All copies on a lost volume are suspects already, so they need no search."""
+        names = self._search.names - lost_volumes(observation).keys()
+        self._has_found_lag |= any(copy.node in names for copy in copies)
+
+    # --- verifying them ---
+
+    def _verify(self, readers: Readers, unnamed_sample: int | None) -> Copies:
+        """Reads the unnamed files, and compares the suspects with their sources."""
+        observation, comparison = readers.observation, self._comparison
+        self._unnamed = read_unnamed_files(
+            readers, comparison, self._unnamed, unnamed_sample, self.display
+        )
+        suspects = self._named_suspects(observation)
+        watched = self._take_turn(observation, self._incomplete(observation, suspects))
+        transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]
+        behind = comparison.compare(readers, transfers)
+        lagging = filter(comparison.was_behind, behind.keys() - comparison.failed.keys())
+        self._note_lag(observation, (transfer.target for transfer in lagging))
+        without_vote = self._refilled | self._outages.unreadable
+        lack_settings = self._compare_settings(readers, watched, without_vote)
+        self._unequal_security = find_unequal_security(
+            readers, self._unequal_security, self._refilled - self._settled
+        )
+        self._advance_backlog(observation)
+        suspects = self._named_suspects(observation)
+        left = self._incomplete(observation, suspects)
+        progress = comparison.progress + len(self._settled) + len(self._backlog.verified)
+        now = readers.pool.runtime.clock.now()
+        is_stall = self._stalls.note(progress - len(left), now)
+        self._behind_since = min(self._behind_since, now) if left else math.inf
+        # A file that cannot be read could be the cause of a stall.
+        is_stuck = is_stall or not self._outages.grace
+        stuck = comparison.failed or (behind if is_stuck else {})
+        more = chain(*transfers) if is_stuck else ()
+        self._outages.read_files(readers, more, dict(islice(stuck.items(), STUCK_PUSHES)))
+        self._suspects.update(self._outages.failing)
+        suspects = self._named_suspects(observation)
+        states = self._judge_all(observation, suspects, self._judge)
+        return Copies(
+            states,
+            older=frozenset(self._older),
+            unshared=self._unnamed.unshared,
+            doubtful=self._unnamed.doubtful,
+            old_sizes=self._unnamed.old_sizes,
+            without_vote=without_vote,
+            lack_settings=lack_settings,
+            unequal_security=frozenset(self._unequal_security),
+            tally=self._count(observation, states),
+            is_recent=now - self._behind_since < WRITE_SECONDS and self._refilled.isdisjoint(left),
+            progress=progress,
+            stalls=self._stalls.count,
+            equalizing=self._count_backlog(left),
+        )
+
+    def _named_suspects(self, observation: Observation) -> CopySet:
+        """Returns the suspects that a shard map names on an available node."""
+        suspects = CopySet()
+        for name in sorted(observation.names):
+            suspects.add_files(name, self._suspects.on(name) & observation.named_on(name))
+        return suspects
+
+    def _advance_backlog(self, observation: Observation) -> None:
+        """Replaces the suspects of ``expect_equal`` that are verified by postponed ones."""
+        backlog, unverified = self._backlog, 0
+        for copy in self._named_suspects(observation) if backlog.expected else ():
+            state = self._judge(observation, copy)
+            transfers = _transfers_to(copy, observation.maps[copy.file.database])
+            is_verified = all(map(self._comparison.is_verified, transfers))
+            can_forget = copy in backlog.expected and copy not in self._refilled
+            if state is CopyState.COMPLETE and is_verified and can_forget:
+                self._suspects.discard(copy)
+                backlog.verified.add(copy)
+                self._comparison.drop(transfers)
+            unverified += state is CopyState.INCOMPLETE
+        self._suspects.update(backlog.resume(unverified))
+
+    def _count_backlog(self, incomplete: Iterable[Copy]) -> Equalizing | None:
+        backlog = self._backlog
+        if not backlog.expected:
+            return None
+        expected = (copy.file for copy in incomplete if copy in backlog.expected)
+        left = backlog.postponed.files.union(expected)
+        databases = len(backlog.expected.files.databases)
+        return Equalizing(databases, len(left.databases), len(backlog.postponed))
+
+    def _take_turn(self, observation: Observation, left: CopySet) -> list[Copy]:
+        """Returns the copies to compare now. All take turns, because CouchDB fills copies in an
+        order of its own. Those of this run's nodes come first."""
+        own = CopySet()
+        for node in observation.target_nodes:
+            own.add_files(node.name, left.on(node.name))
+        watched = list[Copy]()
+        for copies in (own, left - own):
+            watched += islice(copies - self._had_turn, WATCHED - len(watched))
+            if len(watched) < WATCHED:  # the next round begins
+                self._had_turn = self._had_turn - copies
+                watched += islice(copies - watched, WATCHED - len(watched))
+        self._had_turn.update(watched)
+        return watched
+
+    def _left(self, observation: Observation, copy: Copy) -> list[Transfer]:
+        """Returns the transfers to a copy that are not verified, and that it must wait for."""
+        lost, outages = lost_volumes(observation), self._outages
+        files = {node.name: node.files for node in observation.nodes}
+
+        def is_awaited(source: Copy) -> bool:
+            if source.node not in self._reachable:
+                is_behind = self._comparison.was_behind(Transfer(source, copy))
+                return is_behind and outages.has_just_answered(source.node)
+            # Clients also write to a new volume, but not before it has the file.
+            could_have_more = source.node not in lost or source.file in files[source.node]
+            is_verified = self._comparison.is_verified(Transfer(source, copy))
+            return could_have_more and not is_verified and not outages.is_unreadable(source)
+
+        others = (other for other in observation.copies_near(copy.file) if other.node != copy.node)
+        return [Transfer(source, copy) for source in others if is_awaited(source)]
+
+    def _lacks_settings(self, observation: Observation, copy: Copy) -> bool:
+        """Whether a refilled copy has a file whose settings are not verified."""
+        if copy not in self._refilled or copy in self._settled:
+            return False
+        return any(node.name == copy.node and copy.file in node.files for node in observation.nodes)
+
+    def _compare_settings(
+        self, readers: Readers, copies: Sequence[Copy], without_vote: Collection[Copy]
+    ) -> frozenset[Copy]:
+        """Verifies the settings of refilled copies. Returns those that certainly lack some."""
+        lacking = set[Copy]()
+        unsettled = [copy for copy in copies if self._lacks_settings(readers.observation, copy)]
+        for batch in batches(unsettled, BATCH):
+            for copy, refill in read_refills(readers, batch, without_vote).items():
+                (self._settled if refill.is_done else lacking).add(copy)
+                if refill.is_disputed:
+                    self._unequal_security.add(copy.file.database)
+        return frozenset(lacking)
+
+    def _judge(self, observation: Observation, copy: Copy) -> CopyState:
+        if self._outages.is_unreadable(copy):
+            return CopyState.UNREADABLE
+        is_open = self._outages.is_failing(copy) or self._lacks_settings(observation, copy)
+        if is_open or self._left(observation, copy):
+            return CopyState.INCOMPLETE
+        return self._judge_rest(observation, copy)
+
+    def _judge_rest(self, observation: Observation, copy: Copy) -> CopyState:
+        """Judges a copy that has everything that its available sources have."""
+        lost, kept = lost_volumes(observation), _kept_sources(observation, copy)
+        readable = [other for other in kept if not self._outages.is_unreadable(other)]
+        if _cover((other for other in readable if other.node in self._reachable), copy):
+            return CopyState.COMPLETE
+        if _cover(kept, copy):
+            return CopyState.NOT_CHECKED
+        if copy.node in lost and not copy.file.made_after(lost[copy.node]):
+            return CopyState.LOST
+        return CopyState.COMPLETE  # it is the only copy
+
+    def _count(self, observation: Observation, states: CopyStates) -> Tally:
+        """Counts the copies on the nodes that the search concerns."""
+        names = self._search.names & observation.names
+        read, unread = CopySet(), 0
+        for name in names:
+            named = observation.named_on(name) - observation.new_files
+            unsuspected = named - self._suspects.on(name)
+            compared = self._search.files_read | self._backlog.verified.on(name)
+            read.add_files(name, unsuspected & compared)
+            unread += len(unsuspected) - len(read.on(name))
+        others = self._judge_all(observation, read, self._judge_rest)
+
+        def count(state: CopyState) -> int:
+            suspects = sum(len(states.copies[state].on(name)) for name in names)
+            return suspects + len(others.copies[state])
+
+        return Tally(count(CopyState.COMPLETE), unread, count(CopyState.NOT_CHECKED))
+
+    # --- judging many at once ---
+
+    def _incomplete(self, observation: Observation, suspects: CopySet) -> CopySet:
+        return self._judge_all(observation, suspects, self._judge).copies[CopyState.INCOMPLETE]
+
+    def _judge_all(
+        self,
+        observation: Observation,
+        copies: CopySet,
+        judge: Callable[[Observation, Copy], CopyState],
+    ) -> CopyStates:
+        """Judges copies that the shard maps name. One copy stands for all that are alike."""
+        states = CopyStates()
+        for name in sorted(observation.names):
+            for files in self._alike(observation, name, copies.on(name)):
+                state = judge(observation, Copy(name, next(iter(files))))
+                states.copies[state].add_files(name, files)
+        return states
+
+    def _alike(self, observation: Observation, node: str, files: FileSet) -> Iterator[FileSet]:
+        """Splits a node's files into sets with the same layout, range and ``_facts``. A database
+        with a failing file is like no other."""
+        failing = self._outages.failing.files.all_numbers
+        for group in observation.maps.groups:
+            for range_ in group.layout.by_range:
+                numbers = files.numbers(range_) & group.numbers
+                parts = [BitMap([number]) for number in numbers & failing]
+                if usual := numbers - failing:
+                    parts += partition(usual, self._facts(observation, node, range_, usual))
+                yield from (FileSet.of_numbers({range_: part}) for part in parts)
+
+    def _facts(
+        self, observation: Observation, node: str, range_: str, numbers: BitMap
+    ) -> Iterator[BitMap]:
+        """Yields the databases for which each fact is true that ``_judge`` asks of a copy. These
+        ``numbers`` have one layout. If ``_judge`` asks for a new fact, add it here."""
+        copy = Copy(node, file_of(numbers.min(), range_))
+        yield self._refilled.on(node).numbers(range_)
+        yield self._settled.on(node).numbers(range_)
+        for other in observation.copies_near(copy.file):  # the copy itself is one of them
+            yield from self._comparison.facts_like(Transfer(other, copy))
+            for holder in observation.nodes:
+                if holder.name == other.node:
+                    yield holder.files.numbers(other.file.range)
+        lost = lost_volumes(observation)
+        if node in lost and not _cover(_kept_sources(observation, copy), copy):
+            yield BitMap(n for n in numbers if file_of(n, range_).made_after(lost[node]))
+
+
+def _kept_sources(observation: Observation, copy: Copy) -> list[Copy]:
+    """Returns the other copies of a copy's range whose volumes were not lost."""
+    lost, near = lost_volumes(observation), observation.copies_near(copy.file)
+    return [other for other in near if other.node != copy.node and other.node not in lost]
+
+
+def _cover(sources: Iterable[Copy], copy: Copy) -> bool:
+    """Whether the sources together have the whole range of a copy."""
+    return count_copies(tuple(other.file.range for other in sources), copy.file.range) > 0
+
+
+def _transfers_to(copy: Copy, shard_map: ShardMap) -> list[Transfer]:
+    """Returns the transfers to a copy from the other nodes in a shard map."""
+    return [
+        Transfer(Copy(name, shard_map.file(range_)), copy)
+        for range_, names in shard_map.by_range.items()
+        if overlap(range_, copy.file.range)
+        for name in names
+        if name != copy.node
+    ]
+
+
+def _finished_members(observation: Observation) -> NodeNames:
+    return frozenset(
+        node.name
+        for cluster in observation.clusters
+        if cluster.finished and len(cluster.names) > 1
+        for node in cluster.nodes
+    )
+
+
+def _find_relays(observation: Observation) -> dict[str, str]:
+    """Returns ``Readers.relays``: connected members outside the StatefulSet that accept the login.
+    The node that has the file checks the login, not the one that passes the request on."""
+    return {
+        name: node.pod
+        for node in reversed(observation.target_nodes)
+        for name in observation.others.keys() & node.connected
+    }
+
+
+def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:
+    nodes = observation.target_nodes
+    if depth is Depth.QUICK:
+        nodes = tuple(
+            node
+            for node in nodes
+            if node.name in observation.prior
+            and not (node.marker and node.marker.node == node.name)
+        )
+    return _finished_members(observation) & {node.name for node in nodes}
+
+
+def _may_search_long(readers: Readers) -> bool:
+    """Whether the run waits for copies, and clients do not wait for this run meanwhile."""
+    observation = readers.observation
+    is_served = observation.own_pod is None or observation.topology.ready_pods > 0
+    return is_served and observation.policy.wait_for_copies and readers.pool.deadline.allows_waiting
+
+
+def _search_seconds(readers: Readers) -> float:
+    """Returns how long an observation may search. Most of the run's time is for the rest."""
+    deadline = readers.pool.deadline
+    if not deadline.allows_waiting:
+        return SEARCH_SECONDS
+    return max(SHORTEST_SEARCH, min(SEARCH_SECONDS, deadline.seconds_left / 4))

@@ -1,0 +1,630 @@
+"""Finds the pods, members or databases that have a problem. Each function has the name of its
+problem in ``problems.py``. Pure."""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import (
+    DATA_FOLDER,
+    LOOPBACK,
+    SYSTEM_DATABASES,
+    Node,
+    Unavailability,
+    host_of,
+    is_address,
+)
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.shards import ShardFile, ShardMap, is_replicator
+from couchdiscover.diagnose.checksums import reads_only_md5, writes_xxhash
+from couchdiscover.diagnose.identity import compare_settings
+from couchdiscover.diagnose.spread import parse_placement
+from couchdiscover.diagnose.volumes import (
+    duplicated_volumes,
+    former_names_of,
+    incomplete_databases,
+    lost_volumes,
+    pods_by_old_name,
+    retired_names,
+    unmapped_databases,
+)
+from couchdiscover.output.listing import counted, describe_size, join_names
+from couchdiscover.settings import ClusterState
+
+Subjects = Mapping[str, str]
+"""The pods, members or databases that have a problem, each with a detail for the message or ""."""
+
+Finder = Callable[[Observation], Subjects]
+
+
+def pods_where(has_problem: Callable[[Node], object]) -> Finder:
+    """Returns a finder for the pods whose nodes have a problem. ``has_problem`` returns true, or a
+    text that becomes the pod's detail."""
+    return lambda observation: _pods_where(observation, has_problem)
+
+
+def _pods_where(observation: Observation, has_problem: Callable[[Node], object]) -> Subjects:
+    results = {node.pod: has_problem(node) for node in observation.nodes}
+    return {pod: text if isinstance(text, str) else "" for pod, text in results.items() if text}
+
+
+def without_details(names: Iterable[str]) -> Subjects:
+    """Returns these names as subjects."""
+    return dict.fromkeys(sorted(names), "")
+
+
+# --- nodes ------------------------------------------------------------------------------------
+
+
+def unavailable(kind: Unavailability) -> Finder:
+    """Returns a finder for the pods that are unavailable for this reason."""
+    return lambda observation: {
+        pod: node.message for pod, node in observation.unavailable.items() if node.kind is kind
+    }
+
+
+def credentials_refused(observation: Observation) -> Subjects:
+    """Pods whose refusal is final. With them come other pods whose last try is still to come, but
+    not this run's own pod: its start depends on that try."""
+    final = unavailable(Unavailability.DENIED)(observation).keys()
+    refusing = {pod for pod, node in observation.unavailable.items() if node.refusal}
+    others = {pod for pod in refusing if pod != observation.own_pod}
+    return without_details(final | others) if final else {}
+
+
+def describe_refusals(observation: Observation) -> str:
+    """Returns why nodes refuse the login and what to do, each once."""
+    refusals = [node.refusal for node in observation.unavailable.values() if node.refusal]
+    reasons = "; ".join(dict.fromkeys(refusal.reason for refusal in refusals))
+    fixes = dict.fromkeys(fix for refusal in refusals for fix in refusal.fixes)
+    return ". ".join([reasons, *fixes])
+
+
+def node_name_unsuitable(observation: Observation) -> Subjects:
+    """Pods whose nodes have a name by which other nodes cannot reach them."""
+
+    def unsuitable_name(node: Node) -> str:
+        host, pod = host_of(node.name), observation.topology.pod(node.pod)
+        if host in LOOPBACK:
+            return node.name
+        if len(node.connected) > 1:
+            return ""  # the name resolves, or is a short name (-sname)
+        if "." not in host and ":" not in host:
+            return node.name
+        labels, expected = host.split("."), pod.host_name.split(".") if pod is not None else []
+        other_service = labels[3:4] == ["svc"] and labels[:3] != expected[:3]
+        return node.name if other_service and not observation.topology.service_problem else ""
+
+    return _pods_where(observation, unsuitable_name) if observation.expects_several else {}
+
+
+def name_without_host(node: Node) -> str:
+    """Returns a node's name if it contains an IP address or a loopback host, otherwise ""."""
+    host = host_of(node.name)
+    return node.name if is_address(host) or host in LOOPBACK else ""
+
+
+def single_node_configured(observation: Observation) -> Subjects:
+    if not observation.expects_several or observation.policy.allow_one_copy:
+        return {}
+    return _pods_where(observation, lambda node: node.state.single or node.config.single_node)
+
+
+def node_name_duplicated(observation: Observation) -> Subjects:
+    names = [node.name for node in observation.nodes if host_of(node.name) not in LOOPBACK]
+    return _pods_where(observation, lambda node: names.count(node.name) > 1 and node.name)
+
+
+def nodes_disconnected(observation: Observation) -> Subjects:
+    """Pods whose nodes are connected to no other pod, or not to a member that answers.
+
+    Of two nodes that are not connected to each other, this is the one with fewer connections.
+    """
+    nodes = {node.name: node for node in observation.nodes}
+    subjects = {
+        node.pod: "connected to no other node"
+        for node in observation.nodes
+        if node.members & observation.pods.keys() - {node.name} and node.connected <= {node.name}
+    }
+    for node in observation.nodes:
+        for name in sorted(node.members & nodes.keys() - node.connected):
+            other = nodes[name]
+            fewer = len(node.connected) <= len(other.connected)
+            if observation.own_pod in (None, node.pod) and fewer:
+                subjects.setdefault(node.pod, f"not connected to {other.pod}")
+    return subjects
+
+
+def versions_differ(observation: Observation) -> Subjects:
+    versions = {node.version for node in observation.nodes if node.version}
+    return _pods_where(observation, lambda node: len(versions) > 1 and node.version)
+
+
+def release_rolled_back(observation: Observation) -> Subjects:
+    """Pods whose volumes have the checksum marker, and whose release cannot read them."""
+    return without_details(unavailable(Unavailability.ROLLED_BACK)(observation))
+
+
+def md5_beside_xxhash(observation: Observation) -> Subjects:
+    """All pods with their versions, if some could not read what the others write."""
+    nodes = observation.nodes
+    has_old = any(reads_only_md5(node.version) for node in nodes)
+    has_new = any(writes_xxhash(node.version, node.config.xxhash) for node in nodes)
+    return versions_differ(observation) if has_old and has_new else {}
+
+
+def if_rollback_possible(find: Finder) -> Finder:
+    """Returns a finder that finds the same, but only if a node runs CouchDB 3.3. Without a checksum
+    marker, a rollback looks exactly like older files that were restored."""
+    return lambda observation: (
+        find(observation) if any(reads_only_md5(node.version) for node in observation.nodes) else {}
+    )
+
+
+def cluster_n_unsuitable(observation: Observation) -> Subjects:
+    values, size = {node.config.copies for node in observation.nodes}, len(observation.nodes)
+    if len(values) < 2 and (size < 2 or min(values) >= min(3, size)):
+        return {}
+    return _pods_where(observation, lambda node: f"n = {node.config.copies}")
+
+
+def zone_empty(observation: Observation) -> Subjects:
+    return {name: "" for name, zone in _zones(observation).items() if not zone.members}
+
+
+def zone_too_small(observation: Observation) -> Subjects:
+    """Zones that get fewer copies of new databases than they should, because each node gets one."""
+    return {
+        name: f"{zone.members} of {zone.copies}"
+        for name, zone in _zones(observation).items()
+        if 0 < zone.members < zone.copies
+    }
+
+
+class _Zone(NamedTuple):
+    """The numbers of copies that ``[cluster] placement`` wants in a zone, and of its members."""
+
+    copies: int
+    members: int
+
+
+def _zones(observation: Observation) -> Mapping[str, _Zone]:
+    """Returns the zones in ``[cluster] placement`` by name."""
+    zones: dict[str, _Zone] = {}
+    for node in observation.nodes:
+        if node.member_settings is None:
+            continue  # they are read if there is a placement
+        zone_of = node.member_settings.zones
+        members = Counter(zone_of[name] for name in node.members & zone_of.keys())
+        for name, copies in parse_placement(node.config.placement).items():
+            zones[name] = _Zone(copies, members[name])
+    return zones
+
+
+# --- clusters and members ---------------------------------------------------------------------
+
+
+def two_clusters(observation: Observation) -> Subjects:
+    """The first pod of each cluster if there are several. Otherwise, pods whose nodes are linked,
+    but have different databases with the same names."""
+    clusters = observation.existing_clusters
+    if len(clusters) > 1:
+        return {cluster.nodes[0].pod: f"members: {len(cluster.names)}" for cluster in clusters}
+    linked = {node.pod for node in observation.nodes if len(observation.cluster_of(node).names) > 1}
+    return {pod: text for pod, text in observation.join_conflicts.items() if pod in linked}
+
+
+def members_stale(observation: Observation) -> Subjects:
+    """Members without a pod that do not answer, in a finished cluster."""
+    return absent_members(observation, finished=True)
+
+
+def members_scaled_away(observation: Observation) -> Subjects:
+    """Those of these members that a scale-down has removed."""
+    return without_details(former_ordinals(observation, members_stale(observation)))
+
+
+def members_scaled_away_with_data(observation: Observation) -> Subjects:
+    """The same members, if databases cannot be read without them."""
+    members = members_scaled_away(observation)
+    return members if members and _count_unreadable(observation) else {}
+
+
+def _count_unreadable(observation: Observation) -> int:
+    """Counts the databases with a range whose copies are all on nodes without a pod."""
+    names = observation.names_in_use
+    return len(observation.maps.where(lambda layout: not layout.count_copies(names)))
+
+
+def way_back_to_data(observation: Observation) -> str:
+    """Returns how many databases cannot be read, and how to get their pods back."""
+    databases = counted(_count_unreadable(observation), "database")
+    return f"{databases} cannot be read. {way_back(observation)}"
+
+
+def way_back_to_volumes(observation: Observation) -> str:
+    """Returns how to get the volumes back that have missing parts of databases."""
+    if _missing_ordinals(observation) - {pod.ordinal for pod in observation.topology.expected}:
+        return f"{way_back(observation)}, then run this command again"
+    return (
+        "Start the pods that have the missing volumes, then run `couchdiscover adopt`. If a "
+        "database was created after a restore, save its documents and delete it"
+    )
+
+
+def way_back(observation: Observation) -> str:
+    """Returns the change of the StatefulSet that creates all missing pods again at once."""
+    present = [pod.ordinal for pod in observation.topology.expected] or [0]
+    ordinals = [*present, *_missing_ordinals(observation)]
+    replicas = max(ordinals) - min(ordinals) + 1
+    if min(ordinals) < min(present):
+        return f"Set ordinals.start: {min(ordinals)} and replicas: {replicas}"
+    return f"Scale back to {replicas} replicas"
+
+
+def _missing_ordinals(observation: Observation) -> set[int]:
+    """Returns the ordinals of stale members, and of former members that shard maps still name."""
+    names = {*members_stale(observation), *observation.dead_names}
+    return set(former_ordinals(observation, names).values())
+
+
+def former_ordinals(observation: Observation, names: Iterable[str]) -> Mapping[str, int]:
+    """Returns the ordinals of those of these nodes that were pods of this StatefulSet."""
+    topology = observation.topology
+    statefulset, namespace = re.escape(topology.statefulset), re.escape(topology.namespace)
+    pattern = rf"{statefulset}-([0-9]+)\.[\w-]+\.{namespace}\.svc(\..+)?"
+    matches = {name: re.fullmatch(pattern, host_of(name)) for name in names}
+    return {name: int(match[1]) for name, match in matches.items() if match}
+
+
+def absent_members(observation: Observation, *, finished: bool) -> Subjects:
+    """Members without a pod that do not answer, if the cluster is ``finished``, or if not."""
+    if any(node.finished for node in observation.nodes) is not finished:
+        return {}
+    return without_details(
+        observation.members_without_pod - observation.connected - observation.unused_names
+    )
+
+
+def settings_differ(observation: Observation) -> Subjects:
+    """Members with other shared settings. A node that has not joined yet does not count."""
+    settings = {
+        repair.pod: ", ".join(repair.keys) for repair in compare_settings(observation).repairs
+    }
+    return _pods_where(
+        observation,
+        lambda node: len(observation.cluster_of(node).names) > 1 and settings.get(node.pod),
+    )
+
+
+def configuration_differs(observation: Observation) -> Subjects:
+    """Settings and features that differ between members with the same release, each with the pods
+    that differ from most. During a rollout, a difference is expected."""
+    subjects = dict[str, str]()
+    members = [] if observation.topology.rollout else _members(observation)
+    for version in {node.version for node in members}:
+        nodes = [node for node in members if node.version == version]
+        features = {
+            node.pod: {f"feature {name}": "" for name in node.features}
+            for node in nodes
+            if node.features is not None
+        }
+        subjects |= _differences({node.pod: node.config.common for node in nodes})
+        subjects |= _differences(features)
+    return subjects
+
+
+def _differences(by_pod: Mapping[str, Mapping[str, str]]) -> Subjects:
+    """Returns the keys whose values differ, each with the pods that lack the most common value."""
+    subjects = {}
+    for key in sorted({key for values in by_pod.values() for key in values}):
+        values = {pod: by_pod[pod].get(key) for pod in by_pod}
+        ((usual, _),) = Counter(values.values()).most_common(1)
+        if pods := [pod for pod in values if values[pod] != usual]:
+            subjects[key] = join_names(pods, shown=2)
+    return subjects
+
+
+def members_external(observation: Observation) -> Subjects:
+    """Connected members without a pod, except for nodes on copies of this cluster's volumes."""
+    members = observation.members_without_pod & observation.connected
+    return without_details(members - {*duplicated_volumes(observation).originals.values()})
+
+
+def volumes_empty(observation: Observation) -> Subjects:
+    """All pods, if ``--cluster-state existing`` is set, all nodes answer and no cluster exists."""
+    exists = any(
+        node.finished or (node.is_standalone and node.has_databases) for node in observation.nodes
+    )
+    if observation.policy.cluster_state is ClusterState.AUTO or exists or observation.unavailable:
+        return {}
+    return without_details(node.pod for node in observation.nodes)
+
+
+# --- databases and volumes --------------------------------------------------------------------
+
+
+def shards_underreplicated(observation: Observation) -> Subjects:
+    """Databases with copies on nodes that are not members."""
+    known = observation.listed | pods_by_old_name(observation).keys()
+    members = observation.listed & observation.names_in_use
+    return {
+        database: f"{observation.maps[database].count_copies(members)} left"
+        for database in observation.maps.where(lambda layout: layout.names - known)
+        if database not in incomplete_databases(observation)
+    }
+
+
+def files_unmapped(observation: Observation) -> Subjects:
+    """Databases with a range that only exists in files that no shard map names."""
+    old_names = pods_by_old_name(observation).keys()
+    unmapped = unmapped_databases(observation)
+    return without_details(unmapped.where(lambda layout: not layout.names & old_names))
+
+
+def files_obsolete(observation: Observation) -> Subjects:
+    """Databases with files that no shard map should name.
+
+    The databases were deleted, or replaced by new ones with the same name, or lack a range.
+    """
+    maps = observation.maps.with_maps(unmapped_databases(observation).values())
+    return _databases_with(observation, maps.other_files)
+
+
+def files_unsaved(observation: Observation) -> Subjects:
+    """Databases with files that no shard map names, with documents that no other copy is known to
+    have."""
+    unmapped = unmapped_databases(observation)
+    unsaved = FileSet(file for file in observation.copies.unshared if file.database not in unmapped)
+    return _databases_with(observation, lambda files: files & unsaved)
+
+
+NOTABLE_BYTES = 10_000_000
+"""An amount of data that people notice on a volume."""
+
+
+def files_left(observation: Observation) -> Subjects:
+    """Pods that stay, each with the size of the files that moves have left there."""
+    sizes = Counter[str]()
+    for copy, size in observation.copies.old_sizes.items():
+        pod = observation.pods.get(copy.node, "")
+        if copy.node not in observation.leaving and copy.file in observation.unnamed.get(pod, ()):
+            sizes[pod] += size
+    return describe_sizes(sizes) if sizes.total() >= NOTABLE_BYTES else {}
+
+
+def describe_sizes(sizes: Mapping[str, int]) -> Subjects:
+    """Returns numbers of bytes as the details of their subjects."""
+    return {subject: describe_size(size) for subject, size in sizes.items()}
+
+
+def how_to_free(observation: Observation) -> str:
+    """Returns how old files are deleted. With ``_global_changes``, CouchDB would report there that
+    their databases were deleted."""
+    if "_global_changes" not in observation.maps:
+        return "restart these pods and run `couchdiscover rebalance` again"
+    return (
+        "restart these pods, delete the database `_global_changes`, run `couchdiscover rebalance`, "
+        "and create it again. That resets `_db_updates`"
+    )
+
+
+def _databases_with(observation: Observation, select: Callable[[FileSet], FileSet]) -> Subjects:
+    """Selects from the files that no shard map names. Returns their databases, each with its
+    files."""
+    by_pod = {pod: select(files) for pod, files in observation.unnamed.items()}
+
+    def describe_files(database: str) -> str:
+        paths = [
+            f"{file.path} on {pod}"
+            for pod, files in by_pod.items()
+            for file in files.of_database(database)
+        ]
+        return join_names(paths, shown=1)
+
+    return {name: describe_files(name) for name in FileSet().union(*by_pod.values()).databases}
+
+
+def _old_node_names(observation: Observation) -> Subjects:
+    """Pods whose volumes have files that the shard maps expect under an old node name."""
+    old_names = pods_by_old_name(observation) if not replications_held(observation) else {}
+    return {
+        pod: f"{'was' if len(pods) == 1 else 'may be'} {name}"
+        for name, pods in old_names.items()
+        for pod in pods
+    }
+
+
+def node_name_changed(observation: Observation) -> Subjects:
+    """Pods with a new node name, while other nodes still run under names that the shard maps have:
+    a rolling change of NODENAME, which must stop at its first pod."""
+    names = observation.named.keys()
+    if not names & observation.names:
+        return {}
+    renamed = _pods_where(observation, lambda node: node.name not in names and not node.adopting)
+    return {pod: text for pod, text in _old_node_names(observation).items() if pod in renamed}
+
+
+def shard_maps_outdated(observation: Observation) -> Subjects:
+    renamed = node_name_changed(observation)
+    return {pod: text for pod, text in _old_node_names(observation).items() if pod not in renamed}
+
+
+def volume_unidentified(observation: Observation) -> Subjects:
+    """Old node names whose volume may be that of several pods."""
+    old_names = pods_by_old_name(observation) if not observation.unavailable else {}
+    return {
+        name: f"may be {' or '.join(pods)}" for name, pods in old_names.items() if len(pods) > 1
+    }
+
+
+def old_node_running(observation: Observation) -> Subjects:
+    """Pods whose volumes had the name of a node that runs outside this StatefulSet."""
+    running = observation.connected & observation.members_without_pod
+    return _pods_where(
+        observation, lambda node: join_names(running.intersection(former_names_of(node)))
+    )
+
+
+def seedlist_outdated(observation: Observation) -> Subjects:
+    """Pods whose seedlist contains node names that an adoption replaces."""
+    old_names = retired_names(observation)
+    return _pods_where(observation, lambda node: join_names(node.config.seeds & old_names))
+
+
+def storage_not_persistent(observation: Observation) -> Subjects:
+    """Pods that lose their data when they are replaced, with the folder of the data."""
+    volume_of = observation.topology.volume
+    return _pods_where(
+        observation,
+        lambda node: volume_of(node.config.folder).persistent is False and node.config.folder,
+    )
+
+
+def storage_shared(observation: Observation) -> Subjects:
+    """Data folders that several pods can have in common, with the kind of volume."""
+    folders = {node.config.folder for node in observation.nodes} or {DATA_FOLDER}
+    kinds = {folder: observation.topology.volume(folder).shared for folder in sorted(folders)}
+    return {folder: kind for folder, kind in kinds.items() if kind and observation.expects_several}
+
+
+def volume_in_several_pods(observation: Observation) -> Subjects:
+    """Pods of this StatefulSet for which one snapshot was restored."""
+    uuids = Counter(node.uuid for node in observation.nodes)
+    return _pods_where(observation, lambda node: uuids[node.uuid] > 1)
+
+
+def replications_held(observation: Observation) -> Subjects:
+    """Replicator databases that ``adopt --replications hold`` has left under old node names."""
+    old_names = pods_by_old_name(observation).keys()
+    databases = observation.maps.where(lambda layout: layout.names & old_names)
+    adopted = any(node.marker is not None and node.marker.was for node in observation.nodes)
+    return without_details(databases) if adopted and all(map(is_replicator, databases)) else {}
+
+
+def databases_unavailable(observation: Observation) -> Subjects:
+    """Databases that exist, or are named by ``--ensure-db``, and cannot be opened."""
+    nodes = observation.target_nodes
+    databases = {name for node in nodes for name in node.unreadable}
+    closed = any(node.finished and not node.state.finished for node in nodes)
+    if closed and not replications_held(observation):
+        databases |= {"_users", "_replicator"}
+    return without_details(databases)
+
+
+def copies_incomplete(observation: Observation) -> Subjects:
+    """Pods with shard copies that are not verified as complete, unless an unreadable copy is the
+    reason why they were not checked."""
+    copies, subjects = observation.copies, {}
+    unreadable = [copies.files_on(name, CopyState.UNREADABLE) for name in observation.names]
+    for node in observation.nodes:
+        unchecked = copies.files_on(node.name, CopyState.NOT_CHECKED).difference(*unreadable)
+        if files := copies.files_on(node.name, CopyState.INCOMPLETE) | unchecked:
+            subjects[node.pod] = counted(len(files), "shard copy", "shard copies")
+    return subjects
+
+
+def copies_unread(observation: Observation) -> Subjects:
+    """The pods of this run, if it had to give up the search for copies that are behind."""
+    nodes = observation.target_nodes if observation.copies.could_lag else ()
+    return without_details(node.pod for node in nodes)
+
+
+def copies_unreadable(observation: Observation) -> Subjects:
+    """Pods with shard files for which their nodes keep answering with errors."""
+    return {
+        node.pod: join_names([*map(_describe_file, files)], shown=1)
+        for node in observation.nodes
+        if (files := observation.copies.files_on(node.name, CopyState.UNREADABLE))
+    }
+
+
+def _describe_file(file: ShardFile) -> str:
+    return f"database {file.database}, file {file.path}.couch"
+
+
+def copies_not_compared(observation: Observation) -> Subjects:
+    """Pods that refuse the login, if the copies of this run's nodes have no other to compare."""
+    tally = observation.copies.tally
+    refusing = (pod for pod, node in observation.unavailable.items() if node.refusal)
+    return without_details(refusing) if tally.unmatched else {}
+
+
+def how_to_refill(observation: Observation) -> str:
+    """Returns the command that finds the incomplete copies which this run has found. The sample of
+    the next run is another one."""
+    is_sampled = observation.policy.all_copies or observation.copies.tally.unread
+    return f"`couchdiscover run{' --all-copies' if is_sampled else ''}`"
+
+
+def documents_lost(observation: Observation) -> Subjects:
+    """Databases that have lost the last complete copy of a range, unless the user accepts that."""
+    return {} if observation.policy.accept_data_loss else without_details(observation.copies.lost)
+
+
+def volume_unverified(observation: Observation) -> Subjects:
+    """Pods with a new volume whose copies are complete, which only ``run`` can record."""
+    states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED, CopyState.LOST
+    lost = lost_volumes(observation).keys() & observation.named.keys()
+    return _pods_where(
+        observation,
+        lambda node: node.name in lost and not observation.copies.files_on(node.name, *states),
+    )
+
+
+def copies_unavailable(observation: Observation) -> Subjects:
+    """Databases with several copies of each range, which depend on one node or are closed, because
+    members without a pod do not answer."""
+    if not (stale := members_stale(observation).keys()):
+        return {}
+    listed = observation.listed
+    return without_details(
+        observation.maps.where(
+            lambda layout: layout.count_copies(listed - stale) < min(2, layout.count_copies(listed))
+        )
+    )
+
+
+def copies_single(observation: Observation) -> Subjects:
+    """Databases with a range that only one member has."""
+    if observation.policy.allow_one_copy:
+        return {}
+    return without_details(
+        observation.maps.where(lambda layout: layout.count_copies(observation.listed) == 1)
+    )
+
+
+def nodes_empty(observation: Observation) -> Subjects:
+    """Members without data that are not being drained: they joined after the databases were
+    created."""
+    if observation.maps.keys() <= SYSTEM_DATABASES:
+        return {}  # there is hardly any data
+    ignored = observation.leaving.union(observation.named)
+    return without_details(node.pod for node in _members(observation) if node.name not in ignored)
+
+
+def copies_too_few(observation: Observation) -> Subjects:
+    """Databases with a range on fewer nodes than ``[cluster] n``, although a member could take
+    another copy. With a placement, CouchDB ignores this setting."""
+    if observation.maps.keys() <= SYSTEM_DATABASES or observation.nodes[0].config.placement:
+        return {}
+    wanted = min(len(observation.nodes), observation.nodes[0].config.copies)
+    staying = {node.name for node in _members(observation)} - observation.leaving
+    accepted = 1 if observation.policy.allow_one_copy else wanted
+
+    def fewest(layout: ShardMap) -> int:
+        return layout.count_copies(layout.names)
+
+    def has_too_few(layout: ShardMap) -> bool:
+        has_room = any(staying.difference(names) for names in layout.by_range.values())
+        return has_room and 0 < fewest(layout) < wanted and fewest(layout) != accepted
+
+    maps = observation.maps
+    return {name: f"{fewest(maps[name])} of {wanted}" for name in maps.where(has_too_few)}
+
+
+def _members(observation: Observation) -> list[Node]:
+    return [node for node in observation.nodes if node.finished and not node.is_standalone]

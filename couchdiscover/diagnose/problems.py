@@ -1,0 +1,769 @@
+"""Everything that can be wrong with a cluster: one table, for every command. Pure.
+
+CONTRIBUTING.md says how to add a problem.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Unavailability
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.diagnose import finders
+from couchdiscover.diagnose.finders import Finder, Subjects, pods_where, without_details
+from couchdiscover.diagnose.identity import (
+    changed_uuids,
+    compare_settings,
+    differing_administrators,
+    uuid_at_risk,
+)
+from couchdiscover.diagnose.spread import concentrated_databases
+from couchdiscover.diagnose.volumes import duplicated_volumes, incomplete_databases
+from couchdiscover.errors import CouchdiscoverError, Denied, Incomplete, InvalidConfig, Unsafe
+from couchdiscover.output.listing import SHOWN, first_names, first_of, shorten
+
+
+class Role(Enum):
+    """The columns of the table: in which role a command judges the problems."""
+
+    RUN = auto()
+    """``run`` and ``plan`` for the whole StatefulSet."""
+    POD = auto()
+    """The same in a pod, which must be able to start."""
+    CHECK = auto()
+    WAIT = auto()
+    """``check --wait``. Moves wait for the same."""
+    ADOPT = auto()
+
+
+class Effect(Enum):
+    """What a problem does to a command."""
+
+    INVALID_CONFIG = auto()
+    """The command ends at once, with exit code 2."""
+    DENIED = auto()
+    """The command ends at once, with exit code 5."""
+    UNSAFE = auto()
+    """The command ends at once, with exit code 6."""
+    START_UNCHANGED = auto()
+    """The pod starts with a warning, and nothing is written."""
+    ERROR = auto()
+    """The command does everything else first, and then ends with this error."""
+    WARNING = auto()
+    INFO = auto()
+    NOTHING = auto()
+
+    @property
+    def stops(self) -> bool:
+        """Whether nothing may be written while the problem exists."""
+        return self in (Effect.INVALID_CONFIG, Effect.DENIED, Effect.UNSAFE, Effect.START_UNCHANGED)
+
+
+ERRORS: Mapping[Effect, type[CouchdiscoverError]] = {
+    Effect.INVALID_CONFIG: InvalidConfig,
+    Effect.DENIED: Denied,
+    Effect.UNSAFE: Unsafe,
+    Effect.ERROR: Incomplete,
+}
+"""The effects that end a command, with the errors that have their exit codes."""
+
+SEVERITIES = dict.fromkeys(Effect, "error") | {Effect.WARNING: "warning", Effect.INFO: "info"}
+"""The severity of a problem in the output of ``check``."""
+
+
+class Effects(Struct, frozen=True):
+    """What a problem does in each ``Role``."""
+
+    run: Effect = Effect.NOTHING
+    pod: Effect = Effect.NOTHING
+    check: Effect = Effect.NOTHING
+    wait: Effect = Effect.NOTHING
+    adopt: Effect = Effect.NOTHING
+
+    def in_role(self, role: Role) -> Effect:
+        """Returns the effect in one role."""
+        match role:
+            case Role.RUN:
+                return self.run
+            case Role.POD:
+                return self.pod
+            case Role.CHECK:
+                return self.check
+            case Role.WAIT:
+                return self.wait
+            case Role.ADOPT:
+                return self.adopt
+
+
+def _everywhere(effect: Effect) -> Effects:
+    return Effects(effect, effect, effect, effect, effect)
+
+
+BLOCKS = _everywhere(Effect.UNSAFE)
+"""No command writes anything: going on could lose or hide data."""
+BLOCKS_EXCEPT_ADOPT = replace(BLOCKS, adopt=Effect.NOTHING)
+BLOCKS_EXCEPT_PODS = replace(BLOCKS_EXCEPT_ADOPT, pod=Effect.START_UNCHANGED)
+"""Pods start, and ``adopt`` fixes the problem."""
+FAILS = Effects(run=Effect.ERROR, pod=Effect.WARNING, check=Effect.ERROR, wait=Effect.ERROR)
+"""A person must fix the problem. Pods start with a warning."""
+FAILS_WITH_ADOPT = replace(FAILS, adopt=Effect.ERROR)
+"""The same, and ``adopt`` cannot fix it."""
+FAILS_EXCEPT_WAIT = replace(FAILS, wait=Effect.WARNING)
+"""The same as ``FAILS``, but no data is at risk, so nothing needs to wait."""
+FAILS_CHECK = Effects(check=Effect.ERROR, wait=Effect.ERROR)
+WARNS = _everywhere(Effect.WARNING)
+WARNS_CHECK = Effects(check=Effect.WARNING, wait=Effect.WARNING)
+INFORMS = Effects(run=Effect.WARNING, pod=Effect.WARNING, check=Effect.INFO, wait=Effect.INFO)
+INFORMS_CHECK = Effects(check=Effect.INFO, wait=Effect.INFO)
+
+
+class Problem(Struct, frozen=True):
+    """A row of the table. In ``text``, ``{}`` stands for the subjects that ``find`` returns, and
+    ``{fix}`` for what ``fix`` returns."""
+
+    key: str
+    find: Finder
+    text: str
+    effects: Effects
+    fix: Callable[[Observation], str] | None = None
+
+
+class FoundProblem(Struct, frozen=True):
+    """A problem that a cluster has, with its effect on the command."""
+
+    key: str
+    effect: Effect
+    subjects: tuple[str, ...]
+    text: str
+
+    @property
+    def error(self) -> CouchdiscoverError | None:
+        """The error that ends the command, None if the command goes on."""
+        return ERRORS[self.effect](self.text, self.key) if self.effect in ERRORS else None
+
+
+KNOWN_STATUS = {"ok", "maintenance_mode", "nolb", "seeding"}
+"""The answers of ``/_up`` that need no problem of their own."""
+
+FIXED_BY_SYNC = {"settings_differ", "session_secret_missing"}
+"""Problems that ``run`` fixes, unless ``--sync-settings`` is off."""
+
+
+def find_problems(observation: Observation, role: Role) -> list[FoundProblem]:
+    """Returns the problems of a cluster, in the order of the table.
+
+    If several rows have the same key, a subject is reported for the first of them only.
+    """
+    problems = list[FoundProblem]()
+    for row in PROBLEMS:
+        effect = row.effects.in_role(role)
+        if effect is Effect.NOTHING:
+            continue
+        subjects = row.find(observation)
+        if subjects and (earlier := [problem for problem in problems if problem.key == row.key]):
+            reported = {name for problem in earlier for name in problem.subjects}
+            subjects = {name: subjects[name] for name in subjects if name not in reported}
+        if not subjects:
+            continue
+        if role is Role.RUN and row.key in FIXED_BY_SYNC and not observation.policy.sync_settings:
+            effect = Effect.WARNING
+        text = row.text if row.fix is None else row.text.replace("{fix}", row.fix(observation))
+        problems.append(FoundProblem(row.key, effect, tuple(subjects), sentence(text, subjects)))
+    return problems
+
+
+def warnings_of(problems: Iterable[FoundProblem]) -> tuple[str, ...]:
+    """Returns the texts of the problems that are warnings."""
+    return tuple(problem.text for problem in problems if problem.effect is Effect.WARNING)
+
+
+def sentence(text: str, subjects: Subjects) -> str:
+    """Returns the message on these subjects. It names fewer of them if it would be too long."""
+
+    def describe(subject: str) -> str:
+        name = repr(subject) if " " in subject else subject  # quotes make a space visible
+        return f"{name} ({subjects[subject]})" if subjects[subject] else name
+
+    examples, total = first_names(map(describe, subjects), SHOWN), len(subjects)
+    return shorten(
+        lambda shown: text.replace("{}", first_of(examples, ", ", shown=shown, total=total))
+    )
+
+
+RELEASE_ROLLED_BACK = Problem(
+    "release_rolled_back",
+    finders.release_rolled_back,
+    "CouchDB 3.3 cannot read what a newer release wrote to these volumes: {}. Each write, and some "
+    "reads, can lose these documents for good. Start the newer release again, and write nothing.",
+    BLOCKS,
+)
+"""The only problem that a pod also looks for without the Kubernetes API."""
+
+FILES_LEFT = Problem(
+    "files_left",
+    finders.files_left,
+    "Old files of moved copies take space: {}. To free it, {fix}.",
+    INFORMS_CHECK,
+    fix=finders.how_to_free,
+)
+
+PROBLEMS = (
+    Problem(
+        "couchdb_too_old",
+        finders.unavailable(Unavailability.TOO_OLD),
+        "CouchDB is too old: {}. Upgrade to CouchDB 3.3 or newer.",
+        _everywhere(Effect.INVALID_CONFIG),
+    ),
+    RELEASE_ROLLED_BACK,
+    Problem(
+        "credentials_refused",
+        finders.credentials_refused,
+        "CouchDB refused the login on {}: {fix}.",
+        _everywhere(Effect.DENIED),
+        fix=finders.describe_refusals,
+    ),
+    Problem(
+        "node_name_unsuitable",
+        pods_where(lambda node: "$" in node.name and node.name),
+        "Kubernetes did not replace a variable in the node name: {}. Define the variable above "
+        "NODENAME in the pod template.",
+        BLOCKS,
+    ),
+    Problem(
+        "node_name_duplicated",
+        finders.node_name_duplicated,
+        "Several nodes have the same name: {}. A cluster would treat them as one node. Set "
+        "NODENAME to each pod's fully qualified host name and restart.",
+        BLOCKS,
+    ),
+    Problem(
+        "node_name_unsuitable",
+        finders.node_name_unsuitable,
+        "Other nodes cannot reach this node name: {}. Set NODENAME to the pod's fully qualified "
+        "host name and restart. If the node has databases, run `couchdiscover adopt`.",
+        BLOCKS,
+    ),
+    Problem(
+        "single_node_configured",
+        finders.single_node_configured,
+        "Nodes are configured to run alone: {}. New databases would have one copy only. Remove "
+        "`[cluster] n = 1` and `[couchdb] single_node = true`, or use `--allow-one-copy`.",
+        BLOCKS,
+    ),
+    Problem(
+        "volume_duplicated",
+        finders.volume_in_several_pods,
+        "Pods have copies of one volume: {}. Take snapshots of the copies. Scale down until one "
+        "copy is left, and run `couchdiscover adopt`. Delete the other copies' claims, scale up, "
+        "and run `run`.",
+        BLOCKS,
+    ),
+    Problem(
+        "volume_duplicated",
+        lambda observation: duplicated_volumes(observation).copies,
+        "Pods run on a copy of another running node's volume: {}. Both write to one cluster. Scale "
+        "the copies to 0, and change their Erlang cookie before you start them again.",
+        BLOCKS,
+    ),
+    Problem(
+        "node_name_changed",
+        finders.node_name_changed,
+        "NODENAME was changed on some pods only: {}. These pods cannot read their databases. "
+        "Change it back. Delete these pods and the new names' documents in /_node/_local/_nodes.",
+        BLOCKS_EXCEPT_ADOPT,
+    ),
+    Problem(
+        "shard_maps_outdated",
+        finders.shard_maps_outdated,
+        "Shard maps contain old node names: {}. Delete nothing. Run `couchdiscover adopt` to make "
+        "the databases readable.",
+        BLOCKS_EXCEPT_PODS,
+    ),
+    Problem(
+        "old_node_running",
+        finders.old_node_running,
+        "The node that had this volume before is still running: {}. Both would write to one "
+        "cluster. Stop the old node, or block ports 4369 and 9100 between the two.",
+        Effects(adopt=Effect.UNSAFE),
+    ),
+    Problem(
+        "seedlist_outdated",
+        finders.seedlist_outdated,
+        "`[cluster] seedlist` contains old node names: {}. CouchDB would add them as members at "
+        "each start. Remove them from the setting and restart the pods.",
+        Effects(adopt=Effect.UNSAFE),
+    ),
+    Problem(
+        "two_clusters",
+        lambda observation: observation.join_conflicts,
+        "The volumes belong to separate clusters: {}. Joining them could hide documents. Use the "
+        "volumes of one cluster. If a database was created after the restore, save its documents "
+        "and delete it.",
+        Effects(adopt=Effect.UNSAFE),
+    ),
+    Problem(
+        "volume_unidentified",
+        finders.volume_unidentified,
+        "Cannot tell which pod has the volume of these old nodes: {}. Name the pod with "
+        "`--former-name OLD=POD`.",
+        Effects(adopt=Effect.INVALID_CONFIG),
+    ),
+    Problem(
+        "two_clusters",
+        finders.two_clusters,
+        "The pods belong to separate clusters: {}. Joining them could hide documents. Replicate "
+        "the data into one cluster, then start the other pods with new volumes.",
+        BLOCKS_EXCEPT_ADOPT,
+    ),
+    Problem(
+        "databases_diverged",
+        lambda observation: {} if finders.two_clusters(observation) else observation.join_conflicts,
+        "Cannot add to the cluster: {}. Joining could hide or delete documents. Keep the volume "
+        "and start the pod with a new one.",
+        BLOCKS_EXCEPT_ADOPT,
+    ),
+    Problem(
+        "members_unknown",
+        lambda observation: finders.absent_members(observation, finished=False),
+        "Members have no pod and do not answer: {}. Remove them from `[cluster] seedlist`, then "
+        "delete their documents in /_node/_local/_nodes.",
+        BLOCKS_EXCEPT_ADOPT,
+    ),
+    Problem(
+        "volumes_empty",
+        finders.volumes_empty,
+        "These pods have no cluster: {}. `--cluster-state existing` does not allow a new one. "
+        "Restore the volumes, or run once with `--cluster-state auto`.",
+        BLOCKS,
+    ),
+    Problem(
+        "volumes_empty",
+        lambda observation: without_details(
+            node.pod for node in observation.nodes if observation.volumes_may_be_lost
+        ),
+        "The StatefulSet is over an hour old, but these nodes have no cluster and no data: {}. If "
+        "their volumes were lost, restore them before you write data.",
+        WARNS,
+    ),
+    Problem(
+        "shard_maps_conflicting",
+        lambda observation: without_details(
+            observation.maps.where(lambda layout: layout.conflicting)
+        ),
+        "Shard maps have conflicts: {}. CouchDB ignores copies that only a losing revision names. "
+        "Save the documents of these copies, then delete the losing revisions in "
+        "/_node/_local/_dbs.",
+        FAILS_WITH_ADOPT,
+    ),
+    Problem(
+        "maintenance_mode",
+        pods_where(lambda node: node.config.maintenance == "true"),
+        "Maintenance mode is on: {}. CouchDB does not read the copies there. Set "
+        "`maintenance_mode` to false when the work is done.",
+        FAILS,
+    ),
+    Problem(
+        "maintenance_mode",
+        pods_where(lambda node: node.up == "nolb"),
+        "`maintenance_mode` is nolb: {}. /_up returns 404, so these pods are not Ready and get no "
+        "requests. Set it to false when the work is done.",
+        FAILS,
+    ),
+    Problem(
+        "members_stale",
+        lambda observation: without_details(
+            finders.members_stale(observation).keys()
+            - finders.members_scaled_away(observation).keys()
+        ),
+        "Members do not answer, and the StatefulSet cannot create such pods: {}. Start them again, "
+        "or if they are gone for good, delete their documents in /_node/_local/_nodes.",
+        FAILS_EXCEPT_WAIT,
+    ),
+    Problem(
+        "members_stale",
+        finders.members_scaled_away_with_data,
+        "Members no longer have a pod: {}. {fix}, then drain.",
+        FAILS_EXCEPT_WAIT,
+        fix=finders.way_back_to_data,
+    ),
+    Problem(
+        "members_stale",
+        finders.members_scaled_away,
+        "Members no longer have a pod: {}. {fix}, then drain. If you drained them before, remove "
+        "them from any seedlist and run `couchdiscover run`.",
+        FAILS_EXCEPT_WAIT,
+        fix=finders.way_back,
+    ),
+    Problem(
+        "files_unmapped",
+        finders.if_rollback_possible(finders.files_unmapped),
+        "Shard maps do not name the files of these databases: {}. If a pod went back from CouchDB "
+        "3.5 to 3.3, start 3.5 again and write nothing. If not, see `files_unmapped` in "
+        "docs/problems.md.",
+        FAILS,
+    ),
+    Problem(
+        "files_unmapped",
+        finders.files_unmapped,
+        "Shard maps do not name the files of these databases, so documents cannot be read: {}. "
+        "Restore _dbs.couch from the same backup, or run `couchdiscover adopt`.",
+        FAILS,
+    ),
+    Problem(
+        "shards_lost",
+        lambda observation: without_details(incomplete_databases(observation)),
+        "Part of a database is missing from all volumes: {}. {fix}.",
+        FAILS_WITH_ADOPT,
+        fix=finders.way_back_to_volumes,
+    ),
+    Problem(
+        "adoption_unfinished",
+        pods_where(lambda node: node.adopting),
+        "The adoption of volumes is not finished: {}. Run `couchdiscover adopt` again.",
+        FAILS,
+    ),
+    Problem(
+        "databases_unavailable",
+        finders.databases_unavailable,
+        "Cannot open databases: {}. Start the members that have the copies. If a database does not "
+        "exist, create it with `couchdiscover run --ensure-db NAME`.",
+        FAILS,
+    ),
+    Problem(
+        "nodes_disconnected",
+        finders.nodes_disconnected,
+        "Members are not connected: {}. Reads may miss documents. Check the Erlang cookie, DNS, "
+        "ports 4369 and 9100, and the TLS settings of Erlang's distribution.",
+        FAILS,
+    ),
+    Problem(
+        "seeding_unfinished",
+        pods_where(lambda node: node.up == "seeding"),
+        "CouchDB waits for a node of `[cluster] seedlist`: {}. Until one answers, /_up returns "
+        "404. Correct the setting, or remove it.",
+        FAILS,
+    ),
+    Problem(
+        "node_not_ready",
+        pods_where(lambda node: node.up not in KNOWN_STATUS and node.up),
+        "CouchDB reports that it is not ready: {}. /_up returns 404, so these pods get no "
+        "requests. Read the log of CouchDB.",
+        FAILS,
+    ),
+    Problem(
+        "zone_empty",
+        finders.zone_empty,
+        "`[cluster] placement` names zones without members: {}. CouchDB cannot create databases. "
+        "Set COUCHDB_ZONE on the members, or correct the setting. It must have no spaces.",
+        FAILS,
+    ),
+    Problem(
+        "copies_unreadable",
+        finders.copies_unreadable,
+        "CouchDB cannot read shard files: {}. Read its log, and stop no other node. To refill a "
+        "damaged copy from the other ones, move the file out of the data folder, keep it, and "
+        "restart its pod.",
+        FAILS,
+    ),
+    Problem(
+        "copies_incomplete",
+        finders.copies_incomplete,
+        "Shard copies are not verified as complete: {}. Run {fix} to refill them. Stop no other "
+        "node until then.",
+        FAILS,
+        fix=finders.how_to_refill,
+    ),
+    Problem(
+        "copies_incomplete",
+        finders.copies_not_compared,
+        "This node could lack documents of nodes that refuse the login: {}. Stop no other node "
+        "until CouchDB has had time to bring them.",
+        Effects(pod=Effect.WARNING),
+    ),
+    Problem(
+        "copies_incomplete",
+        finders.copies_unread,
+        "Some shard copies were behind, and no time was left to read all others: {}. Run "
+        "`couchdiscover run --all-copies` before you stop another node.",
+        Effects(run=Effect.WARNING, pod=Effect.WARNING),
+    ),
+    Problem(
+        "copies_unavailable",
+        finders.copies_unavailable,
+        "Databases have at most one running copy of a range: {}. Start the members that have the "
+        "other copies, then drain them. Stop no other node until then.",
+        FAILS_CHECK,
+    ),
+    Problem(
+        "volume_duplicated",
+        lambda observation: duplicated_volumes(observation).originals,
+        "Nodes elsewhere run on copies of these pods' volumes: {}. Both write to one cluster. "
+        "Scale the copies to 0, then delete their documents in /_node/_local/_nodes.",
+        replace(FAILS_EXCEPT_WAIT, adopt=Effect.ERROR),
+    ),
+    Problem(
+        "replications_held",
+        finders.replications_held,
+        "Replicator databases are still closed after an adoption: {}. Run `couchdiscover adopt "
+        "--replications start` to open them and start their replications.",
+        replace(FAILS_EXCEPT_WAIT, adopt=Effect.WARNING),
+    ),
+    Problem(
+        "settings_differ",
+        finders.settings_differ,
+        "Shared settings differ: {}. Sessions may fail. Run `couchdiscover run` to fix this.",
+        FAILS_EXCEPT_WAIT,
+    ),
+    Problem(
+        "settings_differ",
+        lambda observation: without_details(compare_settings(observation).without_uuid),
+        "Nodes have lost the cluster's UUID in a restart: {}. Replications would start from the "
+        "beginning. Run `couchdiscover run` to restore it.",
+        FAILS_EXCEPT_WAIT,
+    ),
+    Problem(
+        "session_secret_missing",
+        lambda observation: without_details(
+            node.pod for node in observation.nodes if compare_settings(observation).secretless
+        ),
+        "No session secret is set: {}. Sessions from one node fail on the others. Run "
+        "`couchdiscover run`, and set COUCHDB_SECRET to keep the secret.",
+        FAILS_EXCEPT_WAIT,
+    ),
+    Problem(
+        "session_secrets_differ",
+        lambda observation: without_details(
+            compare_settings(observation).intended if not observation.topology.rollout else ()
+        ),
+        "COUCHDB_SECRET was changed, but not all of these pods use the new value: {}. Sessions may "
+        "fail. Run `kubectl rollout restart` for the StatefulSet.",
+        FAILS_EXCEPT_WAIT,
+    ),
+    Problem(
+        "copies_outdated",
+        finders.if_rollback_possible(lambda observation: without_details(observation.copies.older)),
+        "Copies are older than the other nodes remember: {}. If a pod went back from CouchDB 3.5 "
+        "to 3.3, start 3.5 again and write nothing. If not, see `copies_outdated` in "
+        "docs/problems.md.",
+        FAILS,
+    ),
+    Problem(
+        "copies_outdated",
+        lambda observation: without_details(observation.copies.older),
+        "Copies are older than the other nodes remember, as after restoring a snapshot: {}. Purged "
+        "documents may come back. Run `couchdiscover adopt` to fix this.",
+        FAILS,
+    ),
+    Problem(
+        "shards_lost",
+        finders.documents_lost,
+        "The last complete copies of a shard range were lost with their volumes: {}. Restore a "
+        "backup, or accept the loss with `couchdiscover run --accept-data-loss`.",
+        replace(FAILS, adopt=Effect.WARNING),
+    ),
+    Problem(
+        "shards_lost",
+        lambda observation: without_details(observation.copies.lost),
+        "The loss of documents is accepted in these databases: {}.",
+        Effects(run=Effect.WARNING, pod=Effect.WARNING),
+    ),
+    Problem(
+        "security_differs",
+        lambda observation: without_details(observation.copies.unequal_security),
+        "The copies of databases have different permissions: {}. The node that a client reaches "
+        "decides about its access. Send the right permissions to `PUT /DATABASE/_security`.",
+        WARNS,
+    ),
+    Problem(
+        "volume_unverified",
+        finders.volume_unverified,
+        "Pods have new volumes with complete copies, but `run` has not recorded this: {}. Run "
+        "`couchdiscover run` before you replace another volume.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        "copies_single",
+        finders.copies_single,
+        "Databases have only one copy of a range: {}. They are closed while its node is down, and "
+        "lost with its volume. Add copies with `couchdiscover rebalance`, or use "
+        "`--allow-one-copy`.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        "versions_differ",
+        finders.md5_beside_xxhash,
+        "Nodes run different CouchDB versions: {}. Replications may not run, and going back to 3.3 "
+        "hides what the newer release wrote. Finish the upgrade.",
+        replace(WARNS, adopt=Effect.UNSAFE),  # it could be a rollback without a checksum marker
+    ),
+    Problem(
+        "versions_differ",
+        finders.versions_differ,
+        "Nodes run different CouchDB versions: {}. Replications may not run. Finish the upgrade.",
+        WARNS,
+    ),
+    Problem(
+        "administrators_differ",
+        differing_administrators,
+        "Administrators differ between nodes: {}. If you deleted one, delete it on all nodes. "
+        "Otherwise run `couchdiscover run --sync-settings-from POD` with a pod that has the right "
+        "passwords.",
+        WARNS,
+    ),
+    Problem(
+        "administrators_differ",
+        pods_where(lambda node: node.has_former_login),
+        "These nodes still have the former user or password: {}. Restart their pods. If "
+        "etc/local.d is on a volume, change the administrator there.",
+        WARNS,
+    ),
+    Problem(
+        "configuration_differs",
+        finders.configuration_differs,
+        "Settings differ between the nodes: {}. What a client gets depends on the node that it "
+        "reaches. Put the wanted values in an ini file for all pods, and restart them.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        "settings_unsaved",
+        pods_where(lambda node: node.config.unsaved),
+        "CouchDB could not write its ini file: {}. The next restart loses the settings that `run` "
+        "has changed. Give CouchDB a writable etc/local.d with free space.",
+        WARNS,
+    ),
+    Problem(
+        "uuid_changed",
+        changed_uuids,
+        "The UUID has changed, so replications start from the beginning. If you did not intend "
+        "this, set `[couchdb] uuid` in an ini file to the former value: {}.",
+        WARNS,
+    ),
+    Problem(
+        "uuid_not_configured",
+        uuid_at_risk,
+        "No UUID seems to be configured. After a restart, replications could start from the "
+        "beginning. Set `[couchdb] uuid` in an ini file to the present value: {}.",
+        WARNS,
+    ),
+    Problem(
+        "node_name_unsuitable",
+        pods_where(finders.name_without_host),
+        "The node name contains an IP address or a loopback host: {}. A replaced pod cannot read "
+        "its databases. Set NODENAME to the pod's fully qualified host name, then run "
+        "`couchdiscover adopt`.",
+        WARNS,
+    ),
+    Problem(
+        "storage_not_persistent",
+        finders.storage_not_persistent,
+        "CouchDB's data is not on a persistent volume: {}. A replaced pod loses its data. "
+        "Replicate the databases to another server, then mount a volume of "
+        "`volumeClaimTemplates` at this folder.",
+        WARNS,
+    ),
+    Problem(
+        "storage_shared",
+        finders.storage_shared,
+        "Several pods can share one data folder: {}. CouchDB nodes destroy each other's files "
+        "there. Replicate the databases to another server, then use `volumeClaimTemplates`.",
+        WARNS,
+    ),
+    Problem(
+        "cluster_n_unsuitable",
+        finders.cluster_n_unsuitable,
+        "`[cluster] n` is low or differs between nodes: {}. New databases may get too few copies. "
+        "Set it to 3 on all nodes.",
+        WARNS,
+    ),
+    Problem(
+        "zone_too_small",
+        finders.zone_too_small,
+        "Zones have fewer members than copies in `[cluster] placement`: {}. New databases get too "
+        "few copies. Add nodes to these zones, or change the setting.",
+        WARNS,
+    ),
+    Problem(
+        "shards_underreplicated",
+        finders.shards_underreplicated,
+        "Databases have copies on nodes that are not members: {}. Run `couchdiscover rebalance` to "
+        "remove these nodes from the shard maps, and to create new copies.",
+        WARNS,
+    ),
+    Problem(
+        "shards_splitting",
+        lambda observation: observation.splits or {},
+        "CouchDB has not finished splitting the shards of databases: {}. If a job has stopped or "
+        "failed, resume or delete it in /_reshard/jobs.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        "files_obsolete",
+        finders.files_unsaved,
+        "Files that no shard map names could have documents that no other copy has: {}. Before you "
+        "delete a file, save /_node/_local/FILE/_all_docs?include_docs=true&attachments=true.",
+        WARNS,
+    ),
+    Problem(
+        "files_obsolete",
+        finders.files_obsolete,
+        "Volumes have files of deleted or incomplete databases: {}. To get one back, save and "
+        "delete any new database with its name, and run `couchdiscover adopt --undelete NAME`.",
+        replace(INFORMS_CHECK, adopt=Effect.WARNING),
+    ),
+    Problem(
+        "members_external",
+        finders.members_external,
+        "The cluster has members outside this StatefulSet: {}. couchdiscover does not change them.",
+        INFORMS,
+    ),
+    Problem(
+        "nodes_empty",
+        finders.nodes_empty,
+        "Nodes have no data: {}. Run `couchdiscover rebalance`.",
+        INFORMS,
+    ),
+    Problem(
+        "copies_too_few",
+        finders.copies_too_few,
+        "Databases have a range with fewer copies than `[cluster] n`: {}. Run `couchdiscover "
+        "rebalance` to create more.",
+        replace(WARNS, adopt=Effect.NOTHING),
+    ),
+    Problem(
+        "copies_concentrated",
+        concentrated_databases,
+        "One zone or machine has most copies of a range: {}. If it fails, these copies are all "
+        "unavailable. Run `couchdiscover rebalance`.",
+        WARNS_CHECK,
+    ),
+    FILES_LEFT,
+    Problem(
+        "drain_active",
+        lambda observation: without_details(
+            observation.pods[name] for name in observation.leaving & observation.names
+        ),
+        "Nodes are being drained and get no new databases: {}. To continue, repeat "
+        "`couchdiscover drain`. To stop, run `couchdiscover drain --cancel`.",
+        INFORMS_CHECK,
+    ),
+    Problem(
+        "peruser_disabled",
+        pods_where(lambda node: node.config.peruser == "false"),
+        "`[couch_peruser] enable` is false: {}. CouchDB sets this if `_users` does not exist 5 s "
+        "after its start. To create a database for each user, set it to true on all nodes.",
+        INFORMS_CHECK,
+    ),
+    Problem(
+        "moves_unfinished",
+        lambda observation: without_details(
+            observation.maps.where(lambda layout: layout.moving is not None)
+        ),
+        "Shard copies are being moved: {}. If no `rebalance` or `drain` is running, repeat the "
+        "interrupted command to finish.",
+        INFORMS,
+    ),
+)
+"""The problems in the order in which they are reported. The first one that ends a command is the
+reason of its exit code."""

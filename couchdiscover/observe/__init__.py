@@ -1,0 +1,1 @@
+"""Asks the nodes, and returns an ``Observation``. It only reads. Read ``observer.py`` first."""

@@ -1,0 +1,118 @@
+"""Finds nodes that would hide or delete databases if they joined the cluster.
+
+If two nodes have different shard maps for a database, CouchDB keeps one of them after the join, and
+the documents of the other side cannot be read any more.
+"""
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.nodes import Node, UnavailableNode
+from couchdiscover.cluster.observation import Observation, Unaware
+from couchdiscover.couch.answers import CouchFailure, Revisions
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import ShardFile, ShardMap
+from couchdiscover.net.workers import batches, batches_of
+from couchdiscover.output.listing import join_names
+
+MAPS_AT_ONCE = 5000
+"""The number of shard maps that are compared in one request."""
+
+DBS = ShardFile.of("_dbs")
+
+
+class _Difference(Struct, frozen=True):
+    """``conflict`` says why a node must not join a member's cluster, "" if it can. ``duplicates``
+    are the empty system databases that both have created."""
+
+    conflict: str = ""
+    duplicates: frozenset[str] = frozenset()
+
+
+def find_join_conflicts(readers: Readers) -> Observation:
+    """Compares the shard maps of nodes that are to join with those of the cluster.
+
+    Adds why joining a node would hide or delete databases, and which empty system databases it has
+    in addition to those of the cluster. If that cannot be compared, the node counts as unavailable,
+    so that it is neither joined nor refused. Called last, right before nodes are joined.
+    """
+    observation = readers.observation
+    coordinator = observation.coordinator
+    if coordinator is None:
+        return observation
+    conflicts, duplicates = dict[str, str](), dict[str, tuple[str, ...]]()
+    unavailable, new_databases = {**observation.unavailable}, set[str]()
+    members = observation.cluster_of(coordinator).nodes
+    nodes = {node.pod: node for node in observation.nodes}
+    pairs = [(node, coordinator) for node in observation.nodes if node not in members]
+    pairs += [(nodes[pod], nodes[other]) for pod, other in sorted(observation.overdue)]
+    for node, member in pairs:
+        is_member = Unaware(node.pod, member.pod) in observation.overdue
+        try:
+            difference = _compare(readers, node, member, set() if is_member else new_databases)
+            # One of two members may be behind. Then the other one knows all of its shard maps.
+            if is_member and _compare(readers, member, node, set()) == _Difference():
+                continue
+        except CouchFailure as failure:
+            message = f"to compare its shard maps with {member.pod}: {failure}"
+            unavailable[node.pod] = UnavailableNode(message, node.address)
+            continue
+        if difference.duplicates and is_member:
+            database = min(difference.duplicates)
+            conflicts[node.pod] = f"{database} was created both there and on {member.pod}"
+        elif difference.conflict:
+            conflicts[node.pod] = difference.conflict
+        elif difference.duplicates:
+            duplicates[node.pod] = tuple(sorted(difference.duplicates))
+    return replace(
+        observation,
+        nodes=tuple(node for node in observation.nodes if node.pod not in unavailable),
+        unavailable=unavailable,
+        join_conflicts=conflicts,
+        duplicates=duplicates,
+    )
+
+
+def _compare(readers: Readers, node: Node, member: Node, new_databases: set[str]) -> _Difference:
+    """Compares a node with a member of the cluster.
+
+    It can join if the member knows the revisions of all its shard maps, and if it has deleted no
+    database of the cluster. ``new_databases`` has the empty system databases of other nodes that
+    join at the same time, and gets those of this node. Raises CouchFailure.
+    """
+    unknown = _select(readers.of_pod(member.pod), node.maps.values(), known=False)
+    if own := unknown - node.blank:
+        return _Difference(f"has its own databases: {join_names(own)}")
+    duplicates = frozenset(name for name in unknown if name in member.maps or name in new_databases)
+    new_databases.update(unknown)
+    if not node.edits:
+        return _Difference(duplicates=duplicates)  # a new volume has not deleted anything
+    missing = (member.maps[name] for name in member.maps if name not in node.maps)
+    if deleted := _select(readers.of_pod(node.pod), missing, known=True):
+        return _Difference(f"deleted databases of the cluster: {join_names(deleted)}")
+    return _Difference(duplicates=duplicates)
+
+
+def _select(reader: NodeReader, maps: Iterable[ShardMap], *, known: bool) -> set[str]:
+    """Returns the databases of those maps whose revisions a node knows, or does not know."""
+    databases = set[str]()
+    for batch in batches_of(maps, MAPS_AT_ONCE):
+        unknown = unknown_revisions(reader, batch).keys()
+        databases |= {shard_map.database for shard_map in batch} - unknown if known else unknown
+    return databases
+
+
+def unknown_revisions(reader: NodeReader, maps: Iterable[ShardMap]) -> Revisions:
+    """Returns, by database, the revisions of these shard maps that a node does not know. Raises
+    CouchFailure."""
+    revisions = Revisions()
+    for shard_map in maps:
+        revisions.setdefault(shard_map.database, []).append(shard_map.revision)
+    databases, unknown = sorted(revisions), Revisions()
+    for names in batches(databases, MAPS_AT_ONCE):
+        part = {name: revisions[name] for name in names}
+        unknown |= reader.file_lacks(DBS, part)
+    return unknown

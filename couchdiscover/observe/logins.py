@@ -1,0 +1,151 @@
+"""Limits refused logins: since 3.4, CouchDB locks an account after five of them. Finds out why
+a login was refused."""
+
+import math
+
+from msgspec import Struct, field
+
+from couchdiscover.cluster.nodes import Node, Refusal, Unavailability, UnavailableNode
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.passwords import is_hash_of_another
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.wire import CouchAccess
+from couchdiscover.kube.topology import Pod
+from couchdiscover.net.address import Address, Credentials
+from couchdiscover.net.deadline import Clock
+from couchdiscover.observe.config import config_of
+
+LOGIN_TRIES = 3
+"""The refused logins after which one run gives up on a node. With a former login, each try has two,
+so there can be four."""
+
+LOGIN_PAUSE = 1.0
+"""Seconds between two logins: at its first start, a node refuses the right password for a
+moment."""
+
+LOCKOUT_SECONDS = 300.0
+"""The period in which CouchDB counts refused logins (``[chttpd_auth_lockout]``)."""
+
+
+class Logins(Struct):
+    """The refused logins at one pod.
+
+    ``times`` are in seconds. ``last_refusal`` is valid until ``next_login_at``, which is infinite
+    if there will be no further login.
+    """
+
+    clock: Clock
+    last_refusal: UnavailableNode | None = None
+    next_login_at: float = -math.inf
+    times: list[float] = field(default_factory=list)
+
+    def refusal(self, pod: Pod) -> UnavailableNode | None:
+        """Returns the last refusal if couchdiscover must not log in now, otherwise None."""
+        refusal = self.last_refusal
+        if refusal is None:
+            return None
+        # A pod without an address may only be unready, and return with the same address.
+        if pod.addresses and refusal.address not in pod.addresses:
+            self.last_refusal, self.times = None, []
+            return None
+        return refusal if self.clock.now() < self.next_login_at else None
+
+    def refuse(
+        self,
+        address: Address,
+        failure: ErrorAnswer,
+        refusal: Refusal,
+        *,
+        tries: int,
+        rollout: bool,
+    ) -> UnavailableNode:
+        """Records a refused login, and returns the result for the pod.
+
+        The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
+        the password may change from pod to pod, so it is not final.
+        """
+        is_locked = failure.status == 403
+        self.count_refusal()
+        self.next_login_at = self.clock.now() + LOGIN_PAUSE
+        message = f"to accept the login: {refusal.reason}"
+        self.last_refusal = UnavailableNode(message, address, refusal=refusal)
+        if rollout and not is_locked:
+            if len(self.times) >= LOGIN_TRIES:
+                self.next_login_at = self.times[0] + LOCKOUT_SECONDS
+        elif is_locked or len(self.times) >= tries:
+            self.next_login_at = math.inf
+            self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED, refusal)
+        return self.last_refusal
+
+    def count_refusal(self) -> None:
+        """Records that a login was refused now."""
+        now = self.clock.now()
+        self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
+
+    def allow_others(self) -> None:
+        """Allows a login at once, because the credentials have changed."""
+        if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
+            self.last_refusal = None
+
+
+def possible_logins(
+    reader: NodeReader, own: Node, member: str, credentials: Credentials
+) -> list[Credentials]:
+    """Returns the logins that a member could accept, judged by its password hashes. ``own`` is a
+    node that is connected to the member, and ``reader`` is its reader.
+
+    This costs no refused login. A pod keeps its address when Kubernetes repeats its container, so
+    the refusals of all tries would add up.
+    """
+    try:
+        hashes = reader.administrators_of(member)
+    except CouchFailure:
+        return credentials.logins
+    fingerprints = config_of({"admins": hashes}).hashes
+
+    def is_possible(login: Credentials) -> bool:
+        key, is_own = f"admins/{login.user}", (login is credentials) != own.has_former_login
+        if key not in fingerprints:  # a user in `_users` can be an administrator, too
+            return key not in own.config.hashes
+        is_same = is_own and fingerprints[key] == own.config.hashes.get(key)
+        return is_same or not is_hash_of_another(login.password, hashes[login.user])
+
+    return [*filter(is_possible, credentials.logins)]
+
+
+def wrong_login(pod: Pod, credentials: Credentials) -> UnavailableNode:
+    """Returns the result for a pod whose hashes match no login."""
+    refusal = Refusal("Name or password is incorrect", (_correct_login(credentials),))
+    message = f"to accept the login: {refusal.reason}"
+    return UnavailableNode(message, pod.addresses[0], Unavailability.DENIED, refusal)
+
+
+def _correct_login(credentials: Credentials) -> str:
+    return f"Correct user {credentials.user!r} or the password from {credentials.source}"
+
+
+def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAccess) -> Refusal:
+    """Returns why a node has refused the login. It sends no password, so it locks no account."""
+    if failure.status == 401 and _ignores_logins(reader, failure):
+        fix = (
+            "Add {chttpd_auth, default_authentication_handler} to "
+            "`[chttpd] authentication_handlers`, and restart the pods"
+        )
+        return Refusal("basic authentication is off", (fix,))
+    fix = _correct_login(access.credentials)
+    fixes = (fix, "Then wait 5 minutes") if failure.status == 403 else (fix,)
+    return Refusal(failure.reason.rstrip("."), fixes)
+
+
+def _ignores_logins(reader: NodeReader, refused: ErrorAnswer) -> bool:
+    """Whether a node is known to lack the handler that reads the login.
+
+    With ``require_valid_user``, a node does not list its handlers. But without the handler, it
+    refuses a request with a login in the same words as one without.
+    """
+    try:
+        return "default" not in reader.authentication_handlers()
+    except ErrorAnswer as anonymous:
+        return (anonymous.status, anonymous.reason) == (refused.status, refused.reason)
+    except CouchFailure:
+        return False

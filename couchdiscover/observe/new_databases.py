@@ -1,0 +1,37 @@
+"""Tells which databases clients have created during a run.
+
+The nodes are asked one question after the other, so such a database can seem to lack files, a shard
+map, or documents. But all nodes were there when it was created, and clients could create one for
+each observation. So it casts no doubt on the result.
+"""
+
+from msgspec import Struct
+
+from couchdiscover.cluster.nodes import SYSTEM_DATABASES
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.outages import has_restarted
+from couchdiscover.couch.file_sets import FileSet
+
+
+class NewDatabases(Struct):
+    """Remembers the databases of the first observation since a node has last come or gone."""
+
+    _old: FileSet | None = None
+
+    def find_files(self, observation: Observation, previous: Observation) -> FileSet:
+        """Returns ``Observation.new_files``. A node that was away can bring or lack any database,
+        and so can a member outside the StatefulSet. Then no database counts as new."""
+        files = observation.maps.files | observation.files
+        has_unread_members = observation.members_without_pod & observation.connected
+        if self._old is None or has_unread_members or not _has_same_nodes(observation, previous):
+            self._old = files
+        new = files.without_databases_of(self._old)
+        return new.difference(*map(new.of_database, SYSTEM_DATABASES))
+
+
+def _has_same_nodes(observation: Observation, previous: Observation) -> bool:
+    return observation.names == previous.names and all(
+        (node.uuid, node.connected) == (before.uuid, before.connected)
+        and not has_restarted(node, before.uptime)
+        for node, before in zip(observation.nodes, previous.nodes, strict=False)
+    )

@@ -1,0 +1,487 @@
+"""Asks all nodes the same questions at once. A node that does not answer one is unavailable."""
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.nodes import (
+    SECRET,
+    SYSTEM_DATABASES,
+    UUID,
+    MemberSettings,
+    Node,
+    Unavailability,
+    UnavailableNode,
+    have_equal_maps,
+    host_of,
+    release_of,
+)
+from couchdiscover.cluster.observation import Observation, Unaware
+from couchdiscover.copies.watch import CopyWatch, Depth
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.reader import NodeReader, ReaderPool
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames
+from couchdiscover.couch.wire import Server
+from couchdiscover.diagnose.checksums import reads_only_md5
+from couchdiscover.diagnose.identity import uuid_seems_generated
+from couchdiscover.kube.topology import POD_HOST, Pod, Topology
+from couchdiscover.net.address import Address, Credentials
+from couchdiscover.observe.config import config_of
+from couchdiscover.observe.connectivity import Connector
+from couchdiscover.observe.join_conflicts import find_join_conflicts
+from couchdiscover.observe.logins import (
+    LOGIN_TRIES,
+    Logins,
+    explain_refusal,
+    possible_logins,
+    wrong_login,
+)
+from couchdiscover.observe.new_databases import NewDatabases
+from couchdiscover.output.log import LOGGER
+from couchdiscover.settings import Policy
+
+OLDEST = (3, 3)
+"""The oldest CouchDB release that is supported."""
+
+LEARNING_SECONDS = 2.0
+"""Seconds after which a node is told of a member if replication has not told it."""
+
+MAPS_SECONDS = 600.0
+"""The longest time for reading the shard maps of a node. There can be a hundred thousand."""
+
+
+class Observer(Struct):
+    """Observes the nodes again and again. What cannot have changed is not read twice."""
+
+    pool: ReaderPool
+    copies: CopyWatch
+    _connector: Connector = field(default_factory=Connector)
+    _new_databases: NewDatabases = field(default_factory=NewDatabases)
+    _logins: dict[str, Logins] = field(default_factory=dict)
+    _unaware_since: dict[Unaware, float] = field(default_factory=dict)
+
+    def observe(
+        self, blank: Observation, previous: Observation | None, depth: Depth
+    ) -> Observation:
+        """Fills an observation that has only the topology and the facts about the run.
+
+        Raises CouchFailure if the shard splits cannot be read.
+        """
+        previous = previous or blank
+        self.pool.refusals.clear()  # `Logins` decides whether a node gets another login now
+        observation = self._ask_all(blank, previous, depth)
+        observation = self._add_maps(observation, previous)
+        observation = self._connector.connect_members(Readers(observation, self.pool))
+        observation = replace(
+            observation,
+            others=self._read_other_volumes(observation, previous),
+            splits=self._read_splits(observation) if depth is Depth.THOROUGH else None,
+            has_replications=self._read_replications(observation, previous),
+            prior=previous.prior | _prior_members(observation),
+            peruser=previous.peruser | _pods_with_early_peruser(observation),
+            new_files=self._new_databases.find_files(observation, previous),
+            overdue=self._find_overdue(observation),
+        )
+        observation = find_join_conflicts(Readers(observation, self.pool))
+        copies = self.copies.read(Readers(observation, self.pool), depth)
+        return replace(observation, copies=copies)
+
+    @property
+    def refused_logins(self) -> int:
+        """The number of logins that were refused so far."""
+        return sum(len(logins.times) for logins in self._logins.values())
+
+    def use(self, pool: ReaderPool) -> None:
+        """Uses other connections from now on if the credentials have changed."""
+        if pool.access.credentials != self.pool.access.credentials:
+            LOGGER.info("The credentials have changed. Trying the new ones")
+            self.pool = pool
+            for logins in self._logins.values():
+                logins.allow_others()
+
+    # --- each node by itself ---
+
+    def _ask_all(self, blank: Observation, previous: Observation, depth: Depth) -> Observation:
+        pods, credentials = blank.topology.expected, self.pool.access.credentials
+        logins = dict.fromkeys(pods, credentials.logins)
+        answer_of = dict[str, Node | UnavailableNode]()
+        untried = [pod for pod in pods if pod.addresses and previous.node(pod.name) is None]
+        first = _first_to_ask(blank, credentials)
+        if first is not None and (peers := [pod for pod in untried if pod is not first]):
+            answer_of = self._ask_pods(blank, previous, depth, {first: logins.pop(first)})
+            if isinstance(node := answer_of[first.name], Node):
+                logins |= self._possible_logins(first, node, peers)
+            elif blank.own_pod is not None:  # the pod cannot start without its node anyway
+                later = UnavailableNode(f"to be asked once {first.name} answers")
+                answer_of |= {pod.name: later for pod in peers}
+                logins = {pod: logins[pod] for pod in logins if pod not in peers}
+        answer_of |= self._ask_pods(blank, previous, depth, logins)
+        answer_of = {pod.name: answer_of[pod.name] for pod in pods}
+        _exclude_misplaced_nodes(blank.topology, answer_of)
+        return replace(
+            blank,
+            user=self.pool.access.credentials.user,
+            nodes=tuple(node for node in answer_of.values() if isinstance(node, Node)),
+            unavailable={
+                pod: node for pod, node in answer_of.items() if isinstance(node, UnavailableNode)
+            },
+        )
+
+    def _possible_logins(
+        self, own: Pod, node: Node, peers: Sequence[Pod]
+    ) -> dict[Pod, list[Credentials]]:
+        reader = self.pool.reader(Server(own.name, own.host_name, node.address))
+        members = {host_of(name).partition(".")[0]: name for name in node.members & node.connected}
+        return {
+            pod: possible_logins(reader, node, members[pod.name], self.pool.access.credentials)
+            for pod in peers
+            if pod.name in members
+        }
+
+    def _ask_pods(
+        self,
+        blank: Observation,
+        previous: Observation,
+        depth: Depth,
+        logins: Mapping[Pod, Sequence[Credentials]],
+    ) -> dict[str, Node | UnavailableNode]:
+        """Asks these pods at once, each with the logins that it could accept."""
+        answers = self.pool.runtime.for_each(
+            [*logins],
+            lambda pod: self._ask(blank, pod, previous.node(pod.name), depth, logins[pod]),
+            self.pool.patience,
+        )
+        answer_of = dict[str, Node | UnavailableNode]()
+        for pod, answer in zip(logins, answers, strict=True):
+            if answer is None:
+                self.pool.forget(pod.name)
+            answer_of[pod.name] = answer or UnavailableNode("to answer in time")
+        return answer_of
+
+    def _ask(
+        self,
+        blank: Observation,
+        pod: Pod,
+        known: Node | None,
+        depth: Depth,
+        possible: Sequence[Credentials],
+    ) -> Node | UnavailableNode:
+        """Asks the node of a pod, at one address after the other. ``known`` is the node as it was
+        observed before."""
+        if not possible:
+            return wrong_login(pod, self.pool.access.credentials)
+        logins = self._logins.setdefault(pod.name, Logins(self.pool.runtime.clock))
+        if refusal := logins.refusal(pod):
+            return refusal
+        reason = blank.topology.absent_because(pod.name)
+        result = UnavailableNode(
+            f"to get an address from Kubernetes{f': {reason}' if reason else ''}"
+        )
+        for address in pod.addresses:
+            server = Server(pod.name, pod.host_name, address)
+            ask = partial(self._ask_at, server, known, pod, blank.policy, depth)
+            try:
+                return self._with_any_login(pod, possible, ask)
+            except ErrorAnswer as failure:
+                if failure.status in (401, 403):
+                    may_wait = self.pool.deadline.allows_waiting
+                    return logins.refuse(
+                        address,
+                        failure,
+                        explain_refusal(self.pool.reader(server), failure, self.pool.access),
+                        tries=LOGIN_TRIES if may_wait else 1,
+                        rollout=blank.topology.rollout and may_wait,
+                    )
+                result = UnavailableNode(f"to answer all questions: {failure}", address)
+            except CouchFailure as failure:
+                result = UnavailableNode(f"to answer: {failure}", address)
+        return result
+
+    def _with_any_login(
+        self, pod: Pod, possible: Sequence[Credentials], ask: Callable[[], Node | UnavailableNode]
+    ) -> Node | UnavailableNode:
+        """Asks with one login after the other, first with the one that the pod has last accepted.
+        Raises the failure of the last one."""
+        accepted = self.pool.login_for(pod.name)
+        *first, last = sorted(possible, key=lambda login: login != accepted)
+        for login in first:
+            self.pool.logins[pod.name] = login
+            try:
+                return ask()
+            except ErrorAnswer as failure:
+                if failure.status != 401:
+                    raise
+                self._logins[pod.name].count_refusal()
+        self.pool.logins[pod.name] = last
+        return ask()
+
+    def _ask_at(
+        self, server: Server, known: Node | None, pod: Pod, policy: Policy, depth: Depth
+    ) -> Node | UnavailableNode:
+        """Asks the node at one address, unless its release forbids it. Raises CouchFailure."""
+        reader, address = self.pool.reader(server), server.address
+        if known is None:
+            reader.greet()
+        if () < release_of(reader.version) < OLDEST:
+            return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
+        if known is None and finds_rollback(reader):
+            return _rolled_back(address)
+        node = self._read(reader, known, pod, policy, depth)
+        # The pod can have been replaced since the previous observation.
+        is_hidden = node.has_checksum_marker and reads_only_md5(node.version)
+        return _rolled_back(address) if is_hidden else node
+
+    def _read(
+        self, reader: NodeReader, known: Node | None, pod: Pod, policy: Policy, depth: Depth
+    ) -> Node:
+        """Asks a node all questions. Raises CouchFailure if one is not answered."""
+        membership = reader.membership()
+        connected, members = membership.connected, membership.members
+        config = config_of(reader.config())
+        if SECRET in config.identity:
+            reader.open_session()
+        history = reader.volume_history()
+        info = reader.dbs_info()  # after the traces, which must prove everything up to here
+        is_own_marker = history.marker is not None and history.marker.uuid == info.uuid
+        if known and known.uuid == info.uuid and known.name in connected:
+            name = known.name
+        else:
+            name = min(connected) if len(connected) == 1 else reader.local_name()
+        files = reader.files()
+        node = Node(
+            pod=pod.name,
+            address=reader.address,
+            name=name,
+            version=reader.version,
+            state=reader.setup_state(),  # unfinished if maintenance mode hides the copies of _users
+            connected=connected,
+            members=members,
+            config=config,
+            uptime=max(0.0, reader.server_time - int(info.instance_start_time) / 1e6),
+            up=reader.up(),
+            files=files - {CHECKSUM_MARKER},
+            maps=ShardMaps(),
+            uuid=info.uuid,
+            edits=info.update_seq,
+            marker=history.marker if is_own_marker else None,
+            has_checksum_marker=CHECKSUM_MARKER in files,
+            traces=history.traces,
+            has_former_login=self.pool.login_for(pod.name) != self.pool.access.credentials,
+            features=known.features if known else None,
+        )
+        node = _with_uuid(reader, node, known)
+        if node.state.finished:
+            wanted = sorted(policy.extra_databases)
+            unreadable = [name for name in wanted if not reader.setup_state([name]).finished]
+            node = replace(node, unreadable=tuple(unreadable))
+        if depth is Depth.THOROUGH and node.features is None and UUID in node.config.identity:
+            node = replace(node, features=reader.welcome())
+        could_be_drained = not members <= connected
+        if config.placement or could_be_drained or depth is Depth.THOROUGH:
+            node = replace(node, member_settings=read_member_settings(reader))
+        return node
+
+    # --- what several nodes show together ---
+
+    def _add_maps(self, observation: Observation, previous: Observation) -> Observation:
+        """Adds the shard maps of all nodes, and which databases were deleted, or are empty system
+        databases on one node only. A node that does not answer is unavailable.
+
+        Maps are read only if a node's ``_dbs`` has changed, and from one node if all are equal:
+        there can be thousands.
+        """
+        readers = Readers(observation, self.pool)
+        known = {_DbsVersion.of(node): node.maps for node in previous.nodes}
+        changed = [node for node in observation.nodes if _DbsVersion.of(node) not in known]
+        if changed and have_equal_maps(changed):
+            with contextlib.suppress(CouchFailure):  # then each node is asked
+                maps = readers.of_pod(changed[0].pod).shard_maps()
+                known |= {_DbsVersion.of(node): maps for node in changed}
+
+        # A new node lacks all databases of the others.
+        files = observation.files
+        versions = {_DbsVersion.of(node) for node in observation.nodes}
+        known_maps = [maps for version, maps in known.items() if version in versions]
+
+        def find_deleted(reader: NodeReader, maps: ShardMaps) -> frozenset[str]:
+            unmapped = maps.unmapped(files)
+            return reader.deleted_databases(
+                [name for name in unmapped if not any(name in other for other in known_maps)]
+            )
+
+        def add(_: NodeReader, node: Node) -> Node:
+            reader = readers.of_pod(node.pod)  # another node can have the same name
+            maps = known.get(_DbsVersion.of(node))
+            if maps is None:
+                maps = reader.shard_maps() if node.edits else ShardMaps()
+            blank = _read_blank(reader, node, maps)
+            deleted = find_deleted(reader, maps) if node.edits else frozenset()
+            return replace(node, maps=maps, blank=blank, deleted=deleted)
+
+        answers = readers.ask(observation.nodes, lambda node: node.name, add, MAPS_SECONDS)
+        failed = {
+            node.pod: UnavailableNode(f"to answer all questions: {reason}", node.address)
+            for node, reason in answers.failures.items()
+        }
+        nodes = tuple(answers.values[node] for node in observation.nodes if node in answers.values)
+        return replace(observation, nodes=nodes, unavailable={**observation.unavailable, **failed})
+
+    def _read_other_volumes(
+        self, observation: Observation, previous: Observation
+    ) -> Mapping[str, str]:
+        """Returns ``Observation.others``. One of these members could be a clone."""
+        others = observation.members_without_pod & observation.connected
+        uuids = {name: uuid for name, uuid in previous.others.items() if name in others}
+        for name in others - uuids.keys():
+            pod = next(node.pod for node in observation.nodes if name in node.connected)
+            with contextlib.suppress(CouchFailure):
+                uuids[name] = Readers(observation, self.pool).of_pod(pod).dbs_info(name).uuid
+        return uuids
+
+    def _read_splits(self, observation: Observation) -> Mapping[str, str] | None:
+        """Returns ``Observation.splits``. CouchDB asks all connected nodes for them, and fails with
+        a stack trace if one is starting or stopping. So they are read only if all nodes answer."""
+        if observation.unavailable or not observation.nodes:
+            return None
+        return Readers(observation, self.pool).of_pod(observation.nodes[0].pod).split_jobs()
+
+    def _read_replications(self, observation: Observation, previous: Observation) -> bool | None:
+        """Returns ``Observation.has_replications``. It is read once, if the UUID is at risk and all
+        members answer. It only decides on a warning."""
+        if previous.has_replications is not None or observation.memory.has_finished_cluster:
+            return previous.has_replications
+        nodes = observation.nodes
+        is_whole = all(node.state.finished and node.members <= observation.names for node in nodes)
+        if len(nodes) > 1 and is_whole and uuid_seems_generated(observation):
+            with contextlib.suppress(CouchFailure):
+                reader = Readers(observation, self.pool).of_pod(nodes[0].pod)
+                return reader.holds_documents("_replicator")
+        return None
+
+    def _find_overdue(self, observation: Observation) -> frozenset[Unaware]:
+        """Returns ``Observation.overdue``, and notes since when each node has been unaware."""
+        now = self.pool.runtime.clock.now()
+        unaware = [
+            Unaware(node.pod, observation.pods[name])
+            for cluster in observation.clusters
+            for node in cluster.nodes
+            for name in observation.names & (cluster.names - node.members)
+        ]
+        self._unaware_since = {pair: self._unaware_since.get(pair, now) for pair in unaware}
+        return frozenset(
+            pair for pair, since in self._unaware_since.items() if now - since >= LEARNING_SECONDS
+        )
+
+
+class _DbsVersion(NamedTuple):
+    """Identifies the content of a node's ``_dbs``."""
+
+    uuid: str
+    edits: int
+
+    @classmethod
+    def of(cls, node: Node) -> "_DbsVersion":
+        return cls(node.uuid, node.edits)
+
+
+def _first_to_ask(blank: Observation, credentials: Credentials) -> Pod | None:
+    """Returns the pod whose node tells which login the other nodes accept, None if all nodes are
+    asked at once. A former login shows that refusals must be expected."""
+    topology = blank.topology
+    if blank.own_pod is not None:
+        return topology.pod(blank.own_pod)
+    return topology.expected[-1] if credentials.former else None  # a rollout begins with the last
+
+
+def finds_rollback(reader: NodeReader) -> bool:
+    """Whether a node cannot read its volume. Raises CouchFailure.
+
+    Ask this right after ``greet``. Other questions open files, and CouchDB 3.3 empties a
+    file for good if it opens one that 3.5 has created or compacted.
+    """
+    return reads_only_md5(reader.version) and CHECKSUM_MARKER in reader.files()
+
+
+def _rolled_back(address: Address) -> UnavailableNode:
+    message = "to run CouchDB 3.4 or newer again"
+    return UnavailableNode(message, address, Unavailability.ROLLED_BACK)
+
+
+def _with_uuid(reader: NodeReader, node: Node, known: Node | None) -> Node:
+    """Has a member generate a UUID if it has none, unless its volume keeps the former one. A
+    generated UUID cannot be told from one that the user has configured."""
+    if UUID in node.config.identity:
+        return replace(node, lacked_uuid=known is not None and known.lacked_uuid)
+    if node.state.finished and not node.kept_uuid:
+        reader.welcome()
+        node = replace(node, config=config_of(reader.config()))
+    return replace(node, lacked_uuid=True)
+
+
+def read_member_settings(reader: NodeReader) -> MemberSettings:
+    """Returns what a node knows of the members. Raises CouchFailure."""
+    documents = reader.node_documents().items()
+    return MemberSettings(
+        {name: str(document["zone"]) for name, document in documents if document.get("zone")},
+        frozenset(name for name, document in documents if document.get("decom") in (True, "true")),
+    )
+
+
+def _read_blank(reader: NodeReader, node: Node, maps: ShardMaps) -> frozenset[str]:
+    """Returns ``Node.blank``."""
+    return frozenset(
+        database
+        for database in maps.keys() & SYSTEM_DATABASES
+        if maps[database].names <= {node.name}
+        and not any(
+            reader.holds_documents(database, file)
+            for file in node.files.of_database(database)
+            if file.range
+        )
+    )
+
+
+def _prior_members(observation: Observation) -> NodeNames:
+    """Returns the members of finished clusters, unless this run has made them such."""
+    memory = observation.memory
+    if memory.has_finished_cluster:
+        return frozenset()
+    finished = (cluster.names for cluster in observation.clusters if cluster.finished)
+    added = {node.name for node in observation.nodes if node.pod in memory.added}
+    return frozenset().union(*finished) - added
+
+
+def _pods_with_early_peruser(observation: Observation) -> set[str]:
+    return {
+        node.pod
+        for node in observation.nodes
+        if not node.finished and node.config.peruser == "true"
+    }
+
+
+def _exclude_misplaced_nodes(
+    topology: Topology, answer_of: dict[str, Node | UnavailableNode]
+) -> None:
+    """Marks pods as unavailable if the node of another pod answers at their address.
+
+    Kubernetes could have given the address to any other pod. But two nodes with the same name at
+    different addresses have a wrong name.
+    """
+    nodes = [node for node in answer_of.values() if isinstance(node, Node)]
+    for node in nodes:
+        host = host_of(node.name)
+        label = host.partition(".")[0]
+        parts = POD_HOST.fullmatch(host)
+        is_other_pod = label != node.pod and topology.pod(label) is not None
+        if parts is not None and len(topology.expected) > 1:
+            is_other_pod |= parts.groups() != (node.pod, topology.namespace)
+        has_twin = any(other.name == node.name and other.address != node.address for other in nodes)
+        if is_other_pod and not has_twin:
+            message = f"to get its own address: {node.name} answers at {node.address}"
+            answer_of[node.pod] = UnavailableNode(message, node.address, Unavailability.MISPLACED)

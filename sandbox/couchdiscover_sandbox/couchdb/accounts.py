@@ -1,0 +1,155 @@
+"""Authentication on a simulated node: administrators' passwords, sessions, account lockout."""
+
+import base64
+import binascii
+import hmac
+import re
+import secrets
+from http.cookies import SimpleCookie
+
+from couchdiscover_sandbox.couchdb.answers import OK, RefusalError, refusal
+from couchdiscover_sandbox.couchdb.config import verify
+from couchdiscover_sandbox.couchdb.member import Member
+from couchdiscover_sandbox.couchdb.network import Network
+from couchdiscover_sandbox.http import Request, Response
+
+LOCKOUT_FAILURES, LOCKOUT_SECONDS = 5, 300.0
+
+SESSION_SECONDS = 600
+"""Seconds after which a session expires ([chttpd_auth] timeout)."""
+
+HASHING = 0.09
+"""Seconds that 600,000 rounds of PBKDF2 take."""
+
+_PUBLIC = ("_up", "_session", "_utils")
+"""The first part of paths that need no administrator. ``/`` needs none either."""
+
+
+def credentials(request: Request) -> tuple[str, str] | None:
+    """Returns name and password from the Authorization header, None if there are none."""
+    scheme, _, value = request.headers.get("authorization", "").partition(" ")
+    if scheme.lower() != "basic":
+        return None
+    try:
+        name, _, password = base64.b64decode(value, validate=True).decode().partition(":")
+    except (binascii.Error, ValueError):
+        return None
+    return name, password
+
+
+class Accounts:
+    """Authenticates the requests to one node."""
+
+    def __init__(self, node: Member, network: Network) -> None:
+        self._node = node
+        self._network = network
+        self._failures: dict[str, tuple[int, float]] = {}
+        self._verified: set[tuple[str, str]] = set()
+        self._handlers = ["cookie", "default"]
+
+    def reset(self) -> None:
+        """Forgets what CouchDB forgets when its process restarts. Only then does it read
+        ``[chttpd] authentication_handlers``."""
+        handlers = self._node.config.get("chttpd", "authentication_handlers") or ""
+        names = re.findall(r"(\w+)_authentication_handler", handlers)
+        self._handlers = names or ["cookie", "default"]
+        self._failures.clear()
+        self._verified.clear()
+
+    def delay(self, request: Request, path: list[str]) -> float:
+        """Returns how many seconds it takes to check the password.
+
+        CouchDB hashes a password when it is first used, and for each request for a node's files.
+        """
+        login = credentials(request)
+        if login is None or self._node.is_old:
+            return 0.0
+        stored = self._node.config.admins.get(login[0], "")
+        count = int((login[1], stored) not in self._verified)
+        self._verified.add((login[1], stored))
+        match path:
+            case ["_node", _, file, *_] if file in ("_nodes", "_dbs") or "shards/" in file:
+                count += 1
+        return count * HASHING
+
+    def authorize(self, request: Request, path: list[str]) -> str | None:
+        """Returns the administrator who sends a request, None without a login. Raises RefusalError
+        if the login is wrong, or missing for this path."""
+        user = self._from_cookie(request) if "cookie" in self._handlers else None
+        login = credentials(request) if "default" in self._handlers else None
+        if user is None and login is not None:
+            user = self._log_in(*login)
+        config = self._node.config
+        if user is not None or not config.admins:
+            return user
+        is_login = (request.method, path) == ("POST", ["_session"])
+        except_up = config.is_true("chttpd", "require_valid_user_except_for_up")
+        needs_user = except_up or config.is_true("chttpd", "require_valid_user")
+        if needs_user and not is_login and not (except_up and path == ["_up"]):
+            raise self._denied("Authentication required.")
+        if path and path[0] not in _PUBLIC:
+            raise self._denied("You are not a server admin.")
+        return None
+
+    def _log_in(self, name: str, password: str) -> str:
+        """Checks a password and returns the name. Raises RefusalError if the password is wrong or
+        the account is locked."""
+        node, now = self._node, self._network.now()
+        has_lockout = node.config.get("chttpd_auth_lockout", "mode") != "off" and not node.is_old
+        failures, last = self._failures.get(name, (0, now))
+        if now - last >= LOCKOUT_SECONDS:
+            failures = 0
+        if has_lockout and failures >= LOCKOUT_FAILURES:
+            reason = "Account is temporarily locked due to multiple authentication failures"
+            raise refusal(403, "forbidden", reason)
+        stored = node.config.admins.get(name)
+        if stored is None or not verify(stored, password):
+            self._failures[name] = (failures + 1, now)
+            raise self._denied("Name or password is incorrect.")
+        return name
+
+    def session(self, request: Request, user: str | None) -> Response:
+        """Answers ``/_session``."""
+        if request.method != "POST":
+            context = {"name": user, "roles": ["_admin"] if user else []}
+            info = {"authentication_handlers": self._handlers}
+            return Response(200, {"ok": True, "userCtx": context, "info": info})
+        form = request.json()
+        name = self._log_in(form["name"], form["password"])
+        if self._node.config.secret is None:
+            self._node.config.set("chttpd_auth", "secret", secrets.token_hex(16))
+        return Response(200, {**OK, "name": name, "roles": ["_admin"]}, self._new_session(name))
+
+    def extend_session(self, request: Request) -> dict[str, str]:
+        """Returns the header with a new cookie if a tenth of the request's session has passed."""
+        name = self._from_cookie(request)
+        if name is None or self._from_cookie(request, younger_than=SESSION_SECONDS / 10):
+            return {}
+        return self._new_session(name)
+
+    def _new_session(self, name: str) -> dict[str, str]:
+        time = f"{int(self._network.wall()):X}"
+        return {"set-cookie": f"AuthSession={self._sign(name, time)}; Version=1; Path=/; HttpOnly"}
+
+    def _sign(self, name: str, time: str) -> str:
+        """Returns a session cookie. ``time`` is that of the login, in hexadecimal Unix seconds."""
+        config = self._node.config
+        salt = f"{config.admins.get(name)},".split(",")[1]
+        message = f"{name}:{time}".encode()
+        digest = hmac.new(f"{config.secret}{salt}".encode(), message, "sha256").digest()
+        return base64.urlsafe_b64encode(message + b":" + digest).decode().rstrip("=")
+
+    def _from_cookie(self, request: Request, younger_than: float = SESSION_SECONDS) -> str | None:
+        morsel = SimpleCookie(request.headers.get("cookie", "")).get("AuthSession")
+        if morsel is None or self._node.config.secret is None:
+            return None
+        name, time, _ = base64.urlsafe_b64decode(morsel.value + "==").split(b":", 2)
+        expired = int(time, 16) + younger_than <= int(self._network.wall())
+        if expired or morsel.value != self._sign(name.decode(), time.decode()):
+            return None
+        return name.decode()
+
+    def _denied(self, reason: str) -> RefusalError:
+        asks_for_login = self._node.config.is_true("chttpd", "require_valid_user")
+        headers = {"www-authenticate": 'Basic realm="server"'} if asks_for_login else {}
+        return refusal(401, "unauthorized", reason, headers)

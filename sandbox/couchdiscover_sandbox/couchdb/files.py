@@ -1,0 +1,195 @@
+"""A node's interface to its own files: ``/_node/{name}/_dbs``, ``_nodes``, ``shards%2F…``.
+
+Sources: recordings, and experiments with CouchDB 3.5.2.
+"""
+
+import json
+import re
+from dataclasses import replace
+
+from couchdiscover_sandbox.couchdb.answers import (
+    OK,
+    RefusalError,
+    conflict,
+    missing,
+    not_allowed,
+    refusal,
+)
+from couchdiscover_sandbox.couchdb.documents import ConflictError, Document, Json, Revision, edit
+from couchdiscover_sandbox.couchdb.listings import (
+    all_docs,
+    body_object,
+    changes,
+    local_docs,
+    local_document,
+    setting,
+)
+from couchdiscover_sandbox.couchdb.member import Member
+from couchdiscover_sandbox.couchdb.network import Network
+from couchdiscover_sandbox.couchdb.volume import SHARD_PATH, File
+from couchdiscover_sandbox.http import Request, Response
+
+
+def answer(
+    request: Request, network: Network, node: Member, path: str, below: list[str]
+) -> Response:
+    """Answers a request for one of the node's files. Raises RefusalError."""
+    file = node.volume.file(path)
+    match request.method, below:
+        case "PUT", [] if SHARD_PATH.fullmatch(path) or re.fullmatch("[a-z][a-z0-9_-]*", path):
+            if file is not None:
+                raise refusal(412, "file_exists", "The database could not be created.")
+            node.volume.put_file(path, File())
+            return Response(201, OK)
+        case "DELETE", [] if file is not None:
+            node.volume.shards.pop(path, None)
+            node.volume.others.pop(path, None)
+            return Response(200, OK)
+    if file is None:
+        raise missing("no_db_file")
+    match request.method, below:
+        case "GET" | "HEAD", []:
+            opened = node.started_at - network.now() + network.wall()
+            return Response(
+                200, {**_info(path, file), "instance_start_time": f"{opened * 1e6:.0f}"}
+            )
+        case "GET" | "HEAD" | "POST", ["_all_docs"]:
+            return Response(200, all_docs(request, [file]))
+        case "GET" | "HEAD" | "POST", ["_changes"]:
+            rows = changes(file, request.query)
+            if request.method == "POST":
+                wanted = body_object(request)["doc_ids"]
+                rows["results"] = [row for row in rows["results"] if row["id"] in wanted]
+            return Response(200, rows)
+        case "GET" | "HEAD", ["_local_docs"]:
+            return Response(200, local_docs(file, request.query))
+        case "POST", ["_revs_diff"]:
+            return Response(200, _revs_diff(request, file))
+        case "POST", ["_bulk_docs"]:
+            return Response(201, _bulk_docs(request, network, node, path))
+        case _, ["_security" | "_revs_limit" as name]:
+            return setting(request, [file], name)
+        case _, ["_local", name]:
+            return local_document(request, [file], name)
+        case "GET" | "HEAD", [*parts] if parts:
+            return _document(request, file, "/".join(parts))
+        case "PUT" | "DELETE", [*parts]:
+            return edit_document(request, network, node, path, "/".join(parts))
+    raise not_allowed("DELETE", "GET", "HEAD", "PUT")
+
+
+def _document(request: Request, file: File, name: str) -> Response:
+    """Returns a document, or the revision in ``rev`` of it, which can be a deletion."""
+    document = file.get(name)
+    leaves = document.leaves if document is not None else ()
+    named = tuple(leaf for leaf in leaves if leaf.name == request.query.get("rev"))
+    if document is not None and named:
+        return Response(200, Document(document.id, named).json(request.query))
+    if document is None or document.winner.deleted:
+        raise missing("missing" if document is None else "deleted")
+    return Response(200, document.json(request.query))
+
+
+def _info(path: str, file: File) -> Json:
+    count = len(file.live)
+    return {
+        "db_name": path,
+        "engine": "couch_bt_engine",
+        "doc_count": count,
+        "doc_del_count": len(file.docs) - count,
+        "update_seq": file.update_seq,
+        "purge_seq": len(file.purges),
+        "sizes": {"active": 100 * count, "external": 100 * count, "file": 4096 * file.update_seq},
+        "uuid": file.uuid,
+    }
+
+
+def _revs_diff(request: Request, file: File) -> Json:
+    differences: Json = {}
+    for doc_id, revisions in body_object(request).items():
+        document = file.get(doc_id)
+        leaves = document.leaves if document is not None else ()
+        known = {name for leaf in leaves for name in leaf.names}
+        if unknown := [revision for revision in revisions if revision not in known]:
+            differences[doc_id] = {"missing": unknown}
+    return differences
+
+
+def _bulk_docs(request: Request, network: Network, node: Member, path: str) -> list[Json]:
+    """Writes several documents: each like a PUT, or with ``new_edits: false`` like replication,
+    which returns only failures."""
+    rows: list[Json] = []
+    content = body_object(request)
+    if content.get("new_edits") is False:
+        for document in content["docs"]:
+            _replicate(node.volume.shards[path], document)
+        return rows
+    for document in content["docs"]:
+        if document["_id"].startswith("_local/") and (file := node.volume.file(path)):
+            name = document["_id"].partition("/")[2]
+            if document.pop("_deleted", False):
+                file.local.pop(name, None)
+            else:
+                file.put_local(name, document)
+            continue
+        put = replace(request, method="PUT", body=json.dumps(document).encode())
+        try:
+            rows.append(edit_document(put, network, node, path, document["_id"]).body)
+        except RefusalError as refusal:
+            rows.append({"id": document["_id"], **refusal.response.body})
+    return rows
+
+
+def _replicate(file: File, document: Json) -> None:
+    """Adds a revision, with its history, to a document."""
+    number, _, digest = document["_rev"].partition("-")
+    without_history = {"start": int(number), "ids": [digest]}
+    name, history = document["_id"], document.get("_revisions", without_history)
+    digest, *ancestors = history["ids"]
+    body = {key: value for key, value in document.items() if not key.startswith("_")}
+    deleted = document.get("_deleted", False)
+    revision = Revision(history["start"], digest, tuple(ancestors), body, deleted)
+    file.merge(Document(name, (revision,)))
+
+
+def edit_document(
+    request: Request, network: Network, node: Member, path: str, doc_id: str
+) -> Response:
+    """Answers a PUT or a DELETE of a document in one of the node's files. Raises RefusalError."""
+    file = node.volume.file(path)
+    deleted = request.method == "DELETE"
+    if file is None or (deleted and file.get(doc_id) is None):
+        raise missing()
+    body = {} if deleted else body_object(request)
+    revision = body.pop("_rev", request.query.get("rev"))
+    body.pop("_id", None)
+    if path == "_dbs" and not deleted:
+        _check_shard_map(body)
+    try:
+        document = edit(file.get(doc_id), doc_id, body, revision, deleted=deleted)
+    except ConflictError:
+        raise conflict() from None
+    file.put(document)
+    if path == "_nodes":
+        network.member_changed(node, doc_id)
+    elif path == "_dbs":
+        network.spread(node, dbs=[doc_id])
+    else:
+        network.replication.written(node.name, path)
+    return Response(
+        200 if deleted else 201, {"ok": True, "id": doc_id, "rev": document.winner.name}
+    )
+
+
+def _check_shard_map(body: Json) -> None:
+    """Raises a 403 if a shard map's ``by_node`` and ``by_range`` differ.
+
+    CouchDB accepts a map that lacks a range (its source, src/mem3/src/mem3_bdu.erl).
+    """
+    pairs = []
+    for key in ("by_node", "by_range"):
+        if not isinstance(body.get(key), dict):
+            raise refusal(403, "forbidden", f"{key} is mandatory")
+        pairs.append({(name, value) for name, values in body[key].items() for value in values})
+    if pairs[0] != {(node, hash_range) for hash_range, node in pairs[1]}:
+        raise refusal(403, "forbidden", "by_node and by_range differ")

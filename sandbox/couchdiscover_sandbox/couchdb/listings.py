@@ -1,0 +1,118 @@
+"""Answers that are the same for a database and for one of a node's files."""
+
+import json
+from bisect import bisect_left, bisect_right
+from collections import ChainMap
+from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import Any
+
+from couchdiscover_sandbox.couchdb.answers import OK, bad_request, missing, not_allowed
+from couchdiscover_sandbox.couchdb.documents import Json
+from couchdiscover_sandbox.couchdb.volume import File
+from couchdiscover_sandbox.http import Request, Response
+
+SETTINGS: Json = {
+    "_security": {kind: {"roles": ["_admin"]} for kind in ("members", "admins")},
+    "_revs_limit": 1000,
+    "_purged_infos_limit": 1000,
+}
+"""The settings of a new database."""
+
+
+def body_object(request: Request) -> Json:
+    """Returns the body as a JSON object. Raises a 400."""
+    try:
+        body: Any = request.json()
+    except ValueError:
+        raise bad_request("invalid_json") from None
+    if not isinstance(body, dict):
+        raise bad_request("Document must be a JSON object")
+    return body
+
+
+def all_docs(request: Request, files: Sequence[File]) -> Json:
+    """Answers ``_all_docs`` for several files together."""
+    query = request.query
+    documents = ChainMap(*(file.docs for file in reversed(files)))
+    live = sorted(chain.from_iterable(file.sorted_ids() for file in files))
+    del live[bisect_right(live, json.loads(query.get("endkey", '"\uffff"'))) :]
+    start = json.loads(query.get("startkey", '""'))
+    first = bisect_left(live, start) + int(query.get("skip", 0))
+    keys = live[first : first + int(query.get("limit", len(live)))]
+    if request.method == "POST":  # only this lists deleted documents
+        keys = body_object(request)["keys"]
+    rows: list[Json] = []
+    for key in keys:
+        if (document := documents.get(key)) is None:
+            rows.append({"key": key, "error": "not_found"})
+            continue
+        is_deleted = document.winner.deleted
+        value: Json = {"rev": document.winner.name, **({"deleted": True} if is_deleted else {})}
+        rows.append({"id": key, "key": key, "value": value})
+        if query.get("include_docs") == "true":
+            rows[-1]["doc"] = None if is_deleted else document.json(query)
+    return {"total_rows": len(live), "offset": min(first, len(live)), "rows": rows}
+
+
+def changes(file: File, query: Mapping[str, str]) -> Json:
+    """Answers ``_changes`` for a file."""
+    since = int(query.get("since", 0))
+    entries = list(file.changes(since))
+    if query.get("descending") == "true":  # CouchDB ignores ``since`` then
+        entries = list(file.changes())[::-1]
+    results = [
+        {
+            "seq": seq,
+            "id": document.id,
+            "changes": [
+                {"rev": leaf.name}
+                for leaf in document.leaves[: None if query.get("style") == "all_docs" else 1]
+            ],
+            **({"deleted": True} if document.winner.deleted else {}),
+            **({"doc": document.json({})} if query.get("include_docs") == "true" else {}),
+        }
+        for seq, document in entries[: int(query.get("limit", len(entries)))]
+    ]
+    # Purges increase the update sequence, but not ``last_seq``.
+    return {"results": results, "last_seq": results[-1]["seq"] if results else since}
+
+
+def setting(request: Request, files: Sequence[File], name: str) -> Response:
+    """Answers ``_security`` or a limit."""
+    if request.method == "PUT":
+        for file in files:
+            file.settings[name] = request.json()
+        return Response(200, OK)
+    return Response(200, files[0].settings.get(name, SETTINGS[name]))
+
+
+def local_docs(file: File, query: Mapping[str, str]) -> Json:
+    """Answers ``_local_docs`` for a file."""
+    first, last = (json.loads(query.get(k, d)) for k, d in (("startkey", '""'), ("endkey", '"~"')))
+    rows = []
+    for name in sorted(file.local):
+        body = file.local[name]
+        if first <= body["_id"] <= last:
+            row = {"id": body["_id"], "key": body["_id"], "value": {"rev": body["_rev"]}}
+            rows.append({**row, **({"doc": body} if "include_docs" in query else {})})
+    return {"total_rows": None, "offset": None, "rows": rows}
+
+
+def local_document(request: Request, files: Sequence[File], name: str) -> Response:
+    """Answers ``_local/{id}``. Raises a 404 or a 405."""
+    document = next((file.local[name] for file in files if name in file.local), None)
+    match request.method:
+        case "PUT":
+            body = body_object(request)
+            revision = max([file.put_local(name, body) for file in files])
+            return Response(201, {"ok": True, "id": f"_local/{name}", "rev": revision})
+        case "GET" | "HEAD" | "DELETE" if document is None:
+            raise missing()
+        case "GET" | "HEAD":
+            return Response(200, document)
+        case "DELETE":
+            for file in files:
+                file.local.pop(name, None)
+            return Response(200, {"ok": True, "id": f"_local/{name}", "rev": "0-0"})
+    raise not_allowed("DELETE", "GET", "HEAD", "PUT")

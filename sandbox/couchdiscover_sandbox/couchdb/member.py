@@ -1,0 +1,100 @@
+"""A simulated node as the network and the other nodes see it."""
+
+import secrets
+from collections.abc import Iterable
+
+from couchdiscover_sandbox.couchdb.config import Config
+from couchdiscover_sandbox.couchdb.volume import File, ShardMap, Volume
+
+NO_NAME = "nonode@nohost"
+"""Erlang's name for a node without a name. It connects to no other node."""
+
+
+class Member:
+    """A node's name, process, configuration and volume."""
+
+    def __init__(self, name: str, version: str) -> None:
+        self.name = name
+        self.host = name.partition("@")[2]
+        self.version = version
+        self.running = False
+        self.frozen = False
+        self.cookie = ""
+        self.config = Config({})
+        self.volume = Volume()
+        self.short_names = False
+        """Whether Erlang was started with ``-sname``."""
+        self.started_at = 0.0
+        """When the process started, on the network's clock. Decrease it to pretend an uptime."""
+
+    @property
+    def release(self) -> tuple[int, int]:
+        """The first two numbers of the version."""
+        major, minor, *_ = self.version.split(".")
+        return int(major), int(minor)
+
+    @property
+    def is_old(self) -> bool:
+        """Whether the release is older than 3.4: it has older hashes, and no account lockout."""
+        return self.release < (3, 4)
+
+    @property
+    def dbs(self) -> File:
+        """The file ``_dbs`` with the shard maps."""
+        return self.volume.dbs
+
+    @property
+    def membership(self) -> File:
+        """The file ``_nodes`` with a document for each member."""
+        return self.volume.nodes
+
+    @property
+    def members(self) -> set[str]:
+        """The node names in ``_nodes``."""
+        return self.membership.live
+
+    @property
+    def maintenance(self) -> str | None:
+        """The maintenance mode: ``true`` or ``nolb``. Any other value means none."""
+        return self.config.get("couchdb", "maintenance_mode")
+
+    def uuid(self) -> str:
+        """Returns the UUID. Generates it first if there is none."""
+        if self.config.get("couchdb", "uuid") is None:
+            self.config.set("couchdb", "uuid", secrets.token_hex(16))
+        return self.config.sections["couchdb"]["uuid"]
+
+    def speaks_to(self, other: "Member") -> bool:
+        """Whether Erlang would connect to a node with the other's name.
+
+        With ``-name``, the host needs a dot or a colon (else ``Hostname couchdb-0 is illegal``).
+        With ``-sname``, it must have none.
+        """
+        dotted = "." in other.host or ":" in other.host
+        return NO_NAME not in (self.name, other.name) and dotted != self.short_names
+
+    def agrees(self, other: "Member") -> bool:
+        """Whether two nodes have the same members and shard maps."""
+        same_members = self.membership.checksum == other.membership.checksum
+        return same_members and self.dbs.checksum == other.dbs.checksum
+
+    def map_of(self, name: str) -> ShardMap | None:
+        """Returns the shard map of a database, None if this node has none."""
+        document = self.dbs.get(name)
+        if document is None or document.winner.deleted:
+            return None
+        return ShardMap.of(document)
+
+    def copy_of(self, shards: ShardMap, hash_range: str) -> File:
+        """Returns this node's copy of a range. Like CouchDB, creates a missing file."""
+        return self.volume.shards.setdefault(shards.path(hash_range), File())
+
+    def create_files(self, names: Iterable[str]) -> None:
+        """Creates the files that this node should have of these databases, if they are missing.
+
+        A node does so when it receives a shard map (CouchDB's src/mem3/src/mem3_shards.erl).
+        """
+        for shards in filter(None, map(self.map_of, names)):
+            for hash_range, holders in shards.by_range.items():
+                if self.name in holders:
+                    self.copy_of(shards, hash_range)

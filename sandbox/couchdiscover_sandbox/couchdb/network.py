@@ -1,0 +1,200 @@
+"""The network of simulated nodes: their connections, and the replication of members and maps."""
+
+import random
+from collections import deque
+from collections.abc import Iterable
+
+from couchdiscover_sandbox.couchdb.clock import Clock
+from couchdiscover_sandbox.couchdb.member import Member
+from couchdiscover_sandbox.couchdb.replication import Replication
+
+# Seconds, as measured on real servers.
+CONNECT = 0.02
+REPLICATE = 0.07
+RECONNECT_BUSY = 1.0  # a node with databases contacts every member frequently
+RECONNECT_IDLE = 34.0
+DROP_FROZEN = 68.0
+
+
+class Network(Clock):
+    """The nodes by their names, the connections between them, and their replication."""
+
+    def __init__(self, *, pace: float = 1.0) -> None:
+        super().__init__(pace)
+        self.nodes: dict[str, Member] = {}
+        self.links: dict[str, set[str]] = {}
+        """By node, the names of the nodes to which it is connected."""
+        self.hosts: set[str] | None = None
+        """The host names that DNS resolves. None means all."""
+        self.random = random.Random()
+        self.loss = 0.0
+        """The probability that a changed member list is not replicated. This happens when real
+        nodes join at the same time and do not know each other yet."""
+        self.replication = Replication(self)
+        self._cuts: set[frozenset[str]] = set()
+
+    # -- connections
+
+    def linked(self, a: str, b: str) -> bool:
+        """Whether two nodes are connected now."""
+        return b in self.links.get(a, ())
+
+    def parted(self, a: str, b: str) -> bool:
+        """Whether a network partition separates two nodes."""
+        return any(
+            (a.endswith(left) and b.endswith(right)) or (b.endswith(left) and a.endswith(right))
+            for left, right in map(tuple, self._cuts)
+        )
+
+    def reachable(self, a: Member, b: Member) -> bool:
+        """Whether two nodes could connect: both run, have the same cookie, can resolve each other's
+        name, and are not separated."""
+        is_address = ":" in b.host or b.host.replace(".", "").isdigit()
+        return (
+            (a is not b and a.running and b.running and not a.frozen and not b.frozen)
+            and (a.cookie == b.cookie and a.speaks_to(b) and b.speaks_to(a))
+            and (self.hosts is None or is_address or b.host in self.hosts)
+            and not self.parted(a.name, b.name)
+        )
+
+    def disconnect(self, a: str, b: str) -> None:
+        """Ends the connection of two nodes."""
+        self.links.get(a, set()).discard(b)
+        self.links.get(b, set()).discard(a)
+
+    def stopped(self, node: Member) -> None:
+        """Ends all connections of a node that has stopped."""
+        for name in tuple(self.links.get(node.name, ())):
+            self.disconnect(node.name, name)
+
+    def leave(self, node: Member) -> None:
+        """Removes a node from the network."""
+        self.stopped(node)
+        if self.nodes.get(node.name) is node:
+            del self.nodes[node.name]
+
+    def cut(self, a: str, b: str) -> None:
+        """Separates the nodes whose names end with ``a`` from those whose names end with ``b``."""
+        with self.lock:
+            self.settle()
+            self._cuts.add(frozenset((a, b)))
+            for name, peers in self.links.items():
+                for peer in [peer for peer in peers if self.parted(name, peer)]:
+                    self.disconnect(name, peer)
+
+    def heal(self, a: str, b: str) -> None:
+        """Ends a separation. Members reconnect after the usual delay."""
+        with self.lock:
+            self.settle()
+            self._cuts.discard(frozenset((a, b)))
+            for node in self.nodes.values():
+                for peer in self.nodes.values():
+                    if node.name.endswith(a) and peer.name.endswith(b) and node is not peer:
+                        self.reconnect(node, peer)
+
+    def connect(self, a: Member, b: Member) -> bool:
+        """Tries to connect two nodes, and returns whether they are connected."""
+        if self.linked(a.name, b.name):
+            return True
+        if not self.reachable(a, b):
+            return False
+        self.links.setdefault(a.name, set()).add(b.name)
+        self.links.setdefault(b.name, set()).add(a.name)
+        if a.dbs.live or b.dbs.live:
+            self.replication.node_up(a, b)
+            self.replication.ring((a, b))
+        return True
+
+    def wait_for_frozen(self, node: Member, names: Iterable[str]) -> bool:
+        """Waits while a frozen node of these names is connected to ``node``, since it does not
+        answer calls. Returns whether there was one.
+
+        With 3.5.2 this took 70 s, until Erlang closed the connection.
+        """
+        waited = False
+        while any(self.linked(node.name, name) and self.nodes[name].frozen for name in names):
+            self.sleep(0.05)
+            self.settle()
+            waited = True
+        return waited
+
+    def join(self, a: Member, b: Member) -> None:
+        """Schedules that two nodes connect and then replicate, with the measured delays."""
+
+        def link() -> None:
+            if self.connect(a, b):
+                self.later(REPLICATE, lambda: self.exchange([(a, b)]))
+
+        self.later(CONNECT, link)
+
+    def reconnect(self, a: Member, b: Member) -> None:
+        """Schedules the reconnection of two nodes if one of them lists the other as a member."""
+        if b.name in a.members or a.name in b.members:
+            delay = RECONNECT_BUSY if a.dbs.live or b.dbs.live else RECONNECT_IDLE
+            self.later(delay, lambda: self.exchange([(a, b)]))
+
+    def started(self, node: Member) -> None:
+        """Connects a started node to the members that it lists, and to the nodes that list it."""
+        self.links[node.name] = set()
+        known = [self.nodes[name] for name in node.members & self.nodes.keys()]
+        self.exchange([(node, peer) for peer in known if peer is not node])
+        for peer in tuple(self.nodes.values()):
+            if peer.running and node.name in peer.members and peer.name not in node.members:
+                self.reconnect(peer, node)
+
+    def member_changed(self, node: Member, name: str) -> None:
+        """Connects and replicates after a document in a node's ``_nodes`` has changed."""
+        peer = self.nodes.get(name)
+        if peer is not None and name in node.members and not self.linked(node.name, name):
+            self.join(node, peer)
+        self.later(0.03, lambda: self.spread(node, members=[name]))
+
+    # -- replication of members and shard maps
+
+    def exchange(self, pairs: Iterable[tuple[Member, Member]]) -> None:
+        """Connects pairs of nodes and replicates between them, and from there to other members."""
+        queue = deque(pairs)
+        while queue:
+            a, b = queue.popleft()
+            if not self.connect(a, b) or a.agrees(b):
+                continue
+            for source, target in ((a, b), (b, a), (a, b)):
+                if target.name not in source.members:
+                    continue
+                members = set() if self._lost() else target.membership.absorb(source.membership)
+                dbs = target.dbs.absorb(source.dbs)
+                if members or dbs:
+                    queue.extend(self._spread(target, members, dbs))
+
+    def spread(self, node: Member, *, members: Iterable[str] = (), dbs: Iterable[str] = ()) -> None:
+        """Replicates changed documents of a node to all reachable members."""
+        self.exchange(self._spread(node, set(members), set(dbs)))
+
+    def _spread(
+        self, start: Member, members: set[str], dbs: set[str]
+    ) -> list[tuple[Member, Member]]:
+        # Each node gets the change once: a thousand connected members need a thousand steps, not a
+        # million.
+        reached = [start]
+        rest = {name for name, peers in self.links.items() if peers and name != start.name}
+        for node in reached:
+            for name in rest & self.links.get(node.name, set()) & node.members:
+                rest.discard(name)
+                peer = self.nodes[name]
+                new = set() if self._lost() else peer.membership.absorb(node.membership, members)
+                new |= peer.dbs.absorb(node.dbs, dbs)
+                if new:
+                    reached.append(peer)
+        for node in reached:
+            node.create_files(dbs)
+        if dbs or members:
+            self.replication.ring(reached)
+        return [
+            (node, self.nodes[name])
+            for node in reached
+            for name in members & node.members & self.nodes.keys()
+            if name != node.name
+        ]
+
+    def _lost(self) -> bool:
+        return self.loss > 0 and self.random.random() < self.loss

@@ -1,0 +1,238 @@
+"""CouchDB's internal replication: of ``_dbs`` in a ring, and between the copies of a shard.
+
+Sources: CouchDB's src/mem3 (mem3_sync, mem3_rep, mem3_rpc), and observations of real nodes.
+"""
+
+from bisect import bisect
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime
+from itertools import islice
+from typing import Any, NamedTuple, Protocol
+
+from couchdiscover_sandbox.couchdb.documents import Json
+from couchdiscover_sandbox.couchdb.member import Member
+from couchdiscover_sandbox.couchdb.volume import (
+    SHARD_PATH,
+    File,
+    ShardMap,
+    bounds,
+    checkpoint_id,
+    has_hash,
+)
+
+# Seconds, as measured on real servers.
+AFTER_NODE_UP = 1.0
+AFTER_WRITE = 5.0
+SYNC_SHARDS = 0.1
+
+HISTORY = 20
+"""The number of entries that a checkpoint keeps for each source."""
+
+
+class Peers(Protocol):
+    """What replication needs of the network."""
+
+    nodes: dict[str, Member]
+    links: dict[str, set[str]]
+
+    def linked(self, a: str, b: str) -> bool:
+        """Whether two nodes are connected now."""
+
+    def later(self, seconds: float, action: Callable[[], None]) -> None:
+        """Schedules an event."""
+
+    def wall(self) -> float:
+        """Returns the seconds since 1970."""
+
+
+class Job(NamedTuple):
+    """The replication of a shard file from a node to the file ``copy`` on the node ``holder``."""
+
+    source: str
+    path: str
+    holder: str
+    copy: str
+
+
+class Replication:
+    """Internal replication between the nodes of a network.
+
+    It copies ``batch`` documents at once, and ``fill_rate`` documents per second.
+    """
+
+    def __init__(self, network: Peers) -> None:
+        self._network = network
+        self.fill_rate = 2300.0
+        self.batch = 500
+        self._limits: dict[str, int] = {}
+        """By node on hold, how many documents each copy may still receive."""
+        self._received: dict[tuple[str, str], int] = {}
+        self._paused: list[Job] = []
+        self._queued: set[Job] = set()
+        self._written: set[tuple[str, str]] = set()
+
+    # -- holding
+
+    def hold(self, target: str, documents: int = 0) -> None:
+        """Pauses replication to a node after so many more documents for each copy."""
+        self._limits[target] = documents
+        self._received = {key: n for key, n in self._received.items() if key[0] != target}
+
+    def release(self, target: str) -> None:
+        """Continues replication to a node."""
+        self._limits.pop(target, None)
+        jobs, self._paused = self._paused, []
+        for job in jobs:
+            self._queue(job, 0.0)
+
+    # -- shard maps
+
+    def ring(self, nodes: Iterable[Member]) -> None:
+        """Replicates the ``_dbs`` of each of these nodes to the next connected member."""
+        for node in nodes:
+            linked = self._network.links.get(node.name, set())
+            names = sorted(linked & node.members)
+            if names and node.dbs.update_seq:
+                target = self._network.nodes[names[bisect(names, node.name) % len(names)]]
+                before = target.dbs.update_seq
+                self._replicate(node, node.dbs, target, target.dbs, len(node.dbs.docs))
+                target.create_files([document.id for _, document in target.dbs.changes(before)])
+
+    # -- copies of shards
+
+    def node_up(self, a: Member, b: Member) -> None:
+        """Replicates between two newly connected nodes the shards that both have by their maps."""
+        for source, target in ((a, b), (b, a)):
+            for shards in source.volume.maps():
+                for hash_range, holders in shards.by_range.items():
+                    for name, copy in shards.near(hash_range) if source.name in holders else ():
+                        if name == target.name:
+                            job = Job(source.name, shards.path(hash_range), name, copy)
+                            self._queue(job, AFTER_NODE_UP)
+
+    def written(self, node: str, path: str) -> None:
+        """Schedules replication of a file to the other copies after a write."""
+        if (node, path) in self._written:
+            return
+        self._written.add((node, path))
+
+        def replicate() -> None:
+            self._written.discard((node, path))
+            source = self._network.nodes.get(node)
+            for holder, copy in self._copies(source, path) if source is not None else ():
+                if self._network.linked(node, holder):
+                    self._queue(Job(node, path, holder, copy), 0.0)
+
+        self._network.later(AFTER_WRITE, replicate)
+
+    def sync_shards(self, shards: ShardMap) -> None:
+        """Replicates every copy to every other copy (``POST /{db}/_sync_shards``)."""
+        for hash_range, holders in shards.by_range.items():
+            for name in holders:
+                for holder, copy in shards.near(hash_range):
+                    if holder != name:
+                        self._queue(Job(name, shards.path(hash_range), holder, copy), SYNC_SHARDS)
+
+    @staticmethod
+    def _copies(node: Member, path: str) -> list[tuple[str, str]]:
+        """Returns nodes and files that share documents with a file by this node's shard map."""
+        match = SHARD_PATH.fullmatch(path)
+        shards = node.map_of(match[2]) if match else None
+        if not match or not shards or shards.suffix != match[3]:
+            return []
+        return shards.near(match[1])
+
+    def _queue(self, job: Job, delay: float, *, running: bool = False) -> None:
+        if job not in self._queued and job not in self._paused:
+            self._queued.add(job)
+            self._network.later(delay, lambda: self._run(job, running=running))
+
+    def _run(self, job: Job, *, running: bool) -> None:
+        self._queued.discard(job)
+        source = self._network.nodes.get(job.source)
+        # A running job continues even if the holder is no longer in the shard map.
+        if source is None or not (running or job[2:] in self._copies(source, job.path)):
+            return
+        # ``[mem3.redirects]`` can send the data to another node.
+        name = source.config.get("mem3.redirects", job.holder) or job.holder
+        file = source.volume.shards.get(job.path)
+        if file is None or not self._network.linked(source.name, name):
+            return
+        target = self._network.nodes[name]
+        copy = target.volume.shards.setdefault(job.copy, File())
+        limit, key = self.batch, (name, job.copy)
+        if name in self._limits:
+            limit = min(limit, self._limits[name] - self._received.get(key, 0))
+            if limit <= 0:
+                self._paused.append(job)
+                return
+        before = file.update_seq, copy.update_seq
+        self._purge(source, file, target, copy, job.path)
+        count, has_more = self._replicate(source, file, target, copy, limit, job.copy.split("/")[1])
+        # A changed file is replicated to the other copies, as after any write.
+        if file.update_seq != before[0]:
+            self.written(source.name, job.path)
+        if copy.update_seq != before[1]:
+            self.written(target.name, job.copy)
+        self._received[key] = self._received.get(key, 0) + count
+        if has_more:
+            self._queue(job, count / self.fill_rate, running=True)
+
+    # -- between two files
+
+    def _replicate(
+        self,
+        source: Member,
+        file: File,
+        target: Member,
+        copy: File,
+        limit: int,
+        hash_range: str = "00000000-ffffffff",
+    ) -> tuple[int, bool]:
+        """Replicates up to ``limit`` documents of a range and writes the checkpoints.
+
+        Returns the number of documents, and whether more are left.
+        """
+        name = checkpoint_id(file.uuid, copy.uuid)
+        checkpoints = [side.local.get(name, {}) for side in (file, copy)]
+        seq = min(int(checkpoint.get("seq", 0)) for checkpoint in checkpoints)
+        if seq >= file.update_seq:
+            return 0, False
+        changes = list(islice(file.changes(seq), limit + 1))
+        for seq, document in changes[:limit]:  # noqa: B007
+            if has_hash(hash_range, document.id):
+                copy.merge(document)
+        entry = {
+            "target_node": target.name,
+            "target_uuid": copy.uuid,
+            "target_seq": copy.update_seq,
+            "source_node": source.name,
+            "source_uuid": file.uuid,
+            "source_seq": seq,
+            "timestamp": datetime.fromtimestamp(self._network.wall(), UTC).isoformat(),
+        }
+        history: Mapping[str, list[Json]] = checkpoints[0].get("history", {})
+        entries = [entry, *history.get(source.name, ())][:HISTORY]
+        body: dict[str, Any] = {"seq": seq, "history": {**history, source.name: entries}}
+        for side in (copy, file):
+            side.put_local(name, body)
+        return len(changes[:limit]), len(changes) > limit
+
+    def _purge(self, source: Member, file: File, target: Member, copy: File, path: str) -> None:
+        """Applies new purges of each copy to the other, and writes the checkpoints."""
+        for purged, other in ((copy, file), (file, copy)):
+            name = f"purge-mem3-{purged.uuid}-{other.uuid}"
+            seq = int(purged.local.get(name, {}).get("purge_seq", 0))
+            purges = [purge for purge in purged.purges if purge.seq > seq]
+            for purge in purges:
+                other.purge(purge.doc_id, purge.revisions, purge.uuid)
+            if purges:
+                body = {
+                    "type": "internal_replication",
+                    "updated_on": int(self._network.wall()),
+                    "purge_seq": purges[-1].seq,
+                    "source": source.name,
+                    "target": target.name,
+                    "range": list(bounds(path.split("/")[1])),
+                }
+                purged.put_local(name, body)

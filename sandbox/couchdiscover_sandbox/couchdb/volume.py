@@ -1,0 +1,252 @@
+"""A node's volume: its database files, with their documents, sequences and UUIDs."""
+
+import base64
+import hashlib
+import re
+import secrets
+import zlib
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from couchdiscover_sandbox.couchdb.documents import Document, Json, merge
+
+SHARD_PATH = re.compile(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/(.+)(\.[0-9]+)")
+
+AUTH_DESIGN = Document.of(
+    "_design/_auth", "1-625dc565328e800ce8dfe08fff750098", {"language": "javascript"}
+)
+"""The design document that CouchDB writes into every ``_users``. Only its revision is that of
+3.5.2."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShardMap:
+    """By range, the nodes with the copies of a database, as in its document in ``_dbs``."""
+
+    name: str
+    suffix: str
+    by_range: Mapping[str, tuple[str, ...]]
+
+    @classmethod
+    def of(cls, document: Document) -> "ShardMap":
+        """Reads the winning revision. A document that was edited by hand may lack fields."""
+        body = document.winner.body
+        suffix = "".join(chr(code) for code in body.get("shard_suffix", ()))
+        ranges = body.get("by_range", {})
+        return cls(document.id, suffix, {key: tuple(ranges[key]) for key in sorted(ranges)})
+
+    def ranges_of(self, doc_id: str) -> list[str]:
+        """Returns the ranges of a document: several if only some nodes have split their copies."""
+        return [hash_range for hash_range in self.by_range if has_hash(hash_range, doc_id)]
+
+    def near(self, hash_range: str) -> list[tuple[str, str]]:
+        """Returns the copies that share documents with a range: the nodes, and the files' paths."""
+        low, high = hash_range.split("-")
+        return [
+            (name, self.path(key))
+            for key, names in self.by_range.items()
+            if key[:8] <= high and low <= key[9:]
+            for name in names
+        ]
+
+    def path(self, hash_range: str) -> str:
+        """Returns the path of a range's file."""
+        return f"shards/{hash_range}/{self.name}{self.suffix}"
+
+
+def has_hash(hash_range: str, doc_id: str) -> bool:
+    """Whether a document belongs to a range."""
+    low, high = bounds(hash_range)
+    return low <= zlib.crc32(doc_id.encode()) <= high
+
+
+def bounds(hash_range: str) -> tuple[int, int]:
+    """Returns the first and the last hash of a range."""
+    low, high = hash_range.split("-")
+    return int(low, 16), int(high, 16)
+
+
+class Purge(NamedTuple):
+    """A purge of a document's revisions. The file keeps it for the other copies."""
+
+    seq: int
+    uuid: str
+    doc_id: str
+    revisions: tuple[str, ...]
+
+
+class File:
+    """A database file. ``docs`` is in the order of the last changes."""
+
+    def __init__(self) -> None:
+        self.uuid = secrets.token_hex(16)
+        self.docs: dict[str, Document] = {}
+        self.live: set[str] = set()
+        """The ids of the documents that are not deleted."""
+        self.checksum = 0
+        self.update_seq = 0
+        self.purges: list[Purge] = []
+        self.local: dict[str, Json] = {}
+        """The local documents with ``_id`` and ``_rev``, by the id without ``_local/``."""
+        self.settings: Json = {}
+        """Changed values of ``_security`` and the limits."""
+        self._seqs: dict[str, int] = {}
+        self._sorted_ids: tuple[str, ...] = ()
+
+    def copy(self) -> "File":
+        """Returns a copy with the same content and UUID."""
+        copy = File()
+        copy.__dict__.update(
+            (key, value.copy() if isinstance(value, dict | set | list) else value)
+            for key, value in self.__dict__.items()
+        )
+        return copy
+
+    def put(self, document: Document) -> None:
+        """Stores a document, in place of any former version."""
+        self._forget(document.id)
+        self.update_seq += 1
+        self.checksum ^= document.checksum
+        self.docs[document.id] = document
+        self._seqs[document.id] = self.update_seq
+        if not document.winner.deleted:
+            self.live.add(document.id)
+
+    def _forget(self, doc_id: str) -> None:
+        old = self.docs.pop(doc_id, None)
+        self._seqs.pop(doc_id, None)
+        self.live.discard(doc_id)
+        self.checksum ^= old.checksum if old is not None else 0
+
+    def get(self, doc_id: str) -> Document | None:
+        """Returns a document, also a deleted one, or None."""
+        return self.docs.get(doc_id)
+
+    def sorted_ids(self) -> tuple[str, ...]:
+        """Returns ``live`` in order. With many documents, sorting for each page would be slow."""
+        if len(self._sorted_ids) != len(self.live) or not self.live.issuperset(self._sorted_ids):
+            self._sorted_ids = tuple(sorted(self.live))
+        return self._sorted_ids
+
+    def changes(self, since: int = 0) -> Iterator[tuple[int, Document]]:
+        """Yields sequence and document for all changes after ``since``, in their order."""
+        changed = []
+        for doc_id in reversed(self._seqs):
+            if self._seqs[doc_id] <= since:
+                break
+            changed.append(doc_id)
+        for doc_id in reversed(changed):
+            yield self._seqs[doc_id], self.docs[doc_id]
+
+    def absorb(self, other: "File", ids: Iterable[str] | None = None) -> set[str]:
+        """Replicates documents (all, or those in ``ids``) from another file. Returns the ids of
+        changed documents."""
+        if self.checksum == other.checksum:
+            return set()
+        names = tuple(other.docs if ids is None else ids)
+        return {name for name in names if (doc := other.docs.get(name)) and self.merge(doc)}
+
+    def merge(self, theirs: Document) -> bool:
+        """Replicates a document, and returns whether this changed anything."""
+        mine = self.docs.get(theirs.id)
+        merged = merge(mine, theirs)
+        if mine is not None and merged.checksum == mine.checksum:
+            return False
+        self.put(merged)
+        return True
+
+    def purge(self, doc_id: str, revisions: Iterable[str], uuid: str = "") -> list[str]:
+        """Purges leaf revisions of a document, and returns those that existed.
+
+        A purge from another copy has a ``uuid``, and is applied only once.
+        """
+        if any(purge.uuid == uuid for purge in self.purges):
+            return []
+        old = self.docs.get(doc_id)
+        leaves = [leaf.name for leaf in old.leaves] if old is not None else []
+        purged = [name for name in revisions if name in leaves]
+        self.update_seq += 1
+        number = len(self.purges) + 1
+        self.purges.append(
+            Purge(number, uuid or secrets.token_hex(16), doc_id, tuple(purged or revisions))
+        )
+        if old is not None and purged:
+            self._forget(doc_id)
+            if (remaining := old.without(purged)) is not None:
+                self.put(remaining)
+        return purged
+
+    def put_local(self, name: str, body: Mapping[str, Any]) -> str:
+        """Stores a local document without checking its revision. Returns the new revision."""
+        counter = str(body.get("_rev", "0-0")).partition("-")[2]
+        revision = f"0-{int(counter) + 1}"
+        content = {key: value for key, value in body.items() if key not in ("_id", "_rev")}
+        self.local[name] = {"_id": f"_local/{name}", "_rev": revision, **content}
+        return revision
+
+
+class Volume:
+    """All files of a node."""
+
+    def __init__(self) -> None:
+        self.nodes = File()
+        """The members, ``_nodes``."""
+        self.dbs = File()
+        """The shard maps, ``_dbs``."""
+        self.shards: dict[str, File] = {}
+        """The copies of shards, by ``shards/{range}/{database}{suffix}``."""
+        self.others: dict[str, File] = {}
+        """Databases that were created on this node only, by name."""
+        self.md5_state: Mapping[str, File] | None = None
+        """The files as they were before the first xxHash checksum, None if there is none."""
+        self.hidden: Mapping[str, File] = {}
+        """While CouchDB 3.3 runs: the files as a newer release has left them."""
+
+    @property
+    def paths(self) -> list[str]:
+        """The paths of all files."""
+        return sorted(["_dbs", "_nodes", *self.shards, *self.others])
+
+    def file(self, path: str) -> File | None:
+        """Returns a file, None if it does not exist."""
+        own = {"_dbs": self.dbs, "_nodes": self.nodes, **self.others}
+        return own.get(path) or self.shards.get(path)
+
+    def put_file(self, path: str, file: File) -> None:
+        """Creates or replaces a file."""
+        if path == "_dbs":
+            self.dbs = file
+        elif path == "_nodes":
+            self.nodes = file
+        else:
+            (self.shards if SHARD_PATH.fullmatch(path) else self.others)[path] = file
+
+    def copy(self) -> "Volume":
+        """Returns an independent copy."""
+        copy = Volume()
+        copy.nodes, copy.dbs = self.nodes.copy(), self.dbs.copy()
+        copy.shards = {path: file.copy() for path, file in self.shards.items()}
+        copy.others = {path: file.copy() for path, file in self.others.items()}
+        copy.md5_state, copy.hidden = self.md5_state, self.hidden  # their files never change
+        return copy
+
+    def maps(self) -> Iterator[ShardMap]:
+        """Yields the shard maps of all databases that are not deleted."""
+        for name in self.dbs.live:
+            yield ShardMap.of(self.dbs.docs[name])
+
+
+def checkpoint_id(source: str, target: str) -> str:
+    """Returns the id, without ``_local/``, of the checkpoint of internal replication between files
+    with these UUIDs.
+
+    It contains hashes of the UUIDs as Erlang terms (CouchDB's src/mem3/src/mem3_rep.erl).
+    """
+    return f"shard-sync-{_hashed(source)}-{_hashed(target)}"
+
+
+def _hashed(uuid: str) -> str:
+    term = b"\x83m" + len(uuid).to_bytes(4, "big") + uuid.encode()
+    digest = hashlib.md5(term, usedforsecurity=False).digest()
+    return base64.urlsafe_b64encode(digest).decode().rstrip("=")

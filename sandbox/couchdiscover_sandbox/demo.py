@@ -1,0 +1,388 @@
+"""The scenarios of ``couchdiscover demo``: each prepares a sandbox and runs the real command."""
+
+import json
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from couchdiscover_sandbox import command, release
+from couchdiscover_sandbox.conda import UnavailableError
+from couchdiscover_sandbox.errors import SandboxError
+from couchdiscover_sandbox.real import NodeStartError, NoReleaseError, program
+from couchdiscover_sandbox.testbed import Sandbox
+
+USER = "admin"
+PASSWORD = "of the sandbox"  # noqa: S105 - a password for the sandbox only
+
+TIMEOUT = "90s"
+"""The timeout of each command. ``adopt`` waits until real nodes have been running for 50 s."""
+
+DATABASE, DOCUMENTS = "orders", 12
+
+SMALL = 3
+"""The number of nodes after the scale-down of the scenario ``rebalance``."""
+
+MOST_REAL_NODES = 10
+"""With more nodes, the demo simulates them unless COUCHDB_HOME is set. A real node needs about
+100 MB of memory."""
+
+Echo = Callable[[str], None]
+"""Prints a line."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """A call of couchdiscover, with its expected exit code."""
+
+    arguments: str = "run"
+    exit_code: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    """``prepare`` sets up and explains the situation. Then the ``calls`` are made.
+
+    ``verify`` prints the result, and returns whether it is correct.
+    """
+
+    prepare: Callable[["Demo"], None]
+    calls: Sequence[Call] = (Call(),)
+    verify: Callable[["Demo"], bool] | None = None
+    running: bool = True
+    environment: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Demo:
+    """A scenario in progress."""
+
+    sandbox: Sandbox
+    echo: Echo
+    environment: Mapping[str, str] = field(default_factory=dict)
+    original: Sandbox | None = None
+    """The StatefulSet whose volumes were copied, if it is still running."""
+    reads: list[bool] = field(default_factory=list)
+    """Whether each read of the client returned the document."""
+    finished: bool = False
+    client: threading.Thread | None = None
+    """Reads documents until the demo has finished."""
+
+    def form_cluster(self) -> None:
+        """Forms a cluster without output. Raises RuntimeError if that fails."""
+        if self.call("run", quiet=True) != 0:
+            raise RuntimeError("couchdiscover could not form a cluster in the sandbox")
+
+    def create_documents(self) -> None:
+        """Creates a database with documents."""
+        pod = self.sandbox.pods[0]
+        self.sandbox.ask(pod, "PUT", f"/{DATABASE}")
+        for number in range(DOCUMENTS):
+            self.sandbox.ask(pod, "PUT", f"/{DATABASE}/{number}", {"number": number})
+
+    def call(self, arguments: str, *, quiet: bool = False) -> int:
+        """Runs couchdiscover in a separate process, and returns its exit code."""
+        inherited = {k: v for k, v in os.environ.items() if not k.startswith("COUCHD")}
+        extra = {} if quiet else self.environment
+        environment = {**inherited, **self.sandbox.environment(), **extra}
+        output = subprocess.DEVNULL if quiet else None
+        return command.run([*arguments.split(), "--timeout", TIMEOUT], environment, output)
+
+    def read_continuously(self) -> None:
+        """Reads one document after another, each through the next node, until the demo ends."""
+        while not self.finished:
+            path = f"/{DATABASE}/{len(self.reads) % DOCUMENTS}"
+            pod = self.sandbox.pods[len(self.reads) % SMALL]
+            self.reads.append("number" in self.sandbox.ask(pod, "GET", path))
+            time.sleep(0.01)
+
+    def verify_documents(self, sandbox: Sandbox, title: str) -> bool:
+        """Prints how many documents each node returns, and returns whether these are all."""
+        counts = {pod: sandbox.ask(pod, "GET", f"/{DATABASE}")["doc_count"] for pod in sandbox.pods}
+        readable = ", ".join(f"{n}/{DOCUMENTS} through {pod}" for pod, n in counts.items())
+        self.echo(f"Documents that you can read in {title}: {readable}.")
+        return set(counts.values()) == {DOCUMENTS}
+
+
+def _fresh(demo: Demo) -> None:
+    demo.echo(
+        "Each node is new and runs on its own. `run` joins them into one cluster.\n"
+        "A second `run` verifies the cluster and changes nothing."
+    )
+
+
+def _verify_one_cluster(demo: Demo) -> bool:
+    """Writes a document through the first node, and reads it through the other nodes."""
+    first, *others = demo.sandbox.pods
+    text = f"Hello from {first}"
+    demo.sandbox.ask(first, "PUT", "/greetings")
+    written = demo.sandbox.ask(first, "PUT", "/greetings/hello", {"text": text})
+    demo.echo("A document that is written through one node can be read through all nodes:")
+    demo.echo(f"  {first}  PUT /greetings/hello  {json.dumps(written)}")
+    documents = {pod: demo.sandbox.ask(pod, "GET", "/greetings/hello") for pod in others or [first]}
+    for pod, document in documents.items():
+        demo.echo(f"  {pod}  GET /greetings/hello  {json.dumps(document)}")
+    demo.echo("")
+    return all(document and document.get("text") == text for document in documents.values())
+
+
+def _slow_boot(demo: Demo) -> None:
+    demo.echo(
+        "No node is running yet. They start one after another, a second apart.\n"
+        "`run` waits for all of them before it finishes the cluster."
+    )
+
+    def start_nodes() -> None:
+        for pod in reversed(demo.sandbox.pods):
+            time.sleep(1)
+            demo.sandbox.start(pod)
+
+    threading.Thread(target=start_nodes, daemon=True).start()
+
+
+def _complete(demo: Demo) -> None:
+    demo.form_cluster()
+    demo.echo("The nodes are already one cluster. `run` verifies this and changes nothing.")
+
+
+def _scale_up(demo: Demo) -> None:
+    demo.form_cluster()
+    old = len(demo.sandbox.pods)
+    demo.sandbox.scale(old + 2)
+    new = " and ".join(demo.sandbox.pods[old:])
+    demo.echo(
+        f"A cluster of {old} was scaled up. {new} are new and not in the cluster yet.\n"
+        "`run` adds them."
+    )
+
+
+def _rebalance(demo: Demo) -> None:
+    demo.form_cluster()
+    demo.create_documents()
+    demo.sandbox.scale(SMALL + 2)
+    demo.form_cluster()
+    demo.echo(
+        f"A cluster with data was scaled up to {SMALL + 2} nodes. The new nodes have no data.\n"
+        "`rebalance` moves data to them. `drain` moves it back, so that you can scale down.\n"
+        "During all this, a client reads the documents again and again."
+    )
+    demo.client = threading.Thread(target=demo.read_continuously, daemon=True)
+    demo.client.start()
+
+
+def _verify_rebalance(demo: Demo) -> bool:
+    demo.finished = True
+    demo.sandbox.scale(SMALL)
+    demo.echo(
+        f"The StatefulSet was scaled down to {SMALL}.\n"
+        f"The client read {len(demo.reads)} documents. Missing: {demo.reads.count(False)}."
+    )
+    is_ready = demo.call("run") == 0
+    return is_ready and all(demo.reads) and demo.verify_documents(demo.sandbox, "the cluster")
+
+
+def _lost_volume(demo: Demo) -> None:
+    demo.form_cluster()
+    pod = demo.sandbox.pods[0]
+    demo.sandbox.wipe(pod)
+    demo.echo(
+        f"The nodes were one cluster. Then {pod} lost its volume and started empty.\n"
+        "`run` adds it again, and refills its copies of the data from the other nodes."
+    )
+
+
+def _restarted(demo: Demo) -> None:
+    demo.form_cluster()
+    pod = demo.sandbox.pods[-1]
+    demo.sandbox.restart(pod)
+    demo.echo(
+        f"The nodes are one cluster. Then the container of {pod} was restarted.\n"
+        "Its password hash and UUID now differ from those of the other nodes.\n"
+        f"`run` copies the shared settings to {pod}."
+    )
+
+
+def _wrong_password(demo: Demo) -> None:
+    demo.echo("couchdiscover gets a wrong password. CouchDB refuses the login, and `run` gives up.")
+
+
+def _finished_twice(demo: Demo) -> None:
+    first, second = demo.sandbox.pods[:2]
+    for pod in (first, second):
+        demo.sandbox.ask(pod, "POST", "/_cluster_setup", {"action": "finish_cluster"})
+        demo.sandbox.ask(pod, "PUT", "/orders")
+    demo.echo(
+        f"Somebody finished the cluster setup on {first}, and again on {second}, and used both.\n"
+        "These are two clusters now. Joining them could hide documents, so `run` refuses."
+    )
+
+
+def _restore(demo: Demo) -> None:
+    demo.form_cluster()
+    demo.create_documents()
+    demo.sandbox.rename(namespace="restored")
+    _pretend_uptime(demo.sandbox)
+    demo.echo(
+        "The volumes of a cluster were restored into another namespace.\n"
+        "The nodes have new names there, so CouchDB cannot open any database.\n"
+        "`run` changes nothing and tells you to use `adopt`. `adopt` repairs the databases.\n"
+        "Then `run` finds nothing to do."
+    )
+
+
+def _clone(demo: Demo) -> None:
+    demo.form_cluster()
+    demo.create_documents()
+    demo.original = demo.sandbox
+    # Real nodes are separated by their cookies, simulated nodes as by a NetworkPolicy.
+    is_real = demo.original.is_real
+    demo.sandbox = demo.original.clone_into("clone", cookie="of-the-clone", separate=not is_real)
+    _pretend_uptime(demo.sandbox)
+    demo.echo(
+        "A cluster keeps running. Copies of its volumes were started in another namespace,\n"
+        "with another Erlang cookie and a NetworkPolicy, so that the two cannot connect.\n"
+        "`adopt` turns the copies into a cluster of their own. Then `run` finds nothing to do."
+    )
+
+
+def _pretend_uptime(sandbox: Sandbox) -> None:
+    """Lets simulated nodes report one more minute of uptime, since ``adopt`` waits for 50 s."""
+    for pod in sandbox.pods if not sandbox.is_real else ():
+        sandbox.node(pod).started_at -= 60
+
+
+def _verify_restore(demo: Demo) -> bool:
+    return demo.verify_documents(demo.sandbox, "the restored cluster")
+
+
+def _verify_clone(demo: Demo) -> bool:
+    original = demo.original
+    if original is None or not demo.verify_documents(demo.sandbox, "the clone"):
+        return False
+    members = original.ask(original.pods[0], "GET", "/_membership")["cluster_nodes"]
+    demo.echo(f"The original still has {len(members)} members.")
+    return demo.verify_documents(original, "the original") and len(members) == len(original.pods)
+
+
+SCENARIOS = {
+    "fresh": Scenario(_fresh, (Call(), Call()), _verify_one_cluster),
+    "slow-boot": Scenario(_slow_boot, verify=_verify_one_cluster, running=False),
+    "complete": Scenario(_complete, verify=_verify_one_cluster),
+    "scale-up": Scenario(_scale_up, verify=_verify_one_cluster),
+    "rebalance": Scenario(
+        _rebalance,
+        (Call("rebalance"), Call(f"drain --replicas={SMALL}")),
+        _verify_rebalance,
+    ),
+    "lost-volume": Scenario(_lost_volume, verify=_verify_one_cluster),
+    "restarted": Scenario(_restarted, verify=_verify_one_cluster),
+    "restore": Scenario(_restore, (Call(exit_code=6), Call("adopt"), Call()), _verify_restore),
+    "clone": Scenario(_clone, (Call("adopt"), Call()), _verify_clone),
+    "wrong-password": Scenario(
+        _wrong_password,
+        (Call(exit_code=5),),
+        environment={"COUCHDB_USER": USER, "COUCHDB_PASSWORD": "wrong"},
+    ),
+    "finished-twice": Scenario(_finished_twice, (Call(exit_code=6),)),
+}
+
+
+def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: float = 1.0) -> int:
+    """Plays a scenario. Returns 0 if the command did what the scenario expects, else 1. Raises
+    SandboxError.
+
+    The nodes are real, unless ``simulated`` is true or no suitable CouchDB is available. ``pace``
+    multiplies the delays of simulated nodes.
+    """
+    if name not in SCENARIOS:
+        raise SandboxError(
+            f"Invalid --scenario {name!r}. Use one of these: {', '.join(SCENARIOS)}."
+        )
+    if name == "finished-twice" and nodes < 2:
+        raise SandboxError("This scenario needs at least two nodes.")
+    scenario = SCENARIOS[name]
+    home = None if simulated else _find_release(nodes, echo)
+    with _open(scenario, nodes, home, echo, pace) as demo:
+        for pod in demo.sandbox.pods:
+            host, port = demo.sandbox.address(pod)
+            echo(f"  {pod}  http://{host}:{port}")
+        echo("")
+        scenario.prepare(demo)
+        echo("")
+        correct = all(_call(demo, call) for call in scenario.calls)
+        correct = correct and (scenario.verify is None or scenario.verify(demo))
+    echo(
+        "More scenarios: `couchdiscover demo --help`.\n"
+        "Try your own manifests: `couchdiscover demo --manifest FILE`."
+    )
+    return 0 if correct else 1
+
+
+def _find_release(nodes: int, echo: Echo) -> Path | None:
+    """Returns the folder of a CouchDB release. If there is none, it says why in one line and
+    returns None. Raises NoReleaseError if COUCHDB_HOME is wrong."""
+    home = next(iter(release.chosen_homes()), None)
+    if home is not None:
+        program(home)
+        return home
+    if nodes > MOST_REAL_NODES:
+        echo(f"Using simulated nodes: more than {MOST_REAL_NODES} real ones need too much memory.")
+        return None
+    try:
+        return release.download_couchdb(echo)
+    except UnavailableError as error:
+        echo(f"Using simulated nodes, because CouchDB is not available: {error}.")
+        return None
+
+
+def _describe_nodes(count: int, home: Path | None) -> str:
+    nodes = "node" if count == 1 else "nodes"
+    if home is None:
+        return f"{count} simulated CouchDB {nodes}"
+    return f"{count} real {nodes} of CouchDB {release.version_of(home) or f'from {home}'}"
+
+
+def _call(demo: Demo, call: Call) -> bool:
+    """Calls the command and prints the result. Returns whether the exit code is as expected."""
+    variables = " ".join(f"{key}={value}" for key, value in demo.sandbox.environment().items())
+    demo.echo(f"$ {variables} couchdiscover {call.arguments}")
+    started = time.monotonic()
+    code = demo.call(call.arguments)
+    seconds = time.monotonic() - started
+    verdict = "as expected" if code == call.exit_code else f"but expected {call.exit_code}"
+    demo.echo(f"Exit code {code} after {seconds:.1f} s, {verdict}.\n")
+    return code == call.exit_code
+
+
+def _start(scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: float) -> Sandbox:
+    """Starts the sandbox. If the downloaded release cannot run here, it simulates the nodes."""
+    echo(f"Starting {_describe_nodes(nodes, real)} and a simulated Kubernetes API on this machine:")
+    sandbox = Sandbox(
+        nodes, user=USER, password=PASSWORD, running=scenario.running, real=real, pace=pace
+    )
+    try:
+        return sandbox.__enter__()
+    except (NodeStartError, NoReleaseError, OSError) as error:
+        if real is None or release.chosen_homes():
+            raise
+        reason = str(error).partition(". ")[0].rstrip(".")
+        echo(f"Using simulated nodes, because the downloaded CouchDB does not run: {reason}.")
+        return _start(scenario, nodes, None, echo, pace)
+
+
+@contextmanager
+def _open(
+    scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: float
+) -> Iterator[Demo]:
+    with closing(_start(scenario, nodes, real, echo, pace)) as sandbox:
+        demo = Demo(sandbox, echo, scenario.environment)
+        try:
+            yield demo
+        finally:
+            demo.finished = True
+            if demo.client is not None:
+                demo.client.join()

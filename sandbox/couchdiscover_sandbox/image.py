@@ -1,0 +1,237 @@
+"""How CouchDB starts in the official image, with a container's environment, files and arguments.
+
+Sources: the image's ``docker-entrypoint.sh``, ``vm.args`` and ``10-docker-default.ini``
+(github.com/apache/couchdb-docker), CouchDB's reader of ini files (``config`` application) and the
+Erlang/OTP documentation of ``erl``.
+"""
+
+import re
+import secrets
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from couchdiscover_sandbox.couchdb.config import LOOPBACK, Sections, ini_value
+from couchdiscover_sandbox.couchdb.member import NO_NAME
+from couchdiscover_sandbox.kubelet import expand
+from couchdiscover_sandbox.objects import Container
+
+NEWEST = "3.5.2"
+"""The version to assume if the image's tag contains none."""
+
+ETC = "/opt/couchdb/etc/"
+_OFFICIAL = re.compile(
+    r"([^/]*[.:][^/]*/)?"
+    r"((.*/)?(library|apache|[^/]*(docker|hub|mirror|proxy|cache)[^/]*)/)?couchdb([:@].*)?"
+)
+"""The official image, also from a mirror."""
+_COUCHDB = re.compile(r"(.*/)?couchdb([:@].*)?")
+_ROOT_IMAGE = re.compile(r"(docker\.io/)?(library/)?(busybox|alpine|debian|ubuntu)([:@].*)?")
+"""Images for small jobs in a pod that set no user."""
+_SEARCH_SERVER = re.compile(r"(.*/)?couchdb:([^/@]*-)?nouveau(@.*)?")
+_ORDER = ("default.d", "local.ini", "local.d")
+"""The order in which CouchDB reads its files. The last value counts."""
+
+_SET_UP = (
+    "COUCHDB_USER",
+    "COUCHDB_PASSWORD",
+    "COUCHDB_SECRET",
+    "COUCHDB_ERLANG_COOKIE",
+    "NODENAME",
+)
+"""The variables that the entry point writes to CouchDB's files."""
+
+Flags = list[tuple[str, str]]
+"""Erlang's flags with their first values, in the order in which it reads them."""
+
+
+def runs_couchdb(image: str) -> bool:
+    """Whether an image contains CouchDB, judged by its name."""
+    return _COUCHDB.fullmatch(image) is not None and not is_search_server(image)
+
+
+def runs_as_root(image: str) -> bool:
+    """Whether an image is known to start as root."""
+    is_couchdb = runs_couchdb(image) and _OFFICIAL.fullmatch(image) is not None
+    return is_couchdb or _ROOT_IMAGE.fullmatch(image) is not None
+
+
+def is_search_server(image: str) -> bool:
+    """Whether an image is Nouveau, which has the name of CouchDB's image, but no CouchDB."""
+    return _SEARCH_SERVER.fullmatch(image) is not None
+
+
+@dataclass(frozen=True, slots=True)
+class Startup:
+    """How CouchDB starts, or in ``crash`` why it does not. ``notes`` name what is not simulated."""
+
+    version: str
+    name: str
+    cookie: str = field(repr=False)
+    settings: Sections = field(repr=False)
+    crash: str
+    notes: tuple[str, ...]
+    zone: str | None
+    short_names: bool
+
+    @property
+    def is_local(self) -> bool:
+        """Whether CouchDB listens on loopback only."""
+        return self.settings.get("chttpd", {}).get("bind_address", LOOPBACK[0]) in LOOPBACK
+
+
+def read_startup(
+    container: Container,
+    variables: Mapping[str, str],
+    files: Mapping[str, str],
+    unknown: Sequence[str],
+    hosts: tuple[str, str],
+) -> Startup:
+    """Returns how the container starts.
+
+    ``files`` are the mounted files by path, ``unknown`` the folders whose content is not known.
+    ``hosts`` are the full and the short host name.
+    """
+    notes = []
+    is_official = _OFFICIAL.fullmatch(container.image) is not None
+    if not is_official:
+        notes.append(f"image {container.image}: the official image was simulated instead")
+    command = " ".join([*container.command, *container.args])
+    is_skipped = is_official and not _is_set_up(container)
+    if is_skipped and "etc/" in command:
+        is_skipped = False
+        notes.append(f"the command of container {container.name}, which writes its own settings")
+    if is_skipped:
+        variables = {name: text for name, text in variables.items() if name not in _SET_UP}
+    # The tag of another image may begin with a version that is not CouchDB's.
+    versions = re.findall(r"[:-](?:couchdb-?|v)?([0-9]+\.[0-9]+(?:\.[0-9]+)?)", container.image)
+    is_known = versions and (is_official or "3.3" <= versions[-1] < "4")
+    version = versions[-1] if is_known else NEWEST
+    ini, crash = _settings(variables, files)
+    if crash and is_skipped:
+        crash = (
+            f"CouchDB has no administrator, because the command of container {container.name} "
+            "does not run docker-entrypoint.sh. Remove `command` and `args`, except for options."
+        )
+    if folders := [folder for folder in unknown if f"{folder}/".startswith(ETC)]:
+        notes.append(f"files in {', '.join(folders)}")
+    flags = _flags(files.get(f"{ETC}vm.args", ""), container, variables)
+    name, problem = _name(flags, hosts)
+    if any(flag == "-proto_dist" and "tcp" not in value for flag, value in flags):
+        notes.append("TLS between the nodes (-proto_dist)")
+    cookies = [value for flag, value in flags if flag == "-setcookie"]
+    cookie = variables.get("COUCHDB_ERLANG_COOKIE", "")
+    if len(cookies) == 1 and cookies[0]:
+        cookie = cookies[0]
+    elif cookies:
+        notes.append("-setcookie: Erlang ignores it, because it is given twice or without a value")
+        cookie = cookie or secrets.token_hex(10)  # each container generates its own
+    if cookie == "monster" and name != NO_NAME:
+        problem = problem or "CouchDB does not start with the Erlang cookie monster. Set another."
+    return Startup(
+        version=version,
+        name=name,
+        cookie=cookie or "the-same-for-all",
+        settings=ini,
+        crash=crash or problem,
+        notes=tuple(notes),
+        zone=None if version < "3.5" or version == "3.5.0" else variables.get("COUCHDB_ZONE"),
+        short_names=any(flag == "-sname" for flag, _ in flags),
+    )
+
+
+def _is_set_up(container: Container) -> bool:
+    """Whether the official image's entry point runs, and is told to start CouchDB."""
+    if any("docker-entrypoint.sh" in word for word in [*container.command, *container.args]):
+        return True
+    program = (*container.args, "couchdb")[0]
+    starts_couchdb = program in ("couchdb", "/opt/couchdb/bin/couchdb")
+    return not container.command and (starts_couchdb or program.startswith(("-", "+")))
+
+
+def parse_ini(content: str) -> Sections:
+    """Parses an ini file like CouchDB, which reads one value on each line."""
+    sections: Sections = {}
+    section: dict[str, str] = {}
+    for line in re.split(r"\r\n|\n|\r|\x1a", content):
+        key, sign, value = line.partition("=")
+        if (head := re.fullmatch(r"\s*\[(.+)\]\s*", line)) is not None:
+            section = sections.setdefault(head[1], {})
+        elif sign and not key.lstrip().startswith(";") and (text := ini_value(value)):
+            section[key.strip()] = text
+    return sections
+
+
+def _settings(variables: Mapping[str, str], files: Mapping[str, str]) -> tuple[Sections, str]:
+    """Returns the settings in the ini files, and why the container ends at once, "" if it does
+    not."""
+    texts = {
+        path.removeprefix(ETC): text
+        for path, text in files.items()
+        if path.startswith(ETC) and path.endswith(".ini")
+    }
+    if f"{ETC}default.d/" not in files:
+        texts["default.d/10-docker-default.ini"] = "[chttpd]\nbind_address = any\n"
+    user, password = variables.get("COUCHDB_USER"), variables.get("COUCHDB_PASSWORD")
+    generated = f"[admins]\n{user} = {password}\n" if user and password else ""
+    if secret := variables.get("COUCHDB_SECRET"):
+        generated += f"[chttpd_auth]\nsecret = {secret}\n"
+    texts["local.d/docker.ini"] = generated  # by the image's entry point
+    settings: Sections = {}
+    for path in sorted(texts, key=lambda path: (_ORDER.index(path.partition("/")[0]), path)):
+        for section, values in parse_ini(texts[path]).items():
+            settings.setdefault(section, {}).update(values)
+    if settings.get("admins"):
+        return settings, ""
+    return settings, (
+        "The official image does not start without an administrator. Set COUCHDB_USER and "
+        "COUCHDB_PASSWORD, each to a single line."
+    )
+
+
+# --- Erlang's flags ---
+
+
+def _flags(vm_args: str, container: Container, variables: Mapping[str, str]) -> Flags:
+    """Returns the flags. ``erl`` puts ERL_AFLAGS before the command line, and ERL_FLAGS and
+    ERL_ZFLAGS after it."""
+    if variables.get("NODENAME"):
+        vm_args += f"\n-name couchdb@{variables['NODENAME']}"
+    words = [
+        *_words(variables.get("ERL_AFLAGS", "")),
+        *_words(vm_args, comments=True),
+        *(expand(word, variables) for word in container.args),
+        *_words(variables.get("ERL_FLAGS", "")),
+        *_words(variables.get("ERL_ZFLAGS", "")),
+    ]
+    return [
+        (word, "" if following.startswith(("-", "+")) else following)
+        for word, following in zip(words, [*words[1:], ""], strict=False)
+        if word.startswith("-")
+    ]
+
+
+def _words(text: str, *, comments: bool = False) -> list[str]:
+    try:
+        return shlex.split(text, comments)  # a comment can begin inside a word
+    except ValueError:
+        return text.split()
+
+
+def _name(flags: Flags, hosts: tuple[str, str]) -> tuple[str, str]:
+    """Returns the node name, and why Erlang does not start with it, "" if it does."""
+    full, short = hosts
+    for option, host in (("-sname", short), ("-name", full)):
+        value = next((value for flag, value in flags if flag == option and value), None)
+        if value is None:
+            continue
+        name = value if "@" in value else f"{value}@{host}"
+        invalid = f"Erlang does not start with {option} {value!r}."
+        if option == "-name" and "@" not in value and "." not in host:
+            return name, f"{invalid} The host name {host} is not fully qualified."
+        if option == "-sname" and "." in name.partition("@")[2]:
+            return name, f"{invalid} A short name must not contain a dot."
+        if not re.fullmatch(r"[0-9A-Za-z_-]+@[^@\s]+", name):
+            return name, f"{invalid} The name must have the form name@host."
+        return name, ""
+    return NO_NAME, ""

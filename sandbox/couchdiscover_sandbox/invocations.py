@@ -1,0 +1,121 @@
+"""Finds where the user's manifests run couchdiscover, and with which arguments."""
+
+import posixpath
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal
+
+from couchdiscover_sandbox.kubelet import PodContext
+from couchdiscover_sandbox.manifests import Manifests
+from couchdiscover_sandbox.objects import Container, CronJobSpec, JobSpec, PodSpec, spec_of
+
+Kind = Literal["initContainer", "postStart", "container", "Job"]
+
+_IMAGE = re.compile(r"(.*/)?couchdiscover([:@].*)?")
+_CALL = re.compile(r"(?:^|[\s;&|(/])couchdiscover(?=\s|$)([^;&|>\n]*)")
+"""A call in a shell script, with its arguments."""
+
+
+@dataclass(frozen=True, slots=True)
+class Invocation:
+    """A container that runs couchdiscover with these arguments, in a pod in this namespace.
+
+    ``source`` names it in messages.
+    """
+
+    kind: Kind
+    source: str
+    container: Container = field(repr=False)
+    arguments: tuple[str, ...]
+    pod: PodSpec = field(repr=False)
+    namespace: str
+
+    @property
+    def target(self) -> tuple[str, str]:
+        """Namespace and name of the StatefulSet that a Job is for. The name may be missing."""
+        variables = {variable.name: variable.value for variable in self.container.env}
+        values = []
+        for name, default in (("namespace", self.namespace), ("statefulset", "")):
+            value = variables.get(f"COUCHDISCOVER_{name.upper()}") or default
+            for argument, following in zip(self.arguments, [*self.arguments[1:], ""], strict=False):
+                option, _, text = argument.partition("=")
+                if option in (f"--{name}", f"-{name[0]}"):
+                    value = text or following
+            values.append(value)
+        return values[0], values[1]
+
+    def variables(self, manifests: Manifests, fields: Mapping[str, str]) -> dict[str, str]:
+        """Returns its environment in a pod with these fields.
+
+        Includes the contents of the mounted files that ``…_FILE`` variables name. Raises
+        NotStartedError.
+        """
+        context = PodContext(manifests, self.namespace, fields)
+        variables = context.environment(self.container)
+        files, _ = context.files(self.container, self.pod)
+        contents = {
+            name.removesuffix("_FILE"): files[path].rstrip("\n")
+            for name, path in variables.items()
+            if name.endswith("_FILE") and path in files
+        }
+        return {**variables, **contents}
+
+
+def in_template(pod: PodSpec, namespace: str) -> list[Invocation]:
+    """Returns the containers in a StatefulSet's template that call ``couchdiscover run``."""
+    invocations = []
+    for container in [*pod.init_containers, *pod.containers]:
+        arguments = _arguments(container)
+        is_init = container in pod.init_containers and container.restart_policy != "Always"
+        kind: Kind = "initContainer" if is_init else "container"
+        if arguments is None:
+            kind = "postStart"
+            arguments = _find_call(container.lifecycle.post_start.exec.get("command", []))
+        if arguments is not None and _is_run(arguments):
+            source = f"{kind} {container.name}"
+            invocations.append(
+                Invocation(kind, source, container, tuple(arguments), pod, namespace)
+            )
+    return invocations
+
+
+def in_jobs(manifests: Manifests) -> list[Invocation]:
+    """Returns the Jobs and CronJobs that call ``couchdiscover run``."""
+    jobs = [(job, spec_of(job, JobSpec)) for job in manifests.find("Job")]
+    cron_jobs = [(job, spec_of(job, CronJobSpec)) for job in manifests.find("CronJob")]
+    jobs += [(job, spec.job_template.spec) for job, spec in cron_jobs]
+    invocations = []
+    for job, spec in jobs:
+        pod, metadata = spec.template.spec, job["metadata"]
+        for container in pod.containers:
+            arguments = _arguments(container)
+            if arguments is not None and _is_run(arguments):
+                source, namespace = f"{job['kind']} {metadata['name']}", metadata["namespace"]
+                invocations.append(
+                    Invocation("Job", source, container, tuple(arguments), pod, namespace)
+                )
+    return invocations
+
+
+def _arguments(container: Container) -> list[str] | None:
+    """Returns the arguments with which a container calls couchdiscover, None if it does not."""
+    if container.command:
+        return _find_call([*container.command, *container.args])
+    return container.args if _IMAGE.fullmatch(container.image) else None
+
+
+def _find_call(command: Sequence[str]) -> list[str] | None:
+    """Returns the arguments of couchdiscover in a command, which may be a shell with a script."""
+    for index, word in enumerate(command):
+        if posixpath.basename(word) == "couchdiscover":
+            return list(command[index + 1 :])
+        if (call := _CALL.search(word)) is not None:
+            return shlex.split(call[1])
+    return None
+
+
+def _is_run(arguments: Sequence[str]) -> bool:
+    """Whether the arguments mean ``run``, which is also the default."""
+    return not arguments or arguments[0] == "run" or arguments[0].startswith("-")

@@ -1,0 +1,167 @@
+"""Reads manifests: YAML from ``helm template``, ``kubectl get -o yaml`` or written by hand.
+
+It refuses what an API server would refuse. A message names the file and the object, but never
+quotes them, since a line of a manifest may contain a password.
+"""
+
+import base64
+import binascii
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import yaml
+
+from couchdiscover_sandbox.errors import SandboxError
+from couchdiscover_sandbox.objects import SPECS, Object, StatefulSetSpec, spec_of
+
+STANDARD_INPUT = "-"
+DATA = ("Secret", "ConfigMap")
+_SET_BY_CLUSTER = ("creationTimestamp", "generation", "managedFields", "resourceVersion", "uid")
+"""Metadata that the cluster has set, as in the output of ``kubectl get``."""
+
+
+class ManifestError(SandboxError):
+    """A manifest cannot be used. The text is a complete message."""
+
+
+@dataclass(slots=True)
+class Manifests:
+    """The objects by kind, namespace and name, and the kinds of those that are not used."""
+
+    objects: dict[tuple[str, str, str], Object] = field(default_factory=dict, repr=False)
+    skipped_kinds: list[str] = field(default_factory=list)
+
+    def find(self, kind: str, namespace: str | None = None) -> list[Object]:
+        """Returns all objects of a kind in their order, of all namespaces with None."""
+        return [
+            obj
+            for (obj_kind, obj_namespace, _), obj in self.objects.items()
+            if obj_kind == kind and namespace in (None, obj_namespace)
+        ]
+
+    def texts(self, kind: str, namespace: str, name: str) -> dict[str, str] | None:
+        """Returns the decoded data of a Secret or a ConfigMap, None if it does not exist."""
+        obj = self.objects.get((kind, namespace, name))
+        if obj is None or kind == "ConfigMap":
+            return obj and obj["data"]
+        data = {key: base64.b64decode(value) for key, value in obj["data"].items()}
+        return {key: value.decode(errors="replace") for key, value in data.items()}
+
+
+_Safe: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+
+
+class _Loader(_Safe):  # type: ignore[misc]
+    """Reads a bare ``=`` as text, as kubectl does."""
+
+
+_Loader.add_constructor("tag:yaml.org,2002:value", _Safe.construct_yaml_str)
+
+
+def read(files: Sequence[str], namespace: str = "default") -> Manifests:
+    """Reads files, folders (their ``*.yaml``, ``*.yml`` and ``*.json``) and ``-``, standard input.
+
+    ``namespace`` is for objects without one. Raises ManifestError.
+    """
+    manifests = Manifests()
+    for name in _expand(files):
+        title = "standard input" if name == STANDARD_INPUT else name
+        try:
+            content = sys.stdin.buffer.read() if name == STANDARD_INPUT else Path(name).read_bytes()
+        except (OSError, ValueError):
+            raise ManifestError(f"Cannot read {title!r}. Check the path.") from None
+        add(manifests, content, title, namespace)
+    return manifests
+
+
+def add(manifests: Manifests, content: bytes | str, title: str, namespace: str) -> None:
+    """Adds the objects in a text. ``title`` names the text in messages. Raises ManifestError."""
+    try:
+        documents = list(yaml.load_all(content, _Loader))
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        mark = getattr(error, "problem_mark", None)  # the error's own text would quote the file
+        line = f", line {mark.line + 1}" if mark is not None else ""
+        raise ManifestError(
+            f"Invalid YAML in {title}{line}. For a Helm chart, use the output of `helm template`."
+        ) from None
+    for number, document in enumerate(documents, 1):
+        if document is not None:
+            _add(manifests, document, f"{title}, document {number}", namespace)
+
+
+def _expand(files: Sequence[str]) -> Iterator[str]:
+    """Yields the names, with those of the files in a folder in place of the folder."""
+    for name in files:
+        if name == STANDARD_INPUT or not Path(name).is_dir():
+            yield name
+            continue
+        paths = sorted(Path(name).iterdir())
+        yield from (str(path) for path in paths if path.suffix in (".yaml", ".yml", ".json"))
+
+
+def _add(manifests: Manifests, document: Any, title: str, namespace: str) -> None:
+    match document:
+        case {"kind": str(kind), "items": list(items)} if kind.endswith("List"):
+            for number, item in enumerate(items, 1):
+                _add(manifests, item, f"{title}, item {number}", namespace)
+            return
+        case {"apiVersion": str(), "kind": str(kind)} if kind not in SPECS and kind not in DATA:
+            manifests.skipped_kinds.append(kind)
+            return
+        case {"apiVersion": str(), "kind": str(kind), "metadata": {"name": str(name)}}:
+            pass
+        case _:
+            raise ManifestError(
+                f"Not a Kubernetes object: {title}. It needs apiVersion, kind and metadata.name. "
+                "For a Helm chart, use the output of `helm template`."
+            )
+    obj: Object = _without_nulls(msgspec.to_builtins(document))
+    metadata = {k: v for k, v in obj["metadata"].items() if k not in _SET_BY_CLUSTER}
+    obj_namespace = str(metadata.setdefault("namespace", namespace))
+    obj["metadata"] = metadata
+    try:
+        if kind in DATA:
+            obj["data"] = _data(obj)
+        else:
+            spec = spec_of(obj, SPECS[kind])
+            if isinstance(spec, StatefulSetSpec):
+                _check_selector(spec)
+    except (msgspec.ValidationError, binascii.Error) as error:
+        raise ManifestError(
+            f"Invalid {kind} {name} in {title}: {error}. Correct the manifest, and replace any "
+            "placeholders."
+        ) from None
+    manifests.objects[kind, obj_namespace, name] = obj
+
+
+def _data(obj: Object) -> dict[str, str]:
+    """Returns the data as the API server stores it: all values of a Secret are in base64.
+
+    A placeholder that another program will replace is kept as it is.
+    """
+    data = msgspec.convert(obj.get("data", {}), dict[str, str])
+    texts = msgspec.convert(obj.pop("stringData", {}), dict[str, str])
+    for key, value in data.items() if obj["kind"] == "Secret" else ():
+        if {*"[{<$:"}.isdisjoint(value):
+            base64.b64decode(value)
+        else:
+            texts.setdefault(key, value)
+    return data | {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
+
+
+def _check_selector(spec: StatefulSetSpec) -> None:
+    """Raises msgspec.ValidationError for a selector that Kubernetes refuses."""
+    labels = spec.template.metadata.labels
+    if not spec.selector.match_labels.items() <= labels.items():
+        raise msgspec.ValidationError("spec.selector does not match the labels of spec.template")
+
+
+def _without_nulls(value: Any) -> Any:
+    """Returns a copy without nulls, which count as missing."""
+    if isinstance(value, dict):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    return [_without_nulls(item) for item in value] if isinstance(value, list) else value

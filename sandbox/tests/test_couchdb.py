@@ -1,0 +1,191 @@
+"""Concurrency and delays of the simulated CouchDB, which recordings do not show."""
+
+from functools import partial
+
+import pytest
+
+from couchdiscover_sandbox.couchdb import Network, Node
+from tests.support.couchdb import (
+    INI,
+    Clock,
+    are_connected,
+    call,
+    call_concurrently,
+    form_cluster,
+    join,
+    make_nodes,
+    read_setting,
+)
+
+# -- members
+
+
+def test_one_node_cannot_add_several_members_at_once() -> None:
+    first, *rest = make_nodes(Network(pace=0), 4)
+    paths = [f"/_node/_local/_nodes/{node.name}" for node in rest]
+    calls = [partial(call, first, "PUT", path, {}) for path in paths]
+    assert sorted(answer.status for answer in call_concurrently(first.network, *calls)) == [
+        201,
+        500,
+        500,
+    ]
+    assert len(first.members) == 2
+
+
+def test_several_nodes_can_join_at_once() -> None:
+    nodes = make_nodes(Network(pace=0), 5)
+    path = f"/_node/_local/_nodes/{nodes[0].name}"
+    calls = [partial(call, node, "PUT", path, {}) for node in nodes[1:]]
+    assert {answer.status for answer in call_concurrently(nodes[0].network, *calls)} == {201}
+    assert are_connected(nodes)
+
+
+def test_joining_takes_time() -> None:
+    network = Clock()
+    nodes = make_nodes(network, 3)
+    join(nodes)
+    assert not are_connected(nodes)
+    network.wait(0.2)
+    assert are_connected(nodes)
+
+
+def test_a_partition_separates_nodes_until_it_heals() -> None:
+    network = Network(pace=0)
+    first, second = nodes = make_nodes(network, 2)
+    network.cut(first.name, second.name)
+    join(nodes)
+    assert second.members == {first.name, second.name}
+    assert first.members == first.connected == {first.name}
+    network.heal(first.name, second.name)
+    assert are_connected(nodes)
+
+
+def test_a_frozen_member_is_disconnected_after_a_minute() -> None:
+    network = Clock()
+    first, second = nodes = form_cluster(network, 2)
+    second.freeze()
+    network.wait(60)
+    assert second.name in first.connected
+    network.wait(9)
+    assert second.name not in first.connected
+    second.thaw()
+    network.wait(0.2)
+    assert are_connected(nodes)
+
+
+def test_seeds_keep_blanks_and_are_restored_at_each_start() -> None:
+    ini = INI | {"cluster": {"seedlist": "a@x.y, b@x.y,"}}
+    node = Node(Clock(), name="couchdb@c-0.c.db.svc", ini=ini)
+    assert node.members == {node.name, "a@x.y", " b@x.y"}
+    path = "/_node/_local/_nodes/%20b@x.y"
+    revision = call(node, "GET", path).body["_rev"]
+    assert call(node, "DELETE", f"{path}?rev={revision}").status == 200
+    assert " b@x.y" not in node.members
+    node.stop()
+    node.start()
+    assert " b@x.y" in node.members
+
+
+def test_a_wiped_member_gets_its_data_back_but_not_its_settings() -> None:
+    network = Clock()
+    first, _, wiped = nodes = form_cluster(network, 3)
+    call(first, "PUT", "/db")
+    call(first, "PUT", "/db/doc", {"a": 1})
+    wiped.wipe()
+    assert (wiped.state, wiped.members) == ("cluster_enabled", {wiped.name})
+    network.wait(1.1)
+    assert are_connected(nodes)
+    assert wiped.state == "cluster_finished"
+    assert call(wiped, "GET", "/db/doc").body["a"] == 1
+    assert read_setting(wiped, "admins", "admin") != read_setting(first, "admins", "admin")
+
+
+# -- connections on demand
+
+
+@pytest.mark.parametrize(
+    ("situation", "status", "least", "most"),
+    [
+        ("both run", 200, 0.02, 0.06),
+        ("stopped", 412, 0.0, 0.06),
+        ("another cookie", 412, 0.0, 0.06),
+        ("packets dropped", 412, 7.0, 7.1),
+        ("frozen", 412, 7.0, 7.1),
+    ],
+)
+def test_a_request_for_another_node_connects_to_it(
+    situation: str, status: int, least: float, most: float
+) -> None:
+    network = Clock()
+    first, second, third = form_cluster(network, 3)
+    for node in (second, third):
+        network.disconnect(first.name, node.name)
+    match situation:
+        case "stopped":
+            second.stop()
+        case "another cookie":
+            second.cookie = "another"
+        case "packets dropped":
+            network.cut(first.name, second.name)
+        case "frozen":
+            second.frozen = True
+    start = network.now()
+    answer = call(first, "GET", f"/_node/{second.name}/_system")
+    assert answer.status == status
+    assert least - 0.001 <= network.now() - start <= most
+    assert first.connected == ({first.name, second.name} if status == 200 else {first.name})
+    if status == 412:
+        assert answer.body["error"] == "nodedown"
+
+
+def test_an_unknown_node_name() -> None:
+    (node,) = make_nodes(Clock(), 1)
+    answer = call(node, "GET", "/_node/couchdb@nobody.example/_system")
+    assert (answer.status, answer.body["reason"]) == (404, "no such node: couchdb@nobody.example")
+
+
+# -- copies of shards
+
+
+def documents(node: Node) -> int:
+    """Returns the number of documents in a node's files of the database ``db``."""
+    return sum(len(f.live) for path, f in node.volume.shards.items() if "/db." in path)
+
+
+def test_replication_can_be_paused() -> None:
+    network = Clock()
+    first, second = form_cluster(network, 2)
+    call(first, "PUT", "/db?q=1")
+    second.stop()
+    for number in range(20):
+        call(first, "PUT", f"/db/{number}", {})
+    network.replication.hold(second.name, 5)
+    second.start()
+    network.wait(10)
+    assert documents(second) == 5
+    network.replication.release(second.name)
+    network.wait(10)
+    assert documents(second) == 20
+
+
+def test_a_purge_reaches_the_other_copies() -> None:
+    network = Clock()
+    first, second = form_cluster(network, 2)
+    call(first, "PUT", "/db?q=1")
+    revision = call(first, "PUT", "/db/doc", {}).body["rev"]
+    network.wait(10)
+    second.stop()
+    assert call(first, "POST", "/db/_purge", {"doc": [revision]}).status == 201
+    assert (documents(first), documents(second)) == (0, 1)
+    second.start()
+    network.wait(10)
+    assert (documents(first), documents(second)) == (0, 0)
+    files = [f for path, f in first.volume.shards.items() if "/db." in path]
+    assert any(name.startswith("purge-mem3-") for name in files[0].local)
+
+
+@pytest.mark.proof
+def test_hundreds_of_nodes_form_a_cluster() -> None:
+    nodes = form_cluster(Network(pace=0), 300)
+    assert are_connected(nodes)
+    assert {node.state for node in nodes} == {"cluster_finished"}

@@ -1,0 +1,300 @@
+"""``demo`` with all scenarios, and ``demo --manifest`` with other people's manifests."""
+
+import json
+import signal
+from pathlib import Path
+
+import pytest
+
+from couchdiscover_sandbox.conda import has_builds
+from couchdiscover_sandbox.demo import SCENARIOS
+from couchdiscover_sandbox.release import COUCHDB, version_of
+from tests.support.processes import Result
+from tests.support.runs import fork_server
+from tests.support.waiting import wait_until
+
+FIELD = Path(__file__).parent / "field"
+MANIFEST = (FIELD / "01-envfrom-other-names.yaml").read_text()
+
+RESULTS = {
+    # the exit code, and a text that the output contains
+    "01-envfrom-other-names": (0, ""),
+    "02-no-such-service": (4, "Service couchdb-headless"),
+    "03-selector-misses": (4, "Service couchdb"),
+    "04-not-headless": (4, "Service couchdb"),
+    "05-admin-next-door": (2, "COUCHDB_USER"),
+    "06-couchdb-2": (2, "couchdb_too_old"),
+    "07-one-unnamed": (0, "node_name_unsuitable"),
+    "08-unnamed-three": (6, "node_name_unsuitable"),
+    "09-short-names": (6, "node_name_unsuitable"),
+    "10-named-by-address": (0, "node_name_unsuitable"),
+    "11-hash-for-a-password": (2, "COUCHDB_PASSWORD"),
+    "12-empty-user": (2, "COUCHDB_USER"),
+    "13-autoscaled": (0, ""),
+    "14-cookie-by-reference": (0, ""),
+    "15-distribution-ports-only": (0, ""),
+    "16-set-a-node": (0, "members_external"),
+    "17-seeds-of-another-domain": (6, "members_unknown"),
+    "18-line-break": (0, ""),
+    "19-official-chart": (0, ""),
+    "20-of-the-predecessor": (0, ""),
+    "21-plain-init-container": (2, "couchdb-0"),
+    "22-no-service-name": (4, "StatefulSet couchdb"),
+    "23-seeds-one-pod-after-the-other": (6, "seedlist"),
+    "25-two-sets": (2, "--statefulset"),
+    "26-moved-to-another-namespace": (4, "couchdb-0"),
+    "27-exporter-and-a-mirror": (0, ""),
+    "28-ordered-pods-that-wait-for-the-others": (4, "podManagementPolicy"),
+    "29-one-claim-for-all": (0, "storage_shared"),
+    "30-beside-a-ledgers-peer": (0, ""),
+    "31-read-only-root": (4, "readOnlyRootFilesystem: false"),
+    "32-encrypted-by-sops": (2, "looks like a placeholder"),
+    "33-not-filled-in": (2, "looks like a placeholder"),
+    "34-long-name": (4, "at most 52"),
+    "35-three-sets-of-one": (2, "replicas: 3"),
+    "36-chart-not-rendered": (2, "helm template"),
+    "37-args-skip-the-entrypoint": (4, "docker-entrypoint.sh"),
+    "38-command-skips-the-entrypoint": (4, "docker-entrypoint.sh"),
+    "39-restricted-without-a-user": (4, "nonroot-v2"),
+    "40-a-deployment": (2, "Deployment db"),
+    "41-host-network": (4, "ClusterFirstWithHostNet"),
+    "42-beside-nouveau": (0, "StatefulSet couchdb"),
+    "43-basic-authentication-off": (5, "default_authentication_handler"),
+}
+
+
+def demo(*words: str, stdin: str | bytes = "", real: bool = False, **environment: str) -> Result:
+    """Runs the demo to its end. Set ``real`` if its nodes will be real."""
+    text = stdin.encode() if isinstance(stdin, str) else stdin
+    variables = {"PATH": "/usr/bin:/bin", "COLUMNS": "200", **environment}
+    running = fork_server().fork(["demo", *words], variables, stdin=text, real=real)
+    return running.wait(800)  # on real nodes, `rebalance` and `drain` wait for five minutes
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_a_scenario(scenario: str) -> None:
+    ended = demo("--scenario", scenario, "--simulated", COUCHDB_HOME="/not/used")
+    assert ended.code == 0, ended.out + ended.err
+    assert ended.out.startswith("Starting 3 simulated CouchDB nodes")
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        pytest.param(name, marks=[pytest.mark.moves] if name == "rebalance" else [])
+        for name in SCENARIOS
+    ],
+)
+def test_a_scenario_on_real_nodes(scenario: str, real_home: Path) -> None:
+    ended = demo("--scenario", scenario, real=True, COUCHDB_HOME=str(real_home))
+    assert ended.code == 0, ended.out + ended.err
+    assert ended.out.startswith(f"Starting 3 real nodes of CouchDB {version_of(real_home)}")
+
+
+def test_without_couchdb_the_nodes_are_simulated(tmp_path: Path) -> None:
+    """The proxy refuses connections, as if there were no network."""
+    ended = demo(XDG_CACHE_HOME=str(tmp_path), HTTPS_PROXY="http://127.0.0.1:9")
+    assert ended.code == 0, ended.out + ended.err
+    reason, start, *rest = ended.out.splitlines()
+    assert reason.startswith("Using simulated nodes, because CouchDB is not available: ")
+    assert start.startswith("Starting 3 simulated CouchDB nodes")
+    reads = [line.split()[0] for line in rest if "GET" in line and "Hello from couchdb-0" in line]
+    assert reads == ["couchdb-1", "couchdb-2"]
+
+
+@pytest.mark.skipif(not has_builds(), reason="CouchDB is not downloaded on this platform")
+@pytest.mark.proof
+def test_a_download_that_cannot_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on a file system that is mounted with ``noexec``."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    records = [f"conda-meta/{package.file_name}.json" for package in COUCHDB.packages]
+    for name in [*records, "lib/couchdb/bin/couchdb", "lib/couchdb/etc/vm.args"]:
+        (COUCHDB.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (COUCHDB.folder / name).touch()
+    ended = demo(XDG_CACHE_HOME=str(tmp_path))
+    assert ended.code == 0, ended.out + ended.err
+    _, reason, start, *_ = ended.out.splitlines()
+    assert "does not run: [Errno 13] Permission denied" in reason
+    assert start.startswith("Starting 3 simulated CouchDB nodes")
+
+
+def test_too_many_nodes_are_simulated(tmp_path: Path) -> None:
+    running = fork_server().fork(["demo", "--nodes=11"], {"XDG_CACHE_HOME": str(tmp_path)})
+    wait_until(lambda: "Starting" in running.read("out") or running.poll() is not None)
+    running.send_signal(signal.SIGTERM)
+    first, second, *_ = running.wait().out.splitlines()
+    assert "memory" in first
+    assert "simulated CouchDB nodes" in second
+    assert not [*tmp_path.iterdir()], "nothing was downloaded"
+
+
+def test_a_folder_without_a_release(tmp_path: Path) -> None:
+    ended = demo(COUCHDB_HOME=str(tmp_path))
+    assert ended.code == 2
+    assert str(tmp_path) in ended.err
+
+
+# --- a rehearsal ---
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("name", RESULTS)
+def test_manifests_of_the_field(name: str) -> None:
+    code, text = RESULTS[name]
+    words = ["--statefulset", "couchdb-a"] if name == "16-set-a-node" else []
+    timeout = "3s" if code == 4 else "2m"
+    ended = demo("--manifest", str(FIELD / f"{name}.yaml"), *words, "--timeout", timeout)
+    assert ended.code == code, ended.out + ended.err
+    assert text in ended.out + ended.err
+    if code == 0 and not words:
+        assert "finish_cluster (1)" in ended.out
+    if code in (2, 6) and "Rehearsing" in ended.out:
+        assert "Written to CouchDB: nothing" in ended.out
+    assert "not-to-be-seen" not in ended.out + ended.err
+
+
+LOGIN = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not-to-be-seen"}
+COOKIE, POD = {"COUCHDB_ERLANG_COOKIE": "c"}, {"POD_NAME": ""}
+NAME = {"NODENAME": "$(POD_NAME).db.default.svc.cluster.local"}
+USUAL = LOGIN | COOKIE | POD | NAME
+SEEDS = [f"couchdb@db-{n}.db.default.svc.cluster.local" for n in range(2)]
+
+
+def secure(**context: object) -> dict[str, object]:
+    return {"securityContext": context}
+
+
+def mounted(path: str) -> dict[str, object]:
+    return {"volumeMounts": [{"name": "v", "mountPath": path}]}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("env", "fields", "text", "code", "message"),
+    [
+        (USUAL, {}, "", 0, ""),
+        # whether the image's entry point can write its files
+        (
+            USUAL,
+            secure(runAsUser=5984, capabilities={"drop": ["ALL"]}),
+            "",
+            0,
+            "",
+        ),
+        (USUAL, secure(runAsNonRoot=True), "", 4, "root"),
+        (USUAL, secure(capabilities={"drop": ["ALL"]}), "", 4, "root"),
+        (USUAL, secure(runAsUser=1000), "", 4, "vm.args"),
+        (USUAL, secure(readOnlyRootFilesystem=True), "", 4, "local.d"),
+        (USUAL, mounted("/opt/couchdb/etc/local.d"), "", 4, "subPath"),
+        (USUAL, {"image": "example.com/own/couchdb", **secure(runAsUser=1000)}, "", 0, ""),
+        # variables, in the order of their definition
+        (LOGIN | COOKIE | NAME | POD, {}, "", 6, "Define the variable above"),
+        ({**USUAL, "COUCHDB_PASSWORD": "$(NODENAME)"}, {}, "", 2, "looks like a placeholder"),
+        (POD | USUAL | {"COUCHDB_PASSWORD": "$(POD_NAME)"}, {}, "", 2, "depends on metadata.name"),
+        ({"WORD": "w", **USUAL, "COUCHDB_PASSWORD": "$(WORD)-$$(WORD)"}, {}, "", 0, ""),
+        ({**USUAL, "COUCHDB_ZONE": ""}, {}, "[cluster]\nplacement = a:2", 3, "placement"),
+        # seeds
+        (USUAL, {}, f"[cluster]\nseedlist = {','.join(SEEDS)}", 0, ""),
+        (USUAL, {}, f"[cluster]\nseedlist = {', '.join(SEEDS)}", 6, "`[cluster] seedlist`"),
+        # Erlang's flags
+        ({**USUAL, "ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 0, "given twice"),
+        (LOGIN | POD | NAME | {"ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 4, "twice"),
+        (LOGIN | POD | NAME | {"ERL_FLAGS": "-setcookie a#b"}, {}, "", 0, ""),
+        (LOGIN | POD | NAME, {}, "-setcookie #b", 4, "Erlang cookie"),
+        (LOGIN | POD | NAME, {}, "-setcookie '#b'", 0, ""),
+    ],
+)
+def test_settings_of_the_container(
+    env: dict[str, str], fields: dict[str, object], text: str, code: int, message: str
+) -> None:
+    """``text`` is the content of an ini file, or of vm.args."""
+    field = {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
+    file = "vm.args" if text.startswith("-") else "default.d/x.ini"
+    mount = {"name": "v", "mountPath": f"/opt/couchdb/etc/{file}", "subPath": "x"}
+    container = {
+        "name": "couchdb",
+        "image": "couchdb:3.5.2",
+        "env": [
+            {"name": name, **(field if name == "POD_NAME" else {"value": value})}
+            for name, value in env.items()
+        ],
+        "volumeMounts": [mount] if text else [],
+        **fields,
+    }
+    labels = {"app": "db"}
+    template = {
+        "metadata": {"labels": labels},
+        "spec": {"containers": [container], "volumes": [{"name": "v", "configMap": {"name": "x"}}]},
+    }
+    specs = {
+        "Service": {"clusterIP": "None", "selector": labels, "publishNotReadyAddresses": True},
+        "StatefulSet": {
+            "serviceName": "db",
+            "replicas": 2,
+            "podManagementPolicy": "Parallel",
+            "selector": {"matchLabels": labels},
+            "template": template,
+        },
+    }
+    objects = [{"kind": kind, "metadata": {"name": "db"}, "spec": specs[kind]} for kind in specs]
+    objects.append({"kind": "ConfigMap", "metadata": {"name": "x"}, "data": {"x": text}})
+    manifests = {"kind": "List", "items": [{"apiVersion": "v1", **obj} for obj in objects]}
+    timeout = "3s" if code == 4 else "2m"
+    ended = demo("--manifest", "-", "--timeout", timeout, stdin=json.dumps(manifests))
+    assert ended.code == code, ended.out + ended.err
+    assert message in ended.out + ended.err
+    assert "not-to-be-seen" not in ended.out + ended.err
+
+
+def follow_advice(name: str, old: str, new: str) -> None:
+    """Changes a manifest of the field as the message says. Then the rehearsal succeeds."""
+    text = (FIELD / f"{name}.yaml").read_text().replace(f" {old}", f" {new}", 1)
+    ended = demo("--manifest", "-", "--timeout", "2m", stdin=text)
+    assert ended.code == 0, ended.out + ended.err
+
+
+@pytest.mark.proof
+def test_advice_on_manifests_helps() -> None:
+    follow_advice("39-restricted-without-a-user", "runAsNonRoot: true", "runAsUser: 5984")
+    follow_advice("37-args-skip-the-entrypoint", "args:", "ignored:")
+    policy = "dnsPolicy: ClusterFirstWithHostNet\n      hostNetwork: true"
+    follow_advice("41-host-network", "hostNetwork: true", policy)
+
+
+def test_all_manifests_of_the_field_are_tested() -> None:
+    assert {path.stem for path in FIELD.glob("*.yaml")} == RESULTS.keys()
+
+
+def test_a_folder_and_standard_input(tmp_path: Path) -> None:
+    """The caller's own variables must not affect the rehearsal."""
+    secret, rest = MANIFEST.split("---\n", 1)
+    (tmp_path / "secret.yaml").write_text(secret)
+    (tmp_path / "notes.txt").write_text("{ no manifest")
+    variables = {"POD_NAME": "other-3", "KUBECONFIG": "/nowhere", "COUCHDB_PASSWORD": "another"}
+    ended = demo(
+        "--manifest", str(tmp_path), "-", "--timeout", "2m", stdin=rest, real=False, **variables
+    )
+    assert ended.code == 0, ended.out + ended.err
+
+
+@pytest.mark.parametrize(
+    ("words", "stdin"),
+    [
+        (["--manifest", "-"], ""),
+        (["--manifest", "-"], b"\xff\xfe\x00"),
+        (["--manifest", "-"], "a: b: c"),
+        (["--manifest", "-"], MANIFEST.replace("kind: StatefulSet", "kind: Deployment")),
+        (
+            ["--manifest", "-"],
+            MANIFEST.replace("matchLabels: {app: couchdb}", "matchLabels: {app: x}"),
+        ),
+        (["--manifest", "/nowhere.yaml"], ""),
+        (["--manifest", "-", "--namespace", "No One"], MANIFEST),
+        (["--scenario", "nothing"], ""),
+        (["--statefulset", "couchdb"], ""),
+    ],
+)
+def test_invalid_input(words: list[str], stdin: str | bytes) -> None:
+    assert demo(*words, stdin=stdin).code == 2

@@ -1,0 +1,232 @@
+"""What a rehearsal reads in manifests: a container's environment, and how CouchDB starts in it."""
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from couchdiscover_sandbox.image import Startup, parse_ini, read_startup
+from couchdiscover_sandbox.invocations import in_template
+from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
+from couchdiscover_sandbox.manifests import ManifestError, Manifests, add
+from couchdiscover_sandbox.objects import Container, PodSpec
+
+HOSTS = ("couchdb-0.couchdb.db.svc.cluster.local", "couchdb-0")
+FULL = f"couchdb@{HOSTS[0]}"
+LOGIN = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "x"}
+ETC = "/opt/couchdb/etc"
+
+OBJECTS = """
+apiVersion: v1
+kind: Secret
+metadata: {name: s}
+data: {b: c2VjcmV0}
+stringData: {a: plain}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: c}
+data: {A: from the map, x.ini: "[a]"}
+"""
+
+
+def manifests(text: str = OBJECTS) -> Manifests:
+    result = Manifests()
+    add(result, text, "a test", "db")
+    return result
+
+
+def container(**fields: Any) -> Container:
+    return msgspec.convert({"name": "couchdb", "image": "couchdb:3.5.2", **fields}, Container)
+
+
+# --- reading ---
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("a: b: c", "Invalid YAML in a test, line 1"),
+        ("just text", "Not a Kubernetes object"),
+        ("{kind: Secret, apiVersion: v1}", "metadata.name"),
+        (OBJECTS.replace("c2VjcmV0", "not-base64!"), "Secret s"),
+        (OBJECTS.replace("from the map", "12"), "Expected `str`, got `int`"),
+    ],
+)
+def test_invalid_manifests(text: str, problem: str) -> None:
+    with pytest.raises(ManifestError) as caught:
+        manifests(text)
+    assert problem in str(caught.value)
+    assert "not-base64" not in str(caught.value), "it could be a password"
+
+
+def test_a_placeholder_in_a_secret_is_kept() -> None:
+    placeholder = "ENC[AES256_GCM,data:AA]"
+    result = manifests(OBJECTS.replace("c2VjcmV0", f"'{placeholder}'"))
+    assert result.texts("Secret", "db", "s") == {"a": "plain", "b": placeholder}
+
+
+def test_a_list_from_kubectl_get() -> None:
+    text = """{apiVersion: v1, kind: List, items: [{apiVersion: v1, kind: Secret, data: null,
+        metadata: {name: s, namespace: n, uid: u, labels: {a: =}}}]}"""
+    (secret,) = manifests(text).objects.values()
+    assert secret["metadata"] == {"name": "s", "namespace": "n", "labels": {"a": "="}}
+
+
+# --- the kubelet ---
+
+
+def reference(kind: str, key: str, **fields: Any) -> dict[str, Any]:
+    name = {"secretKeyRef": "s", "configMapKeyRef": "c"}[kind]
+    return {"valueFrom": {kind: {"name": name, "key": key, **fields}}}
+
+
+@pytest.mark.parametrize(
+    ("entry", "value"),
+    [
+        ({"value": "$(POD)-$(A)-$(LATER)-$$(A)"}, "couchdb-0-from the map-$(LATER)-$(A)"),
+        (reference("secretKeyRef", "a"), "plain"),
+        (reference("secretKeyRef", "b"), "secret"),
+        (reference("configMapKeyRef", "A"), "from the map"),
+        (reference("secretKeyRef", "none", optional=True), None),
+        ({}, ""),
+    ],
+)
+def test_a_variable(entry: dict[str, Any], value: str | None) -> None:
+    context = PodContext(manifests(), "db", {"metadata.name": "couchdb-0"})
+    pod = {"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
+    env = [pod, {"name": "X", **entry}, {"name": "LATER", "value": "1"}]
+    variables = context.environment(container(envFrom=[{"configMapRef": {"name": "c"}}], env=env))
+    assert variables.get("X") == value
+
+
+@pytest.mark.parametrize(
+    "entry", [reference("secretKeyRef", "none"), reference("configMapKeyRef", "none")]
+)
+def test_a_reference_to_a_missing_key(entry: dict[str, Any]) -> None:
+    with pytest.raises(NotStartedError, match="no key 'none'"):
+        PodContext(manifests(), "db", {}).environment(container(env=[{"name": "X", **entry}]))
+
+
+def test_mounted_files() -> None:
+    volume = {"name": "v", "configMap": {"name": "c"}}
+    pod = msgspec.convert({"containers": [], "volumes": [volume]}, PodSpec)
+    mounts = [
+        {"name": "v", "mountPath": "/one/file.ini", "subPath": "x.ini"},
+        {"name": "v", "mountPath": "/folder"},
+        {"name": "data", "mountPath": "/data/"},
+    ]
+    files, unknown = PodContext(manifests(), "db", {}).files(container(volumeMounts=mounts), pod)
+    assert files == {
+        "/one/file.ini": "[a]",
+        "/folder/": "",
+        "/folder/A": "from the map",
+        "/folder/x.ini": "[a]",
+    }
+    assert unknown == ["/data"]
+
+
+# --- the image ---
+
+
+def start(
+    environment: dict[str, str], files: dict[str, str] | None = None, **fields: Any
+) -> Startup:
+    return read_startup(container(**fields), {**LOGIN, **environment}, files or {}, [], HOSTS)
+
+
+@pytest.mark.parametrize(
+    ("environment", "args", "name", "crash"),
+    [
+        ({}, [], "nonode@nohost", ""),
+        ({"NODENAME": HOSTS[0]}, [], FULL, ""),
+        ({"ERL_FLAGS": " -name couchdb "}, [], FULL, ""),
+        ({"NODENAME": "a.b"}, ["-name", "x@c.d"], "couchdb@a.b", ""),  # the first one counts
+        ({"ERL_AFLAGS": "-name y@e.f"}, ["-name", "x@c.d"], "y@e.f", ""),
+        ({"ERL_FLAGS": "-sname couchdb"}, [], "couchdb@couchdb-0", ""),
+        ({"ERL_FLAGS": "-sname a@b.c"}, [], "a@b.c", "must not contain a dot"),
+        ({"NODENAME": "a b"}, [], "couchdb@a", ""),
+        ({"NODENAME": "a@b"}, [], "couchdb@a@b", "the form name@host"),
+        ({"COUCHDB_PASSWORD": ""}, [], "nonode@nohost", "without an administrator"),
+        ({"NODENAME": "a.b", "COUCHDB_ERLANG_COOKIE": "monster"}, [], "couchdb@a.b", "monster"),
+    ],
+)
+def test_node_name_and_crashes(
+    environment: dict[str, str], args: list[str], name: str, crash: str
+) -> None:
+    startup = start(environment, args=args)
+    assert startup.name == name
+    assert crash in startup.crash
+    assert bool(crash) == bool(startup.crash)
+
+
+@pytest.mark.parametrize(
+    ("image", "version"),
+    [
+        ("couchdb:3.5.2", "3.5.2"),
+        ("docker.io/library/couchdb:3.4", "3.4"),
+        ("couchdb:2.3.1", "2.3.1"),
+        ("couchdb", "3.5.2"),
+        ("example.com:5000/mirror/couchdb:3.4.3", "3.4.3"),
+        ("example.com/docker.io/library/couchdb:2.3.1", "2.3.1"),
+        ("example.com/own/couchdb:3.4.3", "3.4.3"),
+        ("example.com/own/couchdb:3.1.0", "3.5.2"),
+        ("example.com/own/couchdb:4.5.0", "3.5.2"),
+        ("example.com/couchdb:1.0.0-couchdb3.5.2.1", "3.5.2"),
+        ("example.com/fabric-couchdb/couchdb:2.5.4", "3.5.2"),  # the version of another program
+    ],
+)
+def test_the_version_of_an_image(image: str, version: str) -> None:
+    assert start({}, image=image).version == version
+
+
+@pytest.mark.parametrize(("version", "zone"), [("3.4.3", None), ("3.5.0", None), ("3.5.1", "")])
+def test_the_zone(version: str, zone: str | None) -> None:
+    """An empty zone counts, too."""
+    assert start({"COUCHDB_ZONE": ""}, image=f"couchdb:{version}").zone == zone
+
+
+def test_the_erlang_cookie() -> None:
+    """Erlang ignores a flag that is given twice, even with the same value."""
+    variable, twice = {"COUCHDB_ERLANG_COOKIE": "v"}, {"ERL_FLAGS": "-setcookie f -setcookie f"}
+    assert start({}).cookie == start({}).cookie
+    assert start(variable).cookie == "v"
+    assert start({**variable, "ERL_FLAGS": "-setcookie f"}).cookie == "f"
+    assert start({**variable, **twice}).cookie == "v"
+    assert start(twice).cookie != start(twice).cookie, "each container generates its own"
+
+
+def test_the_order_of_ini_files() -> None:
+    files = {
+        f"{ETC}/local.d/a.ini": "[x]\na = 3\n",
+        f"{ETC}/default.d/b.ini": "[x]\na = 1\nb = 1\n",
+        f"{ETC}/local.ini": "[x]\na = 2\nc = 2 ; a comment\n;d = 2\n",
+    }
+    settings = start({"COUCHDB_SECRET": "s"}, files).settings
+    assert settings["x"] == {"a": "3", "b": "1", "c": "2"}
+    assert settings["chttpd"] == {"bind_address": "any"}
+    assert settings["chttpd_auth"] == {"secret": "s"}
+    startup = start({}, {**files, f"{ETC}/default.d/": ""})
+    assert startup.is_local, "a folder mounted there hides the image's file"
+    assert parse_ini("a = 1\n[b]\nc=d = e\n") == {"b": {"c": "d = e"}}
+
+
+# --- calls of couchdiscover ---
+
+
+@pytest.mark.parametrize(
+    ("part", "fields", "kind"),
+    [
+        ("initContainers", {"image": "ghcr.io/x/couchdiscover:1"}, "initContainer"),
+        ("initContainers", {"command": ["sh", "-c", "couchdiscover run"]}, "initContainer"),
+        ("containers", {"image": "couchdiscover", "args": ["--timeout=1h"]}, "container"),
+        ("containers", {"image": "couchdiscover", "args": ["check"]}, None),
+        ("containers", {"lifecycle": {"postStart": {"exec": {"command": ["couchdiscover"]}}}},
+         "postStart"),
+        ("containers", {}, None),
+    ],
+)  # fmt: skip
+def test_calls_of_run_are_found(part: str, fields: dict[str, Any], kind: str | None) -> None:
+    pod = {"containers": [], part: [{"name": "x", "image": "busybox", **fields}]}
+    invocations = in_template(msgspec.convert(pod, PodSpec), "db")
+    assert [invocation.kind for invocation in invocations] == ([] if kind is None else [kind])

@@ -1,0 +1,113 @@
+"""A rehearsal does not end with 0 if Kubernetes would not start some container of the pod."""
+
+import json
+from pathlib import Path
+
+import pytest
+import yaml
+
+from couchdiscover_sandbox.faults import find_faults
+from couchdiscover_sandbox.manifests import Manifests, add
+from couchdiscover_sandbox.objects import Object, StatefulSetSpec, spec_of
+from tests.support.runs import fork_server
+
+pytestmark = pytest.mark.proof
+
+MANIFEST = Path(__file__).parent / "field" / "01-envfrom-other-names.yaml"
+ITEMS = [{"key": "other", "path": "other"}]
+VOLUMES = [
+    {"name": "absent", "configMap": {"name": "absent"}},
+    {"name": "optional", "configMap": {"name": "absent", "optional": True}},
+    {"name": "key", "secret": {"secretName": "couchdb-admin", "items": ITEMS}},
+    {"name": "projected", "projected": {"sources": [{"secret": {"name": "tls"}}]}},
+    {"name": "ca", "projected": {"sources": [{"configMap": {"name": "kube-root-ca.crt"}}]}},
+]
+
+
+def with_helper(place: str, fields: Object, **pod_fields: object) -> list[Object]:
+    """Returns working manifests with one more container."""
+    objects = list(yaml.safe_load_all(MANIFEST.read_text()))
+    pod = objects[-1]["spec"]["template"]["spec"]
+    pod.setdefault(place, []).append({"name": "helper", "image": "busybox:1.37", **fields})
+    pod |= {"volumes": VOLUMES, **pod_fields}
+    return objects
+
+
+def faults_of(objects: list[Object]) -> str:
+    manifests = Manifests()
+    add(manifests, yaml.safe_dump_all(objects), "the test", "default")
+    pod = spec_of(manifests.find("StatefulSet")[0], StatefulSetSpec).template.spec
+    return "\n".join(find_faults(manifests, "default", pod, ["data"]))
+
+
+def mount(name: str, **more: str) -> Object:
+    return {"volumeMounts": [{"name": name, "mountPath": "/mnt", **more}]}
+
+
+def variable(**source: Object) -> Object:
+    return {"env": [{"name": "X", "valueFrom": source}]}
+
+
+@pytest.mark.parametrize("place", ["containers", "initContainers"])
+@pytest.mark.parametrize(
+    ("fields", "fault"),
+    [
+        ({}, ""),
+        ({"envFrom": [{"secretRef": {"name": "absent"}}]}, "Secret absent is missing"),
+        ({"envFrom": [{"secretRef": {"name": "absent", "optional": True}}]}, ""),
+        (variable(configMapKeyRef={"name": "absent", "key": "x"}), "ConfigMap absent is missing"),
+        (variable(secretKeyRef={"name": "couchdb-admin", "key": "x"}), "has no key 'x'"),
+        (variable(fieldRef={"fieldPath": "spec.hostname"}), "invalid fieldPath"),
+        (mount("absent"), "ConfigMap absent is missing"),
+        (mount("optional"), ""),
+        (mount("key"), "has no key 'other'"),
+        (mount("projected"), "Secret tls is missing"),
+        (mount("ca"), ""),
+        (mount("typo"), "no such volume"),
+        (mount("data"), ""),
+        (mount("data", subPath="/x"), "invalid subPath"),
+        (mount("data", subPathExpr="$(POD_NAME)"), "needs the variable POD_NAME"),
+        ({"securityContext": {"runAsNonRoot": True}}, "runs as root"),
+        ({"securityContext": {"runAsNonRoot": True}, "image": "example.com/own"}, ""),
+        ({"securityContext": {"runAsNonRoot": True, "runAsUser": 0}}, "forbids runAsUser: 0"),
+        ({"name": "db"}, "two containers are named db"),
+        ({"image": "exporter:${TAG}"}, "invalid image"),
+        ({"image": "localhost:5000/a/b_c:V1.2@sha256:0f"}, ""),
+        ({"ports": [{"name": "couchdb-exporter", "containerPort": 1}]}, "invalid port name"),
+    ],
+)
+def test_faults(place: str, fields: Object, fault: str) -> None:
+    faults = faults_of(with_helper(place, fields))
+    assert fault in faults
+    assert bool(faults) == bool(fault)
+
+
+def test_a_container_overrides_the_user_of_the_pod() -> None:
+    def faults(**own: object) -> str:
+        shared = {"runAsNonRoot": True, "runAsUser": 5984}
+        fields = {"securityContext": own}
+        return faults_of(with_helper("initContainers", fields, securityContext=shared))
+
+    assert "helper cannot start" in faults(runAsUser=0)
+    assert not faults(runAsUser=0, runAsNonRoot=False)
+
+
+def rehearse(objects: list[Object]) -> tuple[int, str]:
+    text = json.dumps({"kind": "List", "items": objects}).encode()
+    words = ["demo", "--manifest", "-", "--timeout", "1s"]
+    ended = fork_server().fork(words, {"PATH": "/usr/bin:/bin"}, stdin=text).wait(300)
+    return ended.code, ended.out
+
+
+def test_the_rehearsal_lists_all_reasons() -> None:
+    fields = mount("typo") | {"envFrom": [{"secretRef": {"name": name}} for name in "ab"]}
+    code, output = rehearse(with_helper("containers", fields))
+    assert code == 4
+    assert all(text in output for text in ("no such volume", "Secret a is", "Secret b is"))
+
+
+def test_the_pod_of_a_job() -> None:
+    pod = {"containers": [{"name": "run", "image": "couchdiscover", **mount("typo")}]}
+    job = {"kind": "Job", "metadata": {"name": "form"}, "spec": {"template": {"spec": pod}}}
+    code, output = rehearse([*with_helper("containers", {}), {"apiVersion": "batch/v1", **job}])
+    assert (code, "Job form cannot start" in output) == (4, True)

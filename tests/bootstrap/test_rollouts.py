@@ -1,0 +1,116 @@
+"""Passwords, secrets, cookies and CouchDB versions that change pod by pod. All pods can start."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.support.nodes import (
+    QUICK,
+    Make,
+    assert_ready,
+    create_documents,
+    has_equal_copies,
+    put,
+    send_request,
+    start_pod,
+    stop_pods,
+)
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+
+pytestmark = pytest.mark.proof
+
+OLD, NEW = "3.3.3", "3.5.2"
+"""CouchDB 3.3 takes a newer password hash for a plain password, and then refuses the right one."""
+
+
+def assert_logins(sandbox: Sandbox) -> None:
+    """Asserts that every node accepts the administrator's password."""
+    for pod in sandbox.pods:
+        answer = send_request(sandbox, pod, "/_node/_local")
+        assert answer.ok, f"{pod}: {answer.text}"
+
+
+ROLLOUTS: dict[str, tuple[Callable[[Sandbox], object], Callable[[Sandbox, str], object]]] = {
+    "password": (
+        lambda sandbox: sandbox.rotate(password="another-password-of-the-test"),
+        Sandbox.restart,
+    ),
+    "secret": (
+        lambda sandbox: sandbox.rotate(secret="another-secret-of-the-test"),
+        Sandbox.restart,
+    ),
+    "upgrade": (lambda sandbox: None, lambda sandbox, pod: sandbox.upgrade(pod, NEW)),
+}
+"""What happens before the rollout, and what happens to each pod."""
+
+
+@pytest.mark.parametrize("kind", ROLLOUTS)
+def test_a_rollout(make_sandbox: Make, kind: str) -> None:
+    """An upgrade is also undone: 3.3 does not see what 3.5 has written to its volume."""
+    no_lockout = {"chttpd_auth_lockout": {"mode": "off"}}  # all runs have the same address
+    sandbox = form_cluster(make_sandbox(3, version=OLD, ini=no_lockout))
+    create_documents(sandbox, "couchdb-0", "orders")
+    change, replace = ROLLOUTS[kind]
+    change(sandbox)
+    for pod in reversed(sandbox.pods):
+        replace(sandbox, pod)
+        ended = run(sandbox, pod=pod)
+        assert ended.code == 0, ended.err
+    assert_logins(sandbox)
+    assert run(sandbox).code == run(sandbox, "check").code == 0
+    assert_ready(sandbox)
+    assert has_equal_copies(sandbox, "orders")
+
+
+def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make) -> None:
+    """Messages name the disconnected pod and the cookie, both once."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.rotate(cookie="another-cookie-of-the-test")
+    sandbox.restart("couchdb-2")
+    for ended in (
+        run(sandbox, *QUICK),
+        run(sandbox, "check"),
+        run(sandbox, "check", "--wait", *QUICK),
+    ):
+        assert ended.code in (3, 4), ended.err
+        assert ended.last_line.count("Erlang cookie") == ended.last_line.count("9100") == 1
+        assert "couchdb-2" in ended.last_line
+        assert "couchdb-0" not in ended.last_line
+
+
+def test_nodes_get_a_host_name_after_their_first_start(make_sandbox: Make) -> None:
+    """Each volume still lists a member without a host name."""
+    sandbox = make_sandbox(3)
+    for pod in sandbox.pods:
+        put(sandbox, pod, "/_node/_local/_nodes/nonode@nohost", {})
+    form_cluster(sandbox)
+    assert run(sandbox, "check").code == 0
+
+
+def test_the_cookie_is_changed_while_all_pods_are_down(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.rotate(cookie="another-cookie-of-the-test")
+    stop_pods(sandbox, *sandbox.pods)
+    for pod in sandbox.pods:
+        start_pod(sandbox, pod)
+        sandbox.restart(pod)
+        ended = run(sandbox, "--timeout=60s", pod=pod)
+        assert ended.code == 0, ended.err
+        assert "finish_cluster" not in ended.step_kinds
+    assert run(sandbox).code == 0
+    assert_ready(sandbox)
+
+
+@pytest.mark.parametrize("newer", ["couchdb-0", "couchdb-1"])
+@pytest.mark.parametrize("in_pods", [False, True], ids=["in a Job", "in pods"])
+def test_a_new_statefulset_with_two_versions_accepts_all_logins(
+    make_sandbox: Make, newer: str, in_pods: bool
+) -> None:
+    """The cluster is finished through a node whose password hash all nodes can read."""
+    sandbox = make_sandbox(3, version=OLD, pod_options={newer: {"version": NEW}})
+    started = [start(sandbox, pod=pod) for pod in (sandbox.pods if in_pods else [None])]
+    assert {running.wait().code for running in started} == {0}
+    assert_logins(sandbox)
+    assert_ready(sandbox)

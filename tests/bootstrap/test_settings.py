@@ -1,0 +1,341 @@
+"""``run`` undoes no change of a password, keeps the UUID, and says if CouchDB cannot save."""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from hashlib import pbkdf2_hmac
+from pathlib import Path
+
+import pytest
+import requests
+from requests.auth import HTTPBasicAuth
+
+from couchdiscover.couch.passwords import is_hash_of
+from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover_sandbox.couchdb.config import hash_password
+from couchdiscover_sandbox.real import RealNode
+from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put, start_pod, stop_pods
+from tests.support.processes import MAX_SECONDS, Result
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.proof
+
+CONFIG = "/_node/_local/_config"
+BACKUP, UUID = f"{CONFIG}/admins/backup", f"{CONFIG}/couchdb/uuid"
+LEAKED, NEW = "leaked-password-of-the-test", "new-password-of-the-test"
+CHOSEN = "c" * 32
+QUICK_LOGINS = {"chttpd_auth": {"iterations": "10"}, "chttpd_auth_lockout": {"mode": "off"}}
+
+
+def succeed(sandbox: Sandbox, *words: str, pod: str | None = None) -> Result:
+    ended = run(sandbox, *words, pod=pod)
+    assert ended.code == 0, ended.err
+    return ended
+
+
+def warns(ended: Result, text: str) -> bool:
+    return any(text in warning for warning in ended.json["warnings"])
+
+
+def accepting(sandbox: Sandbox, user: str, password: str) -> list[str]:
+    """Returns the pods that accept this administrator."""
+    login = HTTPBasicAuth(user.encode(), password.encode())
+
+    def accepts(pod: str) -> bool:
+        host, port = sandbox.address(pod)
+        url, proxies = f"http://{host}:{port}/_membership", {"no_proxy": host}
+        return requests.get(url, auth=login, timeout=MAX_SECONDS, proxies=proxies).ok
+
+    return list(filter(accepts, sandbox.pods))
+
+
+def set_backup(sandbox: Sandbox, password: str, *pods: str) -> None:
+    """Sets the password of a second administrator. Real nodes hash it a moment later."""
+    for pod in pods:
+        put(sandbox, pod, BACKUP, password)
+    wait_until(lambda: all(ask(sandbox, pod, BACKUP).startswith("-pbkdf2") for pod in pods))
+
+
+def uuids(sandbox: Sandbox) -> set[str]:
+    """Returns the nodes' UUIDs. Like any client, this makes a node without one generate it."""
+    return {ask(sandbox, pod, "/")["uuid"] for pod in sandbox.pods}
+
+
+def restart_all(sandbox: Sandbox) -> None:
+    for pod in sandbox.pods:
+        sandbox.stop(pod)
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+
+
+# --- passwords ---
+
+
+def test_another_administrator_is_changed_and_deleted_node_by_node(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(3, ini=QUICK_LOGINS))
+    first, *others = sandbox.pods
+    set_backup(sandbox, LEAKED, first)
+    succeed(sandbox, "--sync-settings-from", first)
+    assert accepting(sandbox, "backup", LEAKED) == sandbox.pods
+
+    for pod in sandbox.pods:
+        set_backup(sandbox, NEW, pod)
+        ended = succeed(sandbox)
+        assert not ended.steps_except_syncs
+        assert warns(ended, "backup (different hashes)")
+    assert accepting(sandbox, "backup", NEW) == sandbox.pods
+    assert not warns(succeed(sandbox, "--sync-settings-from", first), "backup")
+
+    ask(sandbox, first, BACKUP, "DELETE")
+    for ended in (succeed(sandbox), succeed(sandbox, pod=first)):
+        assert warns(ended, f"backup (missing on {first})")
+    assert accepting(sandbox, "backup", NEW) == others
+
+    ask(sandbox, first, "/_replicator", "DELETE")  # finish_cluster would copy administrators
+    set_backup(sandbox, LEAKED, first)
+    assert succeed(sandbox).step_kinds == ["finish_cluster"]
+    assert accepting(sandbox, "backup", NEW) == others
+    assert_ready(sandbox)
+
+
+@pytest.mark.parametrize("in_pods", [False, True], ids=["in a Job", "in pods"])
+def test_finishing_copies_no_other_administrator(make_sandbox: Make, in_pods: bool) -> None:
+    sandbox = make_sandbox(3)
+    set_backup(sandbox, LEAKED, "couchdb-0")
+    set_backup(sandbox, NEW, "couchdb-1")
+    for pod in sandbox.pods if in_pods else [None]:
+        ended = succeed(sandbox, pod=pod)
+    assert warns(ended, "backup (missing on couchdb-2)")
+    assert accepting(sandbox, "backup", LEAKED) == ["couchdb-0"]
+    assert_ready(sandbox)
+
+
+@pytest.mark.parametrize("changed", ["couchdb-0", "couchdb-2"], ids=["source", "target"])
+def test_the_own_password_is_changed_at_any_moment(make_sandbox: Make, changed: str) -> None:
+    """The new hash has the old salt, so that couchdiscover's session stays valid."""
+    for requests_before in range(2, 5):  # during the observation, and twice after it
+        sandbox = form_cluster(make_sandbox(3))
+        sandbox.restart("couchdb-2")
+        config = sandbox.node(changed).config
+        salt = config.admins["admin"].split(",")[1]
+        new = hash_password(NEW, salt=salt)
+        call_after_requests(
+            sandbox, "/_config", partial(config.set, "admins", "admin", new), requests_before
+        )
+        run(sandbox, "--timeout=3s")
+        sandbox.intercept = None
+        assert accepting(sandbox, "admin", NEW) == [changed], requests_before
+
+
+def test_hashes_that_prove_nothing() -> None:
+    key = "0c60c80f961f0e71f3a9b524af6012062fe037a6"  # RFC 6070
+    assert is_hash_of("password", f"-pbkdf2-{key},salt,1")
+    assert is_hash_of("password", f"-pbkdf2:sha-{key},salt,1")
+    for text in ("password", "", f"-pbkdf2-{key},salt,2", f"-pbkdf2-{key},salt,{10**12}"):
+        assert not is_hash_of("password", text)
+
+
+@pytest.mark.parametrize("added_before", [False, True])
+def test_the_administrator_gets_a_new_name(make_sandbox: Make, added_before: bool) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before, password = uuids(sandbox), sandbox.deployment.password
+    for pod in sandbox.pods if added_before else ():
+        put(sandbox, pod, f"{CONFIG}/admins/root", password)
+    sandbox.rotate(user="root")
+    for pod in reversed(sandbox.pods):
+        pretend_uptime(sandbox, sandbox.pods, 10)
+        sandbox.restart(pod)
+        succeed(sandbox, pod=pod)
+    assert accepting(sandbox, "root", password) == sandbox.pods
+    assert accepting(sandbox, "admin", password) == []
+    assert succeed(sandbox, "check").json["warnings"] == []
+    assert uuids(sandbox) == before
+
+
+def test_replacing_a_secret_is_a_warning(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3, secret=False))
+    sandbox.restart("couchdb-1")
+    assert succeed(sandbox).json["warnings"] == []
+    put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
+    assert warns(succeed(sandbox), "couchdb-1 had other values")
+
+
+# --- the ini file ---
+
+
+def test_a_setting_that_cannot_be_saved(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.restart("couchdb-1")
+    sandbox.node("couchdb-1").config.write_error = "erofs"
+    for ended in (succeed(sandbox, pod="couchdb-1"), succeed(sandbox), succeed(sandbox, "check")):
+        assert warns(ended, "couchdb-1 (erofs). The next restart loses"), ended.err
+    assert_ready(sandbox)
+
+
+def test_a_real_node_cannot_write_its_ini_file(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(2, ini=QUICK_LOGINS))
+    sandbox.restart("couchdb-1")
+    node = sandbox.nodes["couchdb-1"]
+    assert isinstance(node, RealNode)
+    with read_only(node.folder / "local.ini"):
+        for ended in (succeed(sandbox), succeed(sandbox, "check")):
+            assert warns(ended, "The next restart loses")
+    assert_ready(sandbox)
+
+
+@contextmanager
+def read_only(path: Path) -> Iterator[None]:
+    """Protects a file. Permissions do not stop root, so root makes the file immutable."""
+    if os.geteuid() != 0:
+        path.chmod(0o400)
+        yield
+        return
+    chattr = shutil.which("chattr")
+    if chattr is None or subprocess.run([chattr, "+i", path], check=False).returncode:
+        pytest.skip("root cannot protect a file here")
+    try:
+        yield
+    finally:
+        subprocess.run([chattr, "-i", path], check=True)
+
+
+# --- the UUID ---
+
+
+def test_the_uuid_survives_a_restart_of_the_only_pod(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(1, ini=QUICK_LOGINS))
+    before = uuids(sandbox)
+    restart_all(sandbox)
+    assert run(sandbox, "check").code == 3
+    assert "restore_uuid" in succeed(sandbox).step_kinds
+    assert uuids(sandbox) == before
+
+
+@pytest.mark.parametrize("is_asked", [False, True], ids=["not generated", "generated"])
+def test_the_uuid_survives_if_pods_start_one_by_one(make_sandbox: Make, is_asked: bool) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before = uuids(sandbox)
+    stop_pods(sandbox, *sandbox.pods)
+    for pod in sandbox.pods:
+        sandbox.wipe(pod, data=False)
+        start_pod(sandbox, pod)
+        if is_asked:
+            ask(sandbox, pod, "/")
+        succeed(sandbox, pod=pod)
+    assert uuids(sandbox) == before
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_chosen_uuid_is_left_and_then_kept(make_sandbox: Make, nodes: int) -> None:
+    sandbox = form_cluster(make_sandbox(nodes))
+    (former,) = uuids(sandbox)
+    restart_all(sandbox)
+    for pod in sandbox.pods:
+        put(sandbox, pod, UUID, CHOSEN)
+    assert warns(succeed(sandbox), f"former value: {former}")
+    assert not warns(succeed(sandbox), former)
+    restart_all(sandbox)
+    succeed(sandbox)
+    assert uuids(sandbox) == {CHOSEN}
+
+
+def test_a_chosen_uuid_on_the_last_running_node(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    put(sandbox, "couchdb-0", UUID, CHOSEN)
+    pretend_uptime(sandbox, ["couchdb-0"], 7200)
+    sandbox.restart("couchdb-1")
+    succeed(sandbox, pod="couchdb-1")
+    assert uuids(sandbox) == {CHOSEN}
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_warning_if_run_could_be_too_late(make_sandbox: Make, nodes: int) -> None:
+    sandbox = form_cluster(make_sandbox(nodes))
+    assert warns(succeed(sandbox), "No UUID seems") is (nodes == 1)
+    put(sandbox, "couchdb-0", "/_replicator/nightly", {"source": "a", "target": "b"})
+    for ended in (succeed(sandbox), succeed(sandbox, "check")):
+        assert warns(ended, "No UUID seems")
+
+
+def test_a_clone_gets_another_uuid(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    original = uuids(sandbox)
+    sandbox.rename(namespace="copy")
+    succeed(sandbox, "adopt")
+    adopted = uuids(sandbox)
+    assert len(adopted) == 1
+    assert adopted != original
+    restart_all(sandbox)
+    succeed(sandbox)
+    assert uuids(sandbox) == adopted
+
+
+@pytest.mark.parametrize(("version", "is_copied"), [("3.5.2", True), ("3.3.3", False)])
+def test_a_named_source_with_another_kind_of_hash(
+    make_sandbox: Make, version: str, is_copied: bool
+) -> None:
+    """Helm's ``adminHash`` is often of an older kind than the hashes that CouchDB computes."""
+    sandbox = make_sandbox(2)
+    sandbox.upgrade("couchdb-1", version)
+    key = pbkdf2_hmac("sha1", sandbox.deployment.password.encode(), b"salt", 10).hex()
+    for pod in sandbox.pods:
+        put(sandbox, pod, f"{CONFIG}/admins/admin", f"-pbkdf2-{key},salt,10")
+    set_backup(form_cluster(sandbox), NEW, "couchdb-0")
+    assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-0"), "backup") is not is_copied
+    assert ("couchdb-1" in accepting(sandbox, "backup", NEW)) is is_copied
+
+
+def forget_markers(sandbox: Sandbox) -> Sandbox:
+    """Makes a cluster look as if somebody else had formed it."""
+    for pod in sandbox.pods:
+        ask(sandbox, pod, f"/_node/_local/_dbs/{VOLUME_MARKER}", "DELETE")
+    return sandbox
+
+
+def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox: Make) -> None:
+    sandbox = forget_markers(form_cluster(make_sandbox(3)))
+    before = uuids(sandbox)
+    ask(sandbox, "couchdb-0", "/_replicator", "DELETE")
+    sandbox.restart("couchdb-0")
+    succeed(sandbox)
+    assert uuids(sandbox) == before
+
+
+def test_a_named_source_that_changes_the_uuid(make_sandbox: Make) -> None:
+    """The user wants to copy administrators, and does not know that a restart changed the UUID."""
+    sandbox = form_cluster(make_sandbox(3))
+    (former,) = uuids(sandbox)
+    sandbox.restart("couchdb-1")
+    ask(sandbox, "couchdb-1", "/")
+    assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-1"), f"former value: {former}")
+    assert not warns(succeed(sandbox), former)
+
+
+def test_a_named_source_without_a_uuid_gets_it(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before = uuids(sandbox)
+    sandbox.restart("couchdb-1")
+    succeed(sandbox, "--sync-settings-from", "couchdb-1")
+    assert uuids(sandbox) == before
+
+
+def test_replacing_settings_is_a_warning_without_markers(make_sandbox: Make) -> None:
+    sandbox = forget_markers(form_cluster(make_sandbox(3, secret=False)))
+    put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
+    assert warns(succeed(sandbox), "couchdb-1 had other values")
+
+
+def test_a_new_password_without_a_configured_secret(make_sandbox: Make) -> None:
+    """The first pod starts without a secret, because all other nodes refuse its login."""
+    sandbox = form_cluster(make_sandbox(3, secret=False))
+    sandbox.rotate(password=NEW)
+    for pod in reversed(sandbox.pods):
+        pretend_uptime(sandbox, sandbox.pods, 10)
+        sandbox.restart(pod)
+        succeed(sandbox, pod=pod)
+    succeed(sandbox, "check")

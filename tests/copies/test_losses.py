@@ -1,0 +1,167 @@
+"""Lost volumes and absent members: no document is lost, hidden or restored by mistake."""
+
+import pytest
+
+from couchdiscover_sandbox.http import Response, Wire
+from tests.support.nodes import (
+    QUICK,
+    Make,
+    ask,
+    assert_ready,
+    create_documents,
+    has_equal_copies,
+    intercept,
+    make_statefulset_old,
+    put,
+    remove_member,
+    send_request,
+    start_pod,
+    stop_pods,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+pytestmark = pytest.mark.proof
+
+
+def make_cluster(make: Make, nodes: int = 3, **options: object) -> Sandbox:
+    """Returns a cluster with the same documents in each copy of ``orders``."""
+    sandbox = form_cluster(make(nodes, **options))
+    create_documents(sandbox, "couchdb-1", "orders")
+    sandbox.network.skip(60)
+    return sandbox
+
+
+def assert_recovered(sandbox: Sandbox) -> None:
+    """Asserts that the nodes are one cluster with equal copies, and ``run`` changes nothing."""
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert has_equal_copies(sandbox, "orders")
+    assert_ready(sandbox)
+    again = run(sandbox)
+    assert (again.code, again.written) == (0, set()), again.err
+
+
+@pytest.mark.parametrize("pods", [[None], ["couchdb-2", "couchdb-1", "couchdb-0"]])
+def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | None]) -> None:
+    """Also if all volumes are lost one by one, as in a rollout with a broken StorageClass."""
+    sandbox = make_cluster(make_sandbox)
+    for pod in pods:
+        sandbox.lose_volume(pod or "couchdb-0")
+        ended = run(sandbox, pod=pod)
+        assert ended.code == 0, ended.err
+        assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
+    assert_recovered(sandbox)
+
+
+def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None:
+    """The first pod cannot open databases whose copies are on other pods."""
+    sandbox = make_cluster(make_sandbox, 4, ini={"cluster": {"n": "2"}})
+    stop_pods(sandbox, *sandbox.pods)
+    for pod in sandbox.pods:
+        start_pod(sandbox, pod)
+        ended = run(sandbox, "--timeout=60s", pod=pod)
+        assert (ended.code, ended.written) == (0, set()), ended.err
+    assert_ready(sandbox)
+    for pod in sandbox.pods:
+        assert send_request(sandbox, pod, "/orders/d7").ok
+
+
+@pytest.mark.parametrize("answer", [Wire(reset=True), Response(401, {"error": "unauthorized"})])
+def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
+    make_sandbox: Make, answer: Response | Wire
+) -> None:
+    """It cannot see the cluster at first. Once the other pods answer, it joins them."""
+    sandbox = make_cluster(make_sandbox)
+    stop_pods(sandbox, *sandbox.pods[1:])
+    sandbox.wipe("couchdb-0")
+    for pod in sandbox.pods[1:]:
+        sandbox.set_phase(pod, "running")
+    ended = run(sandbox, *QUICK, pod="couchdb-0")
+    written = {request.path for request in ended.requests if request.is_write}
+    assert (ended.code, written) == (4, {"/_node/_local/couchdiscover-xxhash"}), ended.err
+    for pod in sandbox.pods[1:]:
+        start_pod(sandbox, pod)
+    intercept(sandbox, lambda pod, _: answer if pod in sandbox.pods[1:] else None)
+    ended = run(sandbox, *QUICK, pod="couchdb-0")
+    assert "finish_cluster" not in ended.step_kinds
+    sandbox.intercept = None
+    assert_recovered(sandbox)
+
+
+def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox: Make) -> None:
+    """Its shard map is an older revision than the cluster's, and its documents are gone."""
+    sandbox = make_cluster(make_sandbox)
+    volume, name = sandbox.volume("couchdb-2"), sandbox.nodes["couchdb-2"].name
+    sandbox.scale(2)
+    remove_member(sandbox, "couchdb-0", name)
+    ask(sandbox, "couchdb-0", "/orders", "DELETE")
+    sandbox.network.skip(60)  # a database's files are named by the second
+    put(sandbox, "couchdb-0", "/orders")
+    put(sandbox, "couchdb-0", "/orders/new", {})
+    sandbox.scale(3, running=False)
+    sandbox.restore("couchdb-2", volume)
+    sandbox.start("couchdb-2")
+    assert run(sandbox).code == 0
+    for pod in sandbox.pods:
+        assert ask(sandbox, pod, "/orders")["doc_count"] == 1
+
+
+def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox: Make) -> None:
+    """CouchDB 3.4 and 3.3 still push shard maps: the node looks finished, but has no data."""
+    sandbox = make_cluster(make_sandbox, version="3.4.3")
+    sandbox.stop("couchdb-2")
+    remove_member(sandbox, "couchdb-0", sandbox.nodes["couchdb-2"].name)
+    sandbox.lose_volume("couchdb-2")
+    sandbox.start("couchdb-2")
+    sandbox.node("couchdb-2").dbs.absorb(sandbox.node("couchdb-0").dbs)
+    assert ask(sandbox, "couchdb-2", "/_cluster_setup")["state"] == "cluster_finished"
+    ended = run(sandbox)
+    assert "add_node" in ended.step_kinds, ended.err
+    assert_recovered(sandbox)
+
+
+def test_a_database_that_absent_pods_may_have_is_not_created(make_sandbox: Make) -> None:
+    """It was created while this pod was down. A second shard map would cause a conflict."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop("couchdb-0")
+    create_documents(sandbox, "couchdb-1", "orders")
+    stop_pods(sandbox, "couchdb-1", "couchdb-2")
+    sandbox.start("couchdb-0")
+    ended = run(sandbox, "--ensure-db=orders", *QUICK, pod="couchdb-0")
+    assert (ended.code, ended.written) == (0, set()), ended.err
+
+
+@pytest.mark.parametrize("half_joined", [False, True])
+def test_a_second_cluster_on_an_old_statefulset_is_reported(
+    make_sandbox: Make, half_joined: bool
+) -> None:
+    """The StatefulSet is years old, but its volumes are empty."""
+    sandbox = make_sandbox(2)
+    make_statefulset_old(sandbox)
+    sandbox.network.skip(60)
+    if half_joined:  # by a run that was killed
+        put(sandbox, "couchdb-1", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
+    refused = run(sandbox, "--cluster-state=existing")
+    assert (refused.code, refused.reason, refused.written) == (6, "volumes_empty", set())
+    ended = run(sandbox)
+    assert ended.code == 0, ended.err
+    assert ended.json["warnings"]
+    assert run(sandbox, "--cluster-state=existing").code == 0
+
+
+def test_a_pod_that_another_statefulset_lists_joins_it_again(make_sandbox: Make) -> None:
+    """It lost its volume and lists no members. A cluster of its own would cause conflicts."""
+    sandbox = make_sandbox(1)
+    other = make_sandbox(1, statefulset="zone-b", beside=sandbox)
+    form_cluster(sandbox)
+    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{other.nodes['zone-b-0'].name}", {})
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    make_statefulset_old(sandbox)
+    sandbox.lose_volume("couchdb-0")
+    ended = run(sandbox)
+    assert ended.code in (0, 3), ended.err  # its administrator's _users were on it alone
+    assert "finish_cluster" not in ended.step_kinds
+    assert send_request(sandbox, "couchdb-0", "/orders/d7").ok
+    assert "shard_maps_conflicting" not in run(sandbox, "check").problems

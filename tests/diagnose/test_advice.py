@@ -1,0 +1,99 @@
+"""Advice in the documentation and in messages that a single problem does not cover, followed step
+by step."""
+
+from dataclasses import replace
+
+import pytest
+
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.nodes import (
+    Make,
+    ask,
+    assert_ready,
+    create_database_on,
+    intercept,
+    separate,
+)
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+from tests.support.situations import make_cluster, pass_time
+
+pytestmark = pytest.mark.proof
+
+
+def number_pods(sandbox: Sandbox, start: int, replicas: int) -> None:
+    """Changes ``ordinals.start`` and ``replicas`` at once. Pods get the volumes of their names."""
+    sandbox.deployment = replace(sandbox.deployment, ordinals_start=start)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    statefulset["spec"]["ordinals"] = {"start": start}
+    sandbox.api.put(statefulset)
+    sandbox.scale(replicas)
+    pass_time(sandbox)
+
+
+def test_number_pods_from_1(make_sandbox: Make) -> None:
+    """As in docs/moving-data.md."""
+    sandbox = make_cluster(make_sandbox)
+    sandbox.scale(4)
+    assert run(sandbox).code == 0
+    assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
+    number_pods(sandbox, 1, 3)
+    for command in ("run", "check"):
+        ended = run(sandbox, command)
+        assert ended.code == 0, ended.err
+    assert_ready(sandbox)
+    assert ask(sandbox, "couchdb-3", "/orders/first")["amount"] == 1
+
+
+def test_undo_a_change_of_the_first_number(make_sandbox: Make) -> None:
+    """More replicas would not bring ``couchdb-0`` back, so the message names the other setting."""
+    sandbox = make_cluster(make_sandbox)
+    volume = sandbox.volume("couchdb-0")
+    number_pods(sandbox, 1, 3)
+    ended = run(sandbox)
+    assert (ended.code, ended.reason) == (3, "members_stale"), ended.err
+    assert "Set ordinals.start: 0 and replicas: 4" in ended.last_line
+    number_pods(sandbox, 0, 4)
+    sandbox.restore("couchdb-0", volume)
+    pass_time(sandbox)
+    assert run(sandbox).code == 0
+    assert_ready(sandbox)
+
+
+def test_volumes_that_were_moved_with_the_numbers(make_sandbox: Make) -> None:
+    """The volume of ``couchdb-0`` was given to ``couchdb-1``, and so on."""
+    sandbox = make_cluster(make_sandbox)
+    create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
+    pass_time(sandbox)
+    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
+
+    def restore() -> None:
+        for pod, volume in zip(sandbox.pods, volumes, strict=True):
+            sandbox.restore(pod, volume)
+        pass_time(sandbox)
+
+    number_pods(sandbox, 1, 3)
+    restore()
+    ended = run(sandbox)
+    assert (ended.code, ended.reason) == (6, "shard_maps_outdated"), ended.err
+    assert run(sandbox, "adopt").code == 0
+    assert run(sandbox).code == 0
+    assert_ready(sandbox)
+
+
+def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
+    """CouchDB then answers ``_system`` only after many seconds. The message names the ports."""
+    sandbox = make_cluster(make_sandbox)
+    for pod in sandbox.pods:
+        separate(sandbox, pod)
+
+    def hang(_pod: str, request: Request) -> Response | None:
+        if request.path.endswith("/_system"):
+            sandbox.network.sleep(15.0)
+        return None
+
+    intercept(sandbox, hang)
+    for command in (["run", "--timeout=60s"], ["check"]):
+        ended = run(sandbox, *command)
+        assert ended.code in (3, 4), ended.err
+        assert "4369 and 9100" in ended.last_line

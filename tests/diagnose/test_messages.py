@@ -1,0 +1,168 @@
+"""Messages name the real cause, and the advice that ends it at once."""
+
+import gc
+import os
+import re
+import time
+from unittest.mock import patch
+
+import pytest
+
+from couchdiscover.cli.main import exit_code
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.errors import InvalidConfig
+from couchdiscover.kube.objects import parse
+from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.net.runtime import Runtime
+from couchdiscover_sandbox.http import Request
+from couchdiscover_sandbox.image import runs_couchdb
+from tests.support.nodes import (
+    ANN,
+    USER,
+    Make,
+    create_database_on,
+    intercept,
+    put,
+    remove_member,
+    send_request,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.situations import configure, make_cluster, pass_time
+
+pytestmark = pytest.mark.proof
+
+WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not-the-password"}
+
+
+@pytest.mark.parametrize("required", ["false", "true"])
+def test_basic_authentication_is_off(newest_or_real: Make, required: str) -> None:
+    """With ``require_valid_user``, CouchDB does not show its handlers."""
+    sandbox = newest_or_real(1, ini={"chttpd": {"require_valid_user": required}})
+    ended = run(sandbox, "check", **WRONG)
+    assert (ended.code, "Correct user 'admin'" in ended.last_line) == (5, True)
+    handlers = "{chttpd_auth, cookie_authentication_handler}"
+    configure(sandbox, sandbox.pods, "chttpd/authentication_handlers", handlers)
+    sandbox.stop("couchdb-0")
+    sandbox.start("couchdb-0")
+    ended = run(sandbox, "check")
+    assert (ended.code, ended.reason) == (5, "credentials_refused")
+    assert "basic authentication is off. Add {chttpd_auth, default_auth" in ended.last_line
+    assert "password" not in ended.last_line
+
+
+def test_a_refused_login_says_everything_once(make_sandbox: Make) -> None:
+    """It also names a slower node, whose last try is still to come."""
+    sandbox = make_sandbox(3)
+    intercept(sandbox, lambda pod, _: sandbox.network.sleep(0.4) if pod == "couchdb-0" else None)
+    ended = run(sandbox, **WRONG)
+    assert ended.json["message"] == (
+        "CouchDB refused the login on couchdb-0, couchdb-1, couchdb-2: Name or password is "
+        "incorrect. Correct user 'admin' or the password from couchdiscover's COUCHDB_PASSWORD."
+    )
+
+
+def test_a_scale_down_from_6_to_3_without_a_drain(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.scale(6)
+    form_cluster(sandbox)
+    names = [sandbox.nodes[pod].name for pod in sandbox.pods[3:]]
+    database = create_database_on(sandbox, set(names))
+    put(sandbox, "couchdb-0", f"/{database}/first", {})
+    pass_time(sandbox)
+    volumes = {pod: sandbox.volume(pod) for pod in sandbox.pods[3:]}
+    sandbox.scale(3)
+    pass_time(sandbox)
+    for command in ("run", "check"):
+        ended = run(sandbox, command)
+        assert (ended.code, ended.reason) == (3, "members_stale")
+        assert "1 database cannot be read. Scale back to 6 replicas, then" in ended.last_line
+    assert "back to 6 replicas" in run(sandbox, "drain", "--replicas=3").last_line
+    remove_member(sandbox, "couchdb-0", names[-1])  # only the shard maps tell of couchdb-5 now
+    pass_time(sandbox)
+    assert "Scale back to 6 replicas" in run(sandbox).last_line
+    sandbox.scale(6, running=False)
+    for pod, volume in volumes.items():
+        sandbox.restore(pod, volume)
+        sandbox.start(pod)
+    pass_time(sandbox)
+    assert run(sandbox).code == 0
+    assert send_request(sandbox, "couchdb-0", f"/{database}/first").ok
+
+
+def test_a_drain_says_how_many_nodes_must_remain(make_sandbox: Make) -> None:
+    ended = run(form_cluster(make_sandbox(4)), "drain", "--replicas=1", "--dry-run")
+    assert (ended.code, ended.last_line.endswith("Keep at least 3 nodes.")) == (6, True)
+
+
+@pytest.mark.parametrize("in_pod", [False, True])
+@pytest.mark.parametrize("order", [(0, 1, 2), (1, 0, 2), (2, 1, 0)])
+def test_a_user_is_created_while_users_is_deleted(
+    make_sandbox: Make, order: tuple[int, ...], in_pod: bool
+) -> None:
+    """Each node has created its own ``_users``, in this order."""
+    sandbox = make_sandbox(3)
+    for ordinal in order:
+        put(sandbox, f"couchdb-{ordinal}", "/_users")
+        sandbox.network.skip(2)
+
+    def write_first(pod: str, request: Request) -> None:
+        if (pod, request.method) == ("couchdb-1", "DELETE") and "_dbs/_users" in request.path:
+            put(sandbox, pod, ANN, USER)
+
+    intercept(sandbox, write_first)
+    if in_pod:
+        assert run(sandbox, pod="couchdb-1").json["warnings"]
+    for command in ("run", "check", "run"):
+        ended = run(sandbox, command)
+        assert ended.code == 0, ended.last_line
+        assert any("_users" in text and "couchdb-1" in text for text in ended.json["warnings"])
+        pass_time(sandbox)
+    files = sandbox.node("couchdb-1").volume.shards.values()
+    assert any(ANN.rpartition("/")[2] in file.docs for file in files)
+
+
+def test_two_nodes_with_an_empty_users_join_one_without(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    for pod in sandbox.pods[1:]:
+        put(sandbox, pod, "/_users")
+        sandbox.network.skip(2)
+    ended = run(sandbox)
+    assert (ended.code, ended.json["warnings"]) == (0, [])
+
+
+@pytest.mark.parametrize("image", ["couchdb:3.5.2-nouveau", "apache/couchdb:3-nouveau@sha256:0f"])
+def test_nouveau_is_not_couchdb(image: str) -> None:
+    def find_container(*images: str) -> str:
+        containers = [{"name": f"c{n}", "image": image} for n, image in enumerate(images)]
+        statefulset = parse(
+            {"spec": {"template": {"spec": {"containers": containers}}}}, StatefulSet
+        )
+        return statefulset.container(None).image
+
+    assert not runs_couchdb(image)
+    assert find_container(image, "couchdb:3.5.2") == "couchdb:3.5.2"
+    assert find_container(image, "example.com/own:1") == "example.com/own:1"
+    with pytest.raises(InvalidConfig, match="a search server"):
+        find_container(image)
+
+
+def test_a_user_is_created_while_users_is_deleted_on_real_nodes(
+    real_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Requests to real nodes cannot be intercepted, so the first command runs in this process."""
+    sandbox = real_sandbox(2)
+    for pod in sandbox.pods:
+        put(sandbox, pod, "/_users")
+        time.sleep(1.1)  # the names of the files contain the second
+    delete_map = NodeWriter.delete_map
+
+    def write_first(writer: NodeWriter, database: str, revision: str) -> None:
+        put(sandbox, "couchdb-1", ANN, USER)
+        delete_map(writer, database, revision)
+
+    monkeypatch.setattr(NodeWriter, "delete_map", write_first)
+    with patch.dict(os.environ, sandbox.environment(), clear=True):
+        assert exit_code(["run"], Runtime()) == 0
+    gc.unfreeze()  # the command calls gc.freeze()
+    (warning,) = run(sandbox, "check").json["warnings"]
+    assert re.search(r"could have documents .*/_users\.\d+ on couchdb-1", warning)

@@ -1,0 +1,92 @@
+"""The table of problems: its messages, and cases that no situation in ``situations.py`` covers."""
+
+import re
+from typing import Any
+
+import pytest
+
+from couchdiscover.cluster.nodes import Config, Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.diagnose.problems import ERRORS, PROBLEMS, Problem, Role, find_problems, sentence
+from couchdiscover.output.listing import LONGEST
+from tests.support.observations import (
+    DEAD,
+    SAME,
+    cluster,
+    database,
+    member,
+    name,
+    node,
+    observation,
+)
+
+PODS = [f"my-release-couchdb-{n}" for n in range(12)]
+NODE_NAMES = [f"couchdb@{pod}.my-release-couchdb.production.svc.cluster.local" for pod in PODS]
+
+
+@pytest.mark.parametrize("row", PROBLEMS, ids=lambda row: row.key)
+def test_messages(row: Problem) -> None:
+    """Each fits into the termination message. If it ends a command, it also says what to do."""
+    text = row.text.replace("{fix}", "Set ordinals.start: 10 and replicas: 12")
+    pods_with_names = dict(zip(PODS, NODE_NAMES, strict=True))
+    for subjects in (dict.fromkeys(PODS, ""), dict.fromkeys(NODE_NAMES, ""), pods_with_names):
+        assert len(sentence(text, subjects)) <= LONGEST
+    assert re.fullmatch(r"[A-Z`].*\.", row.text)
+    if row.key != "credentials_refused" and row.effects.run in ERRORS:
+        assert re.search(r"\. [A-Z][^{}]+\.$", text)
+
+
+def named(*hosts: str, **changes: Any) -> list[Node]:
+    """Returns nodes with these hosts in their names."""
+    return [node(n, name=f"couchdb@{host}", **changes) for n, host in enumerate(hosts)]
+
+
+def config(**changes: Any) -> dict[str, Any]:
+    return {"config": Config(SAME, **changes)}
+
+
+SHORT = ("couchdb-0", "couchdb-1")
+BOTH = frozenset(f"couchdb@{host}" for host in SHORT)
+
+
+@pytest.mark.parametrize(
+    ("observed", "keys"),
+    [
+        # names
+        (observation(*named(*SHORT), size=2), "node_name_unsuitable"),
+        (observation(*named(*SHORT, connected=BOTH), size=2), ""),  # with -sname
+        # members without a pod
+        (observation(member(0, DEAD), size=1), "members_stale copies_unavailable"),
+        # settings
+        (observation(*cluster(0, 1, 2, **config(copies=2))), "cluster_n_unsuitable"),
+        (observation(*cluster(0, 1, **config(copies=2)), size=2), ""),
+        (
+            observation(member(0, 1, **config(copies=2)), member(1, 0), size=2),
+            "cluster_n_unsuitable",
+        ),
+        (
+            observation(
+                *cluster(0, 1, **config(placement="a:1,b:1"), zones={name(0): "a"}), size=2
+            ),
+            "zone_empty",
+        ),
+        # copies
+        (
+            observation(*cluster(0, 1, maps=[database("orders", 0, 7)]), size=2),
+            "copies_single shards_underreplicated",
+        ),
+        (
+            observation(*cluster(0, 1, maps=[database("orders", 0)]), size=2),
+            "copies_single copies_too_few",
+        ),
+    ],
+)
+def test_problems(observed: Observation, keys: str) -> None:
+    assert [problem.key for problem in find_problems(observed, Role.CHECK)] == keys.split()
+
+
+def test_a_pod_is_reported_once_for_each_key() -> None:
+    """Three rows of ``node_name_unsuitable`` apply to these pods."""
+    observed = observation(*named("localhost", "$(POD_NAME).x"), size=2)
+    found = [problem.subjects for problem in find_problems(observed, Role.CHECK)]
+    assert found == [("couchdb-1",), ("couchdb-0",)]

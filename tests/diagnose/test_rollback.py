@@ -1,0 +1,275 @@
+"""A rollback to CouchDB 3.3 hides what 3.5 wrote, so no command may end with 0 after it."""
+
+from pathlib import Path
+
+import pytest
+
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
+from couchdiscover_sandbox.testbed import API, Proceed
+from tests.support.nodes import (
+    QUICK,
+    Make,
+    ask,
+    create_documents,
+    fail_requests,
+    has_equal_copies,
+    intercept,
+    put,
+    send_request,
+)
+from tests.support.processes import REAL_PASSWORD, Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.proof
+
+OLD, BETWEEN, NEW = "3.3.3", "3.4.3", "3.5.2"
+NAME = "couchdiscover-xxhash"
+MARKER = f"/_node/_local/{NAME}"
+LAST = "couchdb-2"
+
+Release = str | Path
+
+
+def checksums(xxhash: str) -> dict[str, dict[str, str]]:
+    return {"couchdb": {"write_xxhash_checksums": xxhash}}
+
+
+def roll(sandbox: Sandbox, release: Release) -> None:
+    """Replaces all pods as Kubernetes does. Each must be allowed to start."""
+    for pod in reversed(sandbox.pods):
+        sandbox.upgrade(pod, release)
+        ended = run(sandbox, pod=pod)
+        assert ended.code == 0, ended.err
+
+
+def upgraded(sandbox: Sandbox, release: Release = NEW) -> Sandbox:
+    """Forms a cluster, upgrades it, and then writes to an older and to a new database."""
+    put(form_cluster(sandbox), "couchdb-0", "/orders")
+    roll(sandbox, release)
+    put(sandbox, "couchdb-0", "/orders/since", {})
+    create_documents(sandbox, "couchdb-0", "late")
+    wait_until(lambda: has_equal_copies(sandbox, "late") and has_equal_copies(sandbox, "orders"))
+    return sandbox
+
+
+def marked(sandbox: Sandbox) -> list[str]:
+    return [pod for pod in sandbox.pods if NAME in ask(sandbox, pod, "/_node/_local/_all_dbs")]
+
+
+def assert_refused(ended: Result) -> None:
+    assert (ended.code, ended.reason, ended.written) == (6, "release_rolled_back", set()), ended.err
+    assert "Start the newer release again, and write nothing." in ended.last_line
+    assert "couchdiscover adopt" not in ended.err
+
+
+def assert_nothing_is_missing(sandbox: Sandbox) -> None:
+    assert run(sandbox).code == 0
+    ended = run(sandbox, "check", "--wait")
+    assert ended.code == 0, ended.err
+    for pod in sandbox.pods:
+        assert send_request(sandbox, pod, "/orders/since").ok
+        assert send_request(sandbox, pod, "/late/d7").ok
+
+
+def two_releases() -> tuple[Path, Path]:
+    """Returns the folders of a real 3.3 and a real 3.5 or newer, or skips the test."""
+    homes = chosen_homes()
+    old = [home for home in homes if is_older(version_of(home), "3.4")]
+    new = [home for home in homes if not is_older(version_of(home), "3.5")]
+    if not old or not new:
+        pytest.skip("COUCHDB_HOME does not name both CouchDB 3.3 and 3.5")
+    return old[0], new[0]
+
+
+@pytest.fixture(params=["simulated", pytest.param("real", marks=pytest.mark.real)])
+def releases(request: pytest.FixtureRequest) -> tuple[Release, Release]:
+    """CouchDB 3.3 and 3.5, once simulated and once real."""
+    return two_releases() if request.param == "real" else (OLD, NEW)
+
+
+def on_release(make: Make, nodes: int, release: Release, **options: object) -> Sandbox:
+    if isinstance(release, str):
+        return make(nodes, version=release, **options)
+    return make(nodes, real=release, password=REAL_PASSWORD, **options)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_rollback_stops_at_its_first_pod(
+    make_sandbox: Make, releases: tuple[Release, Release], nodes: int
+) -> None:
+    old, new = releases
+    sandbox = upgraded(on_release(make_sandbox, nodes, old), new)
+    *peers, last = sandbox.pods
+    sandbox.upgrade(last, old)
+    for words in (["run"], ["run", "--no-wait-for-copies"], ["run", "--timeout=0"]):
+        assert_refused(run(sandbox, *words, pod=last))
+    for command in ("run", "plan", "check", "check --wait", "adopt"):
+        assert_refused(run(sandbox, *command.split()))
+    moved = run(sandbox, "rebalance")  # it takes its lease in the memory of the first node
+    assert (moved.code, moved.reason, moved.steps) == (6, "release_rolled_back", []), moved.err
+    for peer in peers[:1]:
+        sandbox.restart(peer)
+        ended = run(sandbox, pod=peer)
+        assert ended.code == 0, ended.err
+        assert "Start the newer release again" in ended.err
+        assert last not in ended.written
+    sandbox.upgrade(last, new)
+    assert run(sandbox, pod=last).code == 0
+    assert_nothing_is_missing(sandbox)
+
+
+def test_with_md5_from_the_start_nothing_is_hidden(
+    make_sandbox: Make, releases: tuple[Release, Release]
+) -> None:
+    old, new = releases
+    sandbox = upgraded(on_release(make_sandbox, 2, old, ini=checksums("false")), new)
+    roll(sandbox, old)
+    assert_nothing_is_missing(sandbox)
+
+
+def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox: Make) -> None:
+    """CouchDB 3.3 empties a file for good if it finds no header there that it can verify."""
+    sandbox = upgraded(make_sandbox(1, version=OLD))
+    sandbox.upgrade("couchdb-0", OLD)
+    for command in ("run", "check", "adopt"):
+        paths = {request.path for request in run(sandbox, command).requests}
+        assert paths == {"/_up", "/_node/_local/_all_dbs"}
+    assert not send_request(sandbox, "couchdb-0", "/orders/since").ok
+
+
+def test_all_pods_go_forward_again(make_sandbox: Make) -> None:
+    """With a Job, nothing stops the rollback. The checkpoints of 3.3 can lose the shard maps."""
+    sandbox = upgraded(make_sandbox(3, version=OLD))
+    for pod in sandbox.pods:
+        sandbox.stop(pod)
+    for pod in sandbox.pods:
+        sandbox.upgrade(pod, OLD)
+        sandbox.start(pod)
+    assert_refused(run(sandbox))
+    roll(sandbox, NEW)
+    for command in ("adopt", "run", "check --wait"):
+        ended = run(sandbox, *command.split())
+        assert ended.code == 0, ended.err
+    assert send_request(sandbox, LAST, "/late/d7").ok
+
+
+def test_a_release_that_reads_both_checksums_passes(make_sandbox: Make) -> None:
+    sandbox = upgraded(make_sandbox(3, version=OLD))
+    roll(sandbox, BETWEEN)
+    assert_nothing_is_missing(sandbox)
+    sandbox.upgrade(LAST, OLD)
+    assert_refused(run(sandbox, pod=LAST))
+
+
+def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Release]) -> None:
+    old, new = releases
+    sandbox = upgraded(on_release(make_sandbox, 3, old), new)
+    for pod in reversed(sandbox.pods):
+        sandbox.stop(pod)
+        sandbox.lose_volume(pod)
+        sandbox.upgrade(pod, old)
+        sandbox.start(pod)
+        ended = run(sandbox, pod=pod)
+        assert ended.code == 0, ended.err
+    assert_nothing_is_missing(sandbox)
+
+
+@pytest.mark.parametrize(
+    ("version", "setting", "is_marked"),
+    [(NEW, "", True), (NEW, "false", False), (BETWEEN, "", False), (BETWEEN, "true", True)],
+)
+def test_a_job_marks_the_volumes_once(
+    make_sandbox: Make, version: str, setting: str, is_marked: bool
+) -> None:
+    sandbox = form_cluster(make_sandbox(2, version=version, ini=checksums(setting)))
+    assert marked(sandbox) == (sandbox.pods if is_marked else [])
+    assert run(sandbox).written == set()
+
+
+def test_commands_that_only_read_mark_nothing(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    ask(sandbox, "couchdb-0", MARKER, "DELETE")
+    for command in ("plan", "check", "check --wait", "run --timeout=0"):
+        ended = run(sandbox, *command.split())
+        assert (ended.code, ended.written) == (0, set()), ended.err
+
+
+@pytest.mark.parametrize("pod", [None, LAST])
+def test_a_run_that_fails_has_marked_the_volume(make_sandbox: Make, pod: str | None) -> None:
+    """It is the failure that makes Helm roll back."""
+    sandbox = form_cluster(make_sandbox(3, version=OLD))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.pause_replication(LAST)
+    sandbox.lose_volume(LAST)
+    sandbox.upgrade(LAST, NEW)
+    assert run(sandbox, *QUICK, pod=pod).code == 4
+    assert marked(sandbox) == [LAST]
+
+
+def test_a_marker_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1)
+    intercept(sandbox, fail_requests("couchdb-0", path=MARKER))
+    ended = run(sandbox)
+    assert ended.code == 0
+    assert "Failed to create the checksum marker of couchdb-0" in ended.err
+
+
+def test_without_the_kubernetes_api(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3, version=OLD))
+    login = {
+        "COUCHDB_USER": sandbox.deployment.user,
+        "COUCHDB_PASSWORD": sandbox.deployment.password,
+    }
+    intercept(sandbox, fail_requests(API, path="/", status=503))
+    sandbox.upgrade(LAST, NEW)
+    ended = run(sandbox, *QUICK, pod=LAST, **login)
+    assert (ended.code, marked(sandbox)) == (0, [LAST]), ended.err
+    assert run(sandbox, *QUICK, pod=LAST, **login).written == set()
+    sandbox.upgrade(LAST, OLD)
+    assert_refused(run(sandbox, *QUICK, pod=LAST, **login))
+
+
+def test_a_node_that_hides_its_version_in_the_headers(make_sandbox: Make) -> None:
+    def hide_version(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        if pod == API or not isinstance(answer, Response):
+            return answer
+        return Response(answer.status, answer.body, {**answer.headers, "server": "CouchDB"})
+
+    sandbox = make_sandbox(1)
+    sandbox.intercept = hide_version
+    form_cluster(sandbox).upgrade("couchdb-0", OLD)
+    assert_refused(run(sandbox, "check"))
+
+
+def test_without_a_marker_nothing_advises_adopt(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1, version=OLD))
+    sandbox.upgrade("couchdb-0", NEW)
+    create_documents(sandbox, "couchdb-0", "late")
+    sandbox.upgrade("couchdb-0", OLD)
+    for command in ("run", "check"):
+        ended = run(sandbox, command)
+        assert (ended.code, ended.reason) == (3, "files_unmapped"), ended.err
+        assert "start 3.5 again and write nothing" in ended.last_line
+        assert "couchdiscover adopt" not in ended.err
+
+
+def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2, version=OLD))
+    sandbox.upgrade("couchdb-0", NEW)
+    ended = run(sandbox, "adopt")
+    assert (ended.code, ended.reason, ended.written) == (6, "versions_differ", set()), ended.err
+
+
+def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) -> None:
+    """Needs only CouchDB 3.3, because the marker is only a name."""
+    sandbox = form_cluster(real_sandbox(1))
+    if not is_older(ask(sandbox, "couchdb-0", "/")["version"], "3.4"):
+        pytest.skip("needs CouchDB 3.3")
+    put(sandbox, "couchdb-0", MARKER)
+    assert_refused(run(sandbox, pod="couchdb-0"))
+    ask(sandbox, "couchdb-0", MARKER, "DELETE")
+    assert run(sandbox, "check").code == 0

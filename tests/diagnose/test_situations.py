@@ -1,0 +1,52 @@
+"""For each problem: the exit codes of all commands, what they write, and whether the fix helps."""
+
+import pytest
+
+from tests.support.following import assert_readable, stored_documents
+from tests.support.nodes import Make
+from tests.support.processes import Result
+from tests.support.runs import run
+from tests.support.situations import QUICK, SITUATIONS, Code, Situation, way_out
+
+pytestmark = pytest.mark.proof
+
+
+def cases() -> list[object]:
+    """Returns a test case for each situation. If ``differs`` is set, the test may fail."""
+    return [
+        pytest.param(
+            situation,
+            marks=pytest.mark.xfail(reason=situation.differs) if situation.differs else (),
+            id=str(situation),
+        )
+        for situation in SITUATIONS
+    ]
+
+
+def exited_with(ended: Result, expected: Code) -> bool:
+    return ended.code in (expected if isinstance(expected, tuple) else (expected,))
+
+
+@pytest.mark.parametrize("situation", cases())
+def test_problem_and_fix(situation: Situation, make_sandbox: Make) -> None:
+    key, options = situation.key, situation.options
+    scenario = situation.scenario(make_sandbox)
+    sandbox = next(scenario)
+    check = run(sandbox, "check", *options)
+    check_wait = run(sandbox, "check", "--wait", QUICK, *options)
+    run_in_pod = run(sandbox, "run", QUICK, *options, pod=situation.pod_name)
+    run_in_job = run(sandbox, "run", QUICK, *options)
+    assert exited_with(check, situation.check), check.err
+    assert exited_with(check_wait, situation.wait), check_wait.err
+    assert exited_with(run_in_pod, situation.pod), run_in_pod.err
+    assert exited_with(run_in_job, situation.run), run_in_job.err
+    assert not check.written | check_wait.written, "check changes nothing"
+    if check.code in (0, 3):
+        assert (check.problems[key] == "error") is (check.code == 3)
+    else:
+        assert check.reason == key
+        assert not run_in_pod.written | run_in_job.written, "run changes nothing"
+    assert run_in_job.code in (0, 4) or run_in_job.reason in {key, *check.problems}
+    documents = stored_documents(sandbox)
+    assert key not in way_out(scenario, sandbox, *options).problems, "the fix helps"
+    assert_readable(sandbox, documents - situation.deleted)

@@ -1,0 +1,118 @@
+"""Exit code 4: nothing is known, or the last line names the last real failure."""
+
+import re
+
+import pytest
+
+from couchdiscover.output.listing import LONGEST
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.testbed import API
+from tests.support.nodes import Make, create_documents, intercept
+from tests.support.runs import call_after_requests, form_cluster, run
+
+pytestmark = pytest.mark.proof
+
+READING = [
+    "check",
+    "plan",
+    "adopt --dry-run",
+    "rebalance --dry-run",
+    "drain --replicas=2 --dry-run",
+]
+BROKEN = Response(500, {"error": "badmatch", "reason": "eio"})
+
+
+@pytest.mark.parametrize("command", READING)
+def test_without_the_kubernetes_api_nothing_is_known(make_sandbox: Make, command: str) -> None:
+    sandbox = make_sandbox(1)
+    closed = sandbox.kubeconfig.with_name("closed")
+    closed.write_text(re.sub(r"(http://[0-9.]+):\d+", r"\1:1", sandbox.kubeconfig.read_text()))
+    ended = run(sandbox, *command.split(), "--kubeconfig", str(closed))
+    assert ended.code == 4
+    assert "Nothing is known about the cluster. Cannot reach the Kubernetes API" in ended.last_line
+    assert run(sandbox, *command.split(), "--statefulset=typo").code == 3
+    intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
+    assert run(sandbox, *command.split()).code == 4
+
+
+@pytest.mark.parametrize("timeout", ["7s", "8s", "9s"])
+def test_a_step_fails_and_the_last_try_has_no_time(make_sandbox: Make, timeout: str) -> None:
+    """Each try takes a while, so the deadline ends one of them, or the observation after it."""
+    sandbox = form_cluster(make_sandbox(3))
+
+    def fail_slowly(_: str, request: Request) -> Response | None:
+        if (request.method, request.path) != ("PUT", "/orders"):
+            return None
+        sandbox.network.sleep(3.0)
+        return BROKEN
+
+    intercept(sandbox, fail_slowly)
+    ended = run(sandbox, "--ensure-db=orders", f"--timeout={timeout}")
+    assert ended.code == 4
+    assert "PUT /orders returned 500 badmatch: eio" in ended.last_line
+    assert "Kubernetes" not in ended.last_line
+    assert re.search(r" DEBUG .* returned 500 badmatch: eio", ended.err)
+
+
+def test_a_move_names_why_it_cannot_create_a_file(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(4)
+    form_cluster(sandbox)
+
+    def refuse(pod: str, request: Request) -> Response | None:
+        is_new_file = pod == "couchdb-3" and request.method == "PUT" and "shards" in request.path
+        return BROKEN if is_new_file else None
+
+    intercept(sandbox, refuse)
+    ended = run(sandbox, "rebalance", "--timeout=10s")
+    assert ended.code == 4
+    assert "500 badmatch: eio" in ended.last_line
+
+
+@pytest.mark.parametrize("status", [400, 500])
+def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox: Make, status: int) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(5)
+
+    def refuse(pod: str, request: Request) -> Response | None:
+        is_copy = pod == "couchdb-2" and "/orders." in request.path
+        return Response(status, {"error": "badmatch", "reason": "eio"}) if is_copy else None
+
+    intercept(sandbox, refuse)
+    for pod in (None, "couchdb-2"):
+        ended = run(sandbox, "--timeout=3s", pod=pod)
+        assert ended.code == 4
+        assert re.search(
+            "Timed out waiting for .*couchdb-2.* failed to ask couchdb-2", ended.last_line
+        )
+        assert f"{status} badmatch: eio" in ended.last_line
+        assert len(ended.json["message"]) <= LONGEST
+
+
+def test_a_failure_that_is_over_is_not_named(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    sandbox.stop("couchdb-2")
+    failures = [BROKEN]
+    intercept(sandbox, lambda pod, _: failures.pop() if pod == "couchdb-1" and failures else None)
+    ended = run(sandbox, "--timeout=5s")
+    assert (ended.code, failures) == (4, [])
+    assert "couchdb-2 to answer: connection refused" in ended.last_line
+    assert "eio" not in ended.last_line
+
+
+def test_the_log_names_each_pod_for_which_it_waits(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop("couchdb-1")
+
+    def swap() -> None:
+        sandbox.stop("couchdb-2")
+        sandbox.start("couchdb-1")
+
+    call_after_requests(sandbox, "/statefulsets/", swap, times=2)
+    ended = run(sandbox, "--timeout=8s")
+    waits = re.findall(r" INFO +Waiting for (couchdb-\d) to answer", ended.err)
+    assert list(dict.fromkeys(waits)) == ["couchdb-1", "couchdb-2"]

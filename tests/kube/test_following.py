@@ -1,0 +1,130 @@
+"""Each test fails to reach Kubernetes or CouchDB, and does literally what the message says."""
+
+import json
+import ssl
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from couchdiscover.kube import access
+from couchdiscover_sandbox.http import SERVERS, Loop
+from tests.support.api import TOKEN, kubeconfig
+from tests.support.following import assert_readable
+from tests.support.laptop import Laptop, hide_pods
+from tests.support.nodes import Make
+from tests.support.processes import Result
+from tests.support.proxy import running_proxy
+from tests.support.runs import run, start
+from tests.support.sandbox import Sandbox
+from tests.support.situations import make_cluster
+
+pytestmark = pytest.mark.proof
+
+
+@dataclass
+class Remote:
+    """A cluster with data, whose API also has a port with TLS. ``folder`` has its ``ca.crt``."""
+
+    sandbox: Sandbox
+    folder: Path
+    port: int
+
+    def config(self, host: str = "127.0.0.1", **user: Any) -> dict[str, Any]:
+        document = kubeconfig(f"https://{host}:{self.port}", **user)
+        document["clusters"][0]["cluster"]["certificate-authority"] = "ca.crt"
+        return document
+
+    def run(self, config: object, **environment: str) -> Result:
+        """Runs the command with this kubeconfig, through real sockets."""
+        path = self.folder / "kubeconfig"
+        path.write_text(json.dumps(config))
+        return start(self.sandbox, "run", pod=None, KUBECONFIG=str(path), **environment).wait()
+
+
+@pytest.fixture
+def remote(make_sandbox: Make, loop: Loop, tmp_path: Path) -> Iterator[Remote]:
+    sandbox, authority = make_cluster(make_sandbox, token=TOKEN), trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.crt")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1", "api.example").configure_cert(tls)
+    host, port = sandbox.api.url.removeprefix("http://").split(":")
+    server = loop.serve(SERVERS[host, int(port)].handler, "127.0.0.1", tls=tls)
+    yield Remote(sandbox, tmp_path, server.port)
+    loop.stop(server)
+    assert_readable(sandbox, {("orders", "first")})
+
+
+def assert_advice(ended: Result, code: int, advice: str) -> None:
+    assert (ended.code, advice in ended.last_line) == (code, True), ended.last_line
+
+
+def test_a_kubeconfig_is_corrected(remote: Remote) -> None:
+    impersonating = remote.config(**{"as": "somebody"})
+    assert_advice(remote.run(impersonating), 2, "Use a context with a token")
+    without_server = remote.config()
+    del without_server["clusters"][0]["cluster"]["server"]
+    assert_advice(remote.run(without_server), 2, "Add its URL")
+    assert remote.run(remote.config()).code == 0
+
+
+def test_a_credential_plugin_is_installed(remote: Remote) -> None:
+    plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "./plugin"}
+    config = remote.config(token=None, exec=plugin)
+    assert_advice(remote.run(config), 5, "Install it or log in again")
+    path = remote.folder / "plugin"
+    path.write_text(f"#!/bin/sh\necho '{json.dumps({'status': {'token': TOKEN}})}'\n")
+    path.chmod(0o700)
+    assert remote.run(config).code == 0
+
+
+def test_a_proxy_is_corrected(remote: Remote) -> None:
+    config = remote.config("api.example")
+    with running_proxy() as proxy:
+        ended = remote.run(config, HTTPS_PROXY=f"http://me:a/b@{proxy.address}")
+        assert_advice(ended, 2, "Use http://HOST:PORT, and percent-encode special characters")
+        ended = remote.run(config, HTTPS_PROXY=f"socks5://{proxy.address}")
+        assert_advice(ended, 2, "Use such a proxy, or run `kubectl proxy` and use its address")
+        assert remote.run(config, HTTPS_PROXY=f"http://me:a%2Fb@{proxy.address}").code == 0
+    local = kubeconfig(remote.sandbox.api.url)  # `kubectl proxy` also has plain HTTP on loopback
+    assert remote.run(local, HTTPS_PROXY=f"socks5://{proxy.address}").code == 0
+
+
+def test_the_token_is_mounted(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(access, "SERVICE_ACCOUNT", remote.folder)
+    in_pod = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(remote.port)}
+    ended = run(remote.sandbox, pod="couchdb-1", KUBECONFIG="", **in_pod)
+    assert_advice(ended, 2, "Set automountServiceAccountToken: true")
+    (remote.folder / "token").write_text(TOKEN)
+    (remote.folder / "namespace").write_text("default")
+    assert run(remote.sandbox, pod="couchdb-1", KUBECONFIG="", **in_pod).code == 0
+
+
+def test_the_ca_of_couchdb_is_named(make_sandbox: Make, tmp_path: Path) -> None:
+    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("*.couchdb.default.svc.cluster.local").configure_cert(tls)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    sandbox = make_sandbox(1, tls=tls)
+    assert_advice(run(sandbox, "check"), 3, "for CouchDB, set --ca-file")
+    for command in ("run", "check"):
+        assert run(sandbox, command, f"--ca-file={tmp_path / 'ca.pem'}").code == 0
+
+
+def test_kubectl_is_installed_and_permitted(remote: Remote) -> None:
+    sandbox = remote.sandbox
+    hide_pods(sandbox)
+    assert_advice(run(sandbox, "--via=auto", PATH=str(remote.folder)), 2, "Install kubectl")
+    laptop, error = Laptop.with_kubectl(remote.folder), remote.folder / "error"
+    error.write_text('pods "couchdb-0" is forbidden: cannot create resource "pods/portforward"')
+    assert_advice(laptop.start(sandbox, "run").wait(), 5, "Grant `create` on pods/portforward")
+    error.unlink()
+    assert laptop.start(sandbox, "run").wait().code == 0
+
+
+def test_the_route_is_direct(remote: Remote) -> None:
+    ended = run(remote.sandbox, "--via=port-forward", PATH="")
+    assert_advice(ended, 2, "can reach the pods' addresses, use --via direct")
+    assert run(remote.sandbox, "--via=direct", PATH="").code == 0

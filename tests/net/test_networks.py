@@ -1,0 +1,59 @@
+"""Networks with only IPv6 addresses, or with a service mesh that rejects requests."""
+
+import pytest
+
+from couchdiscover_sandbox.http import Response
+from couchdiscover_sandbox.loopback import Addresses
+from couchdiscover_sandbox.testbed import API
+from tests.support.network import IPV6, SIX
+from tests.support.nodes import QUICK, Make, intercept
+from tests.support.runs import form_cluster, run
+
+pytestmark = pytest.mark.proof
+
+
+@pytest.mark.own_network(IPV6)
+def test_ipv6_only(any_sandbox: Make) -> None:
+    sandbox = form_cluster(any_sandbox(2, addresses=Addresses(f"{SIX}1")))
+    sandbox.scale(3)
+    for pod in reversed(sandbox.pods):
+        sandbox.restart(pod)
+        assert run(sandbox, pod=pod).code == 0
+    checked = run(sandbox, "check")
+    assert checked.code == 0, checked.err
+    assert all(node["address"].startswith(f"[{SIX}") for node in checked.json["nodes"])
+
+
+@pytest.mark.own_network(IPV6)
+def test_a_firewall_that_drops_packets(real_sandbox: Make) -> None:
+    """The nodes answer over HTTP, and resolve each other's names to addresses that never answer.
+    CouchDB then needs more than 10 s for ``_system``."""
+    sandbox = real_sandbox(3, running=False)
+    network = sandbox._real
+    assert network is not None
+    network.inetrc.write_text(
+        "{lookup, [file]}.\n"
+        + "".join(
+            f'{{host, {{10,99,0,{n}}}, ["{host}"]}}.\n' for n, host in enumerate(network.hosts, 1)
+        )
+    )
+    for pod in sandbox.pods:
+        sandbox.start(pod)
+    ended = run(sandbox, "--timeout=40s")
+    assert ended.code == 4, ended.err
+    assert "4369 and 9100" in ended.last_line
+
+
+@pytest.mark.parametrize(
+    ("status", "words"), [(403, "RBAC: access denied"), (503, "no healthy upstream")]
+)
+def test_a_service_mesh_that_rejects_requests(make_sandbox: Make, status: int, words: str) -> None:
+    """The message quotes the mesh's answer once."""
+    sandbox = make_sandbox(3)
+    refusal = Response(status, words, {"content-type": "text/plain", "server": "istio-envoy"})
+    intercept(sandbox, lambda pod, request: None if pod == API else refusal)
+    for command in ("run", "check"):
+        ended = run(sandbox, command, *QUICK)
+        assert ended.code in (3, 4), ended.err
+        assert ended.last_line.count(words) == ended.last_line.count("istio-envoy") == 1
+        assert not ended.last_line.endswith("..."), "the message is complete"

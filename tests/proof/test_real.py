@@ -1,0 +1,126 @@
+"""Races, kills, disconnected pods, restores and upgrades on real CouchDB nodes."""
+
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from couchdiscover_sandbox.real import RealNode
+from couchdiscover_sandbox.release import chosen_homes
+from tests.support.nodes import (
+    Make,
+    ask,
+    assert_ready,
+    create_documents,
+    has_equal_copies,
+    send_request,
+)
+from tests.support.processes import REAL_PASSWORD
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+
+def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
+    ended = run(sandbox, pod=pod)
+    assert ended.code == 0, ended.err
+
+
+def test_simultaneous_runs(real_sandbox: Make) -> None:
+    """In each pod and in two Jobs. All finish the cluster through the same node."""
+    sandbox = real_sandbox(3)
+    started = [start(sandbox, pod=pod) for pod in (*sandbox.pods, None, None)]
+    results = [running.wait() for running in started]
+    assert {result.code for result in results} == {0}, [result.err for result in results]
+    finished = {step for result in results for step in result.steps if step.startswith("finish")}
+    assert finished == {"finish_cluster couchdb-0"}
+    assert_ready(sandbox)
+
+
+def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: Path) -> None:
+    """A restarted node cannot resolve the other nodes' names yet. Until it is connected, it reads
+    only its own copies, which lack the latest documents."""
+    sandbox = form_cluster(real_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    others = [sandbox.nodes[pod] for pod in ("couchdb-0", "couchdb-2")]
+    node = sandbox.nodes["couchdb-1"]
+    assert isinstance(node, RealNode)
+    known, node.network.inetrc = node.network.inetrc, tmp_path / "inetrc"
+    own = next(line for line in known.read_text().splitlines() if node.host in line)
+    node.network.inetrc.write_text(f"{{lookup, [file]}}.\n{own}\n")
+    sandbox.stop("couchdb-1")
+    late = [f"late{number}" for number in range(20)]
+    for name in late:
+        assert send_request(sandbox, "couchdb-0", f"/orders/{name}", "PUT", {}).ok
+
+    def read() -> set[int]:
+        answers = (send_request(sandbox, "couchdb-1", f"/orders/{name}") for name in late)
+        return {answer.status_code for answer in answers}
+
+    for other in others:  # or they would connect to it first
+        assert isinstance(other, RealNode)
+        other.send_signal(signal.SIGSTOP)
+    try:
+        sandbox.start("couchdb-1")
+        assert read() == {404}
+        running = start(sandbox, pod="couchdb-1")
+        time.sleep(3)
+        assert running.poll() is None  # it does not let the pod become ready
+    finally:
+        for other in others:
+            assert isinstance(other, RealNode)
+            other.send_signal(signal.SIGCONT)
+        node.network.inetrc = known
+    ended = running.wait()
+    assert ended.code == 0, ended.err
+    assert read() == {200}
+
+
+def test_killed_and_run_again(real_sandbox: Make) -> None:
+    for seconds in (0.1, 0.3, 0.6, 1.0):
+        sandbox = real_sandbox(3)
+        running = start(sandbox)
+        time.sleep(seconds)
+        running.kill()
+        running.wait()
+        run_to_success(sandbox)
+        assert_ready(sandbox)
+        sandbox.close()
+
+
+@pytest.mark.parametrize("killed", [False, True])
+def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
+    """Reads during the adoption fail or return all documents."""
+    sandbox = form_cluster(real_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    documents = ask(sandbox, "couchdb-0", "/orders")["doc_count"]
+    sandbox.rename(namespace="restored")
+    assert run(sandbox).code == 6
+    adopting, seen = start(sandbox, "adopt"), set()
+    while adopting.poll() is None:
+        for pod in sandbox.pods:
+            answer = send_request(sandbox, pod, "/orders/_all_docs?limit=0")
+            seen.add(answer.json().get("total_rows", answer.status_code))
+        if killed and "update_shard_maps" in adopting.read("err"):
+            adopting.kill()
+    assert seen <= {500, documents}
+    assert run(sandbox, "adopt").code == 0
+    assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {documents}
+    run_to_success(sandbox)
+
+
+@pytest.mark.real
+def test_an_upgrade_pod_by_pod(make_sandbox: Make) -> None:
+    """If COUCHDB_HOME names two releases, upgrades from the first to the second."""
+    if len(homes := chosen_homes()) < 2:
+        pytest.skip("COUCHDB_HOME does not name two releases")
+    sandbox = form_cluster(make_sandbox(3, real=homes[0], password=REAL_PASSWORD))
+    create_documents(sandbox, "couchdb-0", "orders")
+    for pod in reversed(sandbox.pods):
+        sandbox.upgrade(pod, homes[1])
+        run_to_success(sandbox, pod)
+        assert all(send_request(sandbox, other, "/orders/d7").ok for other in sandbox.pods)
+    run_to_success(sandbox)

@@ -1,0 +1,195 @@
+"""``scale`` and both hooks under the guard, which also judges each change of the replicas.
+
+Answers are lost, and runs are killed. The replicas change only if that is safe, and a change that
+is safe is completed by the next run.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+import pytest
+
+from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.guard import DRAWS, Answer, Guard, Hook, random_for
+from tests.support.nodes import Make, put, stop_pods
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import (
+    add_late_writes,
+    add_pending_pods,
+    assert_data_on,
+    put_claim,
+    with_data,
+)
+
+pytestmark = pytest.mark.proof
+
+TRIES = 3 * DRAWS**2
+"""The moments that are tried for each case."""
+
+DONE, TIMED_OUT, UNSAFE = 0, 4, 6
+
+
+def three(make: Make) -> Sandbox:
+    return with_data(make, 3)
+
+
+def four(make: Make) -> Sandbox:
+    return with_data(make, 4)
+
+
+def late_write(make: Make) -> Sandbox:
+    sandbox = four(make)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    add_late_writes(sandbox, "couchdb-3", 1)
+    return sandbox
+
+
+def not_joined(make: Make) -> Sandbox:
+    sandbox = three(make)
+    sandbox.scale(4)
+    put_claim(sandbox, "couchdb-3")
+    return sandbox
+
+
+def empty_member_and_pending_pod(make: Make) -> Sandbox:
+    sandbox = form_cluster(not_joined(make))
+    add_pending_pods(sandbox, 5)
+    return sandbox
+
+
+def own_database(make: Make) -> Sandbox:
+    sandbox = not_joined(make)
+    put(sandbox, "couchdb-3", "/own")
+    put(sandbox, "couchdb-3", "/own/only-here", {})
+    return sandbox
+
+
+def own_database_and_down(make: Make) -> Sandbox:
+    sandbox = own_database(make)
+    stop_pods(sandbox, "couchdb-3")
+    return sandbox
+
+
+def old_claim(make: Make) -> Sandbox:
+    sandbox = form_cluster(not_joined(make))
+    assert run(sandbox, "scale", "--replicas=3").code == 0
+    return sandbox
+
+
+@dataclass(frozen=True)
+class Case:
+    """``code`` is the exit code if nothing goes wrong."""
+
+    prepare: Callable[[Make], Sandbox]
+    replicas: int
+    code: int
+    late_writes: int = 0
+
+
+CASES = [
+    Case(three, 4, DONE),
+    Case(four, 3, DONE),
+    Case(late_write, 3, DONE, late_writes=1),
+    Case(not_joined, 3, DONE),
+    Case(empty_member_and_pending_pod, 3, DONE),
+    Case(own_database, 3, UNSAFE),
+    Case(own_database_and_down, 3, TIMED_OUT),
+    Case(old_claim, 4, UNSAFE),
+]
+
+Way = Callable[[Guard, int, str], int]
+"""Changes the replicas with a timeout, and returns the exit code."""
+
+
+def by_command(guard: Guard, replicas: int, timeout: str) -> int:
+    return run(guard.sandbox, "scale", f"--replicas={replicas}", f"--timeout={timeout}").code
+
+
+def by_hooks(guard: Guard, replicas: int, timeout: str) -> int:
+    sandbox, words = guard.sandbox, ("scale", f"--timeout={timeout}")
+    if code := run(sandbox, *words, "--phase=before", f"--replicas={replicas}").code:
+        return code
+    guard.check_replicas(replicas)
+    sandbox.scale_with_claims(replicas)
+    return run(sandbox, *words, "--phase=after").code
+
+
+class Losses:
+    """A hook that counts requests, and loses the answers with these numbers. The first of these
+    requests has its effect if its number is odd."""
+
+    def __init__(self, numbers: range = range(0)) -> None:
+        self.numbers = numbers
+        self.count = 0
+
+    def __call__(self, _pod: str, _request: Request, proceed: Proceed) -> Answer:
+        self.count += 1
+        if self.count not in self.numbers:
+            return proceed()
+        if self.count == self.numbers.start and self.count % 2:
+            proceed()
+        return Wire(reset=True)
+
+
+def guarded(case: Case, make: Make, hook: Hook) -> Guard:
+    return Guard(case.prepare(make), hook)
+
+
+def moments(case: Case, way: Way, make: Make, kind: str) -> Iterator[int]:
+    """Yields the numbers of some requests, one from each part of an undisturbed change."""
+    counter = Losses()
+    guard = guarded(case, make, counter)
+    assert (way(guard, case.replicas, "20s"), guard.harmful) == (case.code, [])
+    guard.sandbox.close()
+    chance, part = random_for(case.prepare.__name__, kind), max(1, counter.count // TRIES)
+    return (chance.randrange(first, first + part) for first in range(1, counter.count, part))
+
+
+def assert_result(case: Case, guard: Guard, code: int, moment: int) -> None:
+    assert (code, guard.harmful) == (case.code, []), moment
+    assert (guard.sandbox.replicas == case.replicas) == (code == DONE), moment
+    if code == DONE:
+        assert_data_on(guard.sandbox, case.replicas, case.late_writes)
+    guard.sandbox.close()
+
+
+each_way = pytest.mark.parametrize("way", [by_command, by_hooks])
+each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.prepare.__name__)
+
+
+@each_way
+@each_case
+def test_one_answer_is_lost(make_sandbox: Make, case: Case, way: Way) -> None:
+    for moment in moments(case, way, make_sandbox, "lost"):
+        guard = guarded(case, make_sandbox, Losses(range(moment, moment + 1)))
+        assert_result(case, guard, way(guard, case.replicas, "30s"), moment)
+
+
+@each_way
+@each_case
+def test_a_killed_run_is_repeated(make_sandbox: Make, case: Case, way: Way) -> None:
+    """For the servers, a kill is the same as losing all further requests."""
+    for moment in moments(case, way, make_sandbox, "killed"):
+        guard = guarded(case, make_sandbox, Losses(range(moment, 10**9)))
+        way(guard, case.replicas, "5s")
+        guard.hook = None
+        assert_result(case, guard, way(guard, case.replicas, "30s"), moment)
+
+
+@pytest.mark.parametrize(
+    ("prepare", "replicas", "harm"),
+    [
+        (four, 3, "not cordoned"),
+        (late_write, 3, "lack documents"),
+        (own_database, 3, "lack documents"),
+        (old_claim, 4, "old volume"),
+    ],
+)
+def test_the_guard_notices_a_harmful_change(
+    make_sandbox: Make, prepare: Callable[[Make], Sandbox], replicas: int, harm: str
+) -> None:
+    guard = Guard(prepare(make_sandbox))
+    guard.check_replicas(replicas)
+    assert harm in str(guard.harmful)

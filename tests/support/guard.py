@@ -1,0 +1,290 @@
+"""Shared code of the proofs: random numbers, and a guard that checks every write."""
+
+import os
+import random
+from collections.abc import Callable
+from urllib.parse import unquote
+
+from couchdiscover.copies.file_settings import ADMINS_ONLY
+from couchdiscover_sandbox.couchdb import Node
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import API, Proceed
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+
+DRAWS = max(1, int(os.environ.get("COUCHDISCOVER_DRAWS", "1")))
+"""The factor for the number of random cases."""
+SEED = os.environ.get("COUCHDISCOVER_SEED", "5")
+
+UNNECESSARY = "it changes nothing"
+
+Answer = Response | Wire
+Hook = Callable[[str, Request, Proceed], Answer]
+
+
+def random_for(*case: object) -> random.Random:
+    """Returns a random number generator for a test case. It is the same for the same seed."""
+    return random.Random(f"{SEED} {case}")
+
+
+class Guard:
+    """Checks the writes that couchdiscover sends to simulated nodes, and changes of the replicas.
+
+    ``harmful`` collects writes that could hide or delete documents, or that couchdiscover must
+    never send. ``unnecessary`` collects writes that change nothing. ``hook`` can answer instead of
+    a node. Requests of the tests are not checked.
+    """
+
+    def __init__(self, sandbox: Sandbox, hook: Hook | None = None) -> None:
+        self.sandbox = sandbox
+        self.hook = hook
+        self.harmful: list[str] = []
+        self.unnecessary: list[str] = []
+        self.ended = False
+        """Whether the run ended before it could be killed."""
+        sandbox.intercept = self
+
+    def __call__(self, pod: str, request: Request, proceed: Proceed) -> Answer:
+        def check_and_proceed(replacement: Request = request, /) -> Answer:
+            if request.is_write and pod != API:
+                with self.sandbox.network.lock:
+                    self.sandbox.network.settle()
+                    if error := self._check(self.sandbox.node(pod), request):
+                        errors = self.unnecessary if error == UNNECESSARY else self.harmful
+                        errors.append(f"{request.method} {request.path} at {pod}: {error}")
+            if request.method == "PATCH" and "dryRun" not in request.query:
+                self.check_replicas(request.json()["spec"]["replicas"])
+            return proceed(replacement)
+
+        if not request.headers.get("user-agent", "").startswith("couchdiscover"):
+            return proceed()
+        return self.hook(pod, request, check_and_proceed) if self.hook else check_and_proceed()
+
+    @property
+    def _nodes(self) -> dict[str, Node]:
+        return {self.sandbox.nodes[pod].name: self.sandbox.node(pod) for pod in self.sandbox.nodes}
+
+    def check_replicas(self, replicas: int) -> None:
+        """Judges a change of the replicas that is about to be made, also by Helm after a hook."""
+        sandbox = self.sandbox
+        with sandbox.network.lock:
+            sandbox.network.settle()
+            staying = [sandbox.node(pod) for pod in sandbox.pods[:replicas]]
+            errors = {
+                pod: self._check_removal(sandbox.node(pod), staying)
+                for pod in sandbox.pods[replicas:]
+            }
+            members = {name.partition("@")[2].partition(".")[0] for name in staying[0].members}
+            for ordinal in range(sandbox.replicas, replicas):
+                pod = f"{sandbox.deployment.statefulset}-{ordinal}"
+                if sandbox.has_old_volume(pod) and pod not in members:
+                    errors[pod] = "it returns with an old volume"
+        self.harmful += [f"{replicas} replicas: {pod}: {why}" for pod, why in errors.items() if why]
+
+    def _check_removal(self, node: Node, staying: list[Node]) -> str:
+        """A node may go if it gets nothing new, and the copies that stay have all it has."""
+        for other in staying:
+            if node.name in other.members and not _is_cordoned(node, by=other):
+                return "it is not cordoned"
+            for shards in other.volume.maps():
+                if any(node.name in names for names in shards.by_range.values()):
+                    return "a shard map names it"
+        for path in filter(node_has(node), node.volume.shards):
+            copies = [other.volume.file(path) for other in staying if path in self._mapped(other)]
+            documents = node.volume.shards[path].docs.keys()
+            if not copies or any(copy is None or documents - copy.docs.keys() for copy in copies):
+                return f"copies that stay lack documents of {path}"
+        return ""
+
+    def _check(self, node: Node, request: Request) -> str:
+        """Returns what is wrong with a write to a node, "" if it is correct."""
+        match [unquote(part) for part in request.target.partition("?")[0].split("/")[1:]]:
+            case ["_node", "_local", "_nodes", name]:
+                return self._check_member(node, name, request)
+            case ["_node", "_local", "_config", "mem3.redirects" | "couchdiscover", _]:
+                return ""
+            case ["_node", "_local", "_config", section, key]:
+                return self._check_setting(node, section, key, request)
+            case ["_node", "_local", "_dbs", "_local", _]:  # the volume marker
+                return self._check_marker(node)
+            case ["_node", "_local", "_dbs", "_revs_limit"]:  # tests whether the volume has room
+                return "" if request.json() == 1000 else "it changes the limit"
+            case ["_node", "_local", "_dbs", name] if request.method == "DELETE":
+                shards = node.map_of(name)
+                paths = map(shards.path, shards.by_range) if shards else ()
+                return "the database has documents" if any(map(node_has(node), paths)) else ""
+            case ["_node", "_local", "_dbs", _]:
+                maps = request.json().get("docs", [request.json()])
+                errors = [self._check_map(node, shard_map) for shard_map in maps]
+                return " ".join(filter(None, errors)) if maps else UNNECESSARY
+            case ["_cluster_setup"] if request.json()["action"] == "finish_cluster":
+                if node.members != {self.sandbox.nodes[pod].name for pod in self.sandbox.pods}:
+                    return f"finishes a cluster of {sorted(node.members)}"
+                return UNNECESSARY if node.state == "cluster_finished" else ""
+            case ["_cluster_setup"]:
+                return "" if node.state.endswith("disabled") else UNNECESSARY
+            case [_, "_sync_shards"] | ["_session"] | ["_node", "_local", _, "_local", _]:
+                return ""
+            case [_, "_purged_infos_limit"]:
+                return ""
+            case ["_node", "_local", "_restart"]:
+                is_leaving = node.membership.docs[node.name].winner.body.get("decom")
+                return "" if is_leaving else "the node is not being drained"
+            case ["_node", "_local", "couchdiscover-xxhash"] if request.method == "PUT":
+                return "CouchDB 3.3 writes no xxHash checksums" if node.is_old else ""
+            case ["_node", name, path] if request.method == "DELETE":
+                return self._check_deletion(self._nodes.get(name, node), path)
+            case ["_node", "_local", path, "_security" | "_revs_limit" | "_bulk_docs" as part] if (
+                path in self._mapped(node)
+            ):
+                return self._check_refill(node, path, part, request)
+            case ["_node", "_local", path, *_]:  # creates a file, or writes documents or settings
+                return "a shard map contains the file" if path in self._mapped(node) else ""
+            case [database] if request.method == "PUT":
+                return UNNECESSARY if database in node.dbs.live else ""
+        return "couchdiscover must not send this"
+
+    def _check_member(self, node: Node, name: str, request: Request) -> str:
+        if request.method == "DELETE":
+            return "the member is running" if name in node.connected else ""
+        if name not in self._nodes:
+            return "no pod has this name"
+        if name in node.members:
+            is_same = node.membership.docs[name].winner.body.items() <= request.json().items()
+            return UNNECESSARY if is_same and "decom" not in request.json() else ""
+        databases = conflicting_databases(node, self._nodes[name])
+        return f"it would hide {databases}" if databases else ""
+
+    @staticmethod
+    def _check_setting(node: Node, section: str, key: str, request: Request) -> str:
+        value = request.json()
+        if section != "admins" and key not in ("uuid", "secret"):
+            return "couchdiscover must not change this setting"
+        if node.version.startswith("3.3") and value.startswith("-pbkdf2:"):
+            return "CouchDB 3.3 cannot read this hash"
+        # Writing the same value again makes CouchDB use it.
+        is_repeated = request.headers.get("x-couch-persist") == "false"
+        return UNNECESSARY if node.config.get(section, key) == value and not is_repeated else ""
+
+    @staticmethod
+    def _mapped(node: Node) -> list[str]:
+        """Returns the files that a node should have according to its shard maps."""
+        return [
+            shards.path(hash_range)
+            for shards in node.volume.maps()
+            for hash_range, names in shards.by_range.items()
+            if node.name in names
+        ]
+
+    def _check_refill(self, node: Node, path: str, part: str, request: Request) -> str:
+        """A copy that clients use may get only local documents, the late writes of a drained node,
+        and settings of other copies."""
+        if part == "_bulk_docs":
+            drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
+            old_files = [other.volume.file(path) for other in drained]
+            late = {name for file in old_files if file for name in file.docs}
+            is_allowed = all(
+                d["_id"] in late or (d["_id"].startswith("_local/") and "_deleted" not in d)
+                for d in request.json()["docs"]
+            )
+            return "" if is_allowed else "a shard map contains the file"
+        files = [other.volume.file(path) for other in self._nodes.values() if other is not node]
+        known = [file.settings.get(part) for file in files if file]
+        return "" if request.json() in [*known, ADMINS_ONLY] else "no other copy has this value"
+
+    def _check_marker(self, node: Node) -> str:
+        missing = [path for path in self._mapped(node) if self._lacks(node, path)]
+        return f"the volume lacks {missing}" if missing else ""
+
+    def _check_deletion(self, node: Node, path: str) -> str:
+        """A file may be deleted if no shard map contains it, and the other copies are complete."""
+        if path in self._mapped(node):
+            return "a shard map contains the file"
+        if not node_has(node)(path):
+            return ""
+        file = node.volume.file(path)
+        holders = [holder for holder in self._nodes.values() if path in self._mapped(holder)]
+        copies = [holder.volume.file(path) for holder in holders]
+        if file and any(copy is None or file.docs.keys() - copy.docs.keys() for copy in copies):
+            return "another copy lacks documents of this file"
+        return "" if copies else "it is the last copy"
+
+    def _check_map(self, node: Node, document: dict[str, object]) -> str:
+        """A shard map may contain only nodes that have the documents.
+
+        While data is moved, it may add or remove only one node at a time, so that the majorities of
+        the old and the new map overlap.
+        """
+        known = node.dbs.get(str(document["_id"]))
+        old = known.winner.body if known is not None else {}
+        for hash_range, names in document["by_range"].items():  # type: ignore[attr-defined]
+            changed = {*names} ^ {*old.get("by_range", {}).get(hash_range, ())}
+            if "couchdiscover" in {*old, *document} and len({*changed} & self._nodes.keys()) > 1:
+                return f"changes {changed} at once"
+        suffix = "".join(map(chr, document["shard_suffix"]))  # type: ignore[call-overload]
+        for hash_range, names in document["by_range"].items():  # type: ignore[attr-defined]
+            path = f"shards/{hash_range}/{document['_id']}{suffix}"
+            real = {name for name in names if not name.endswith("@255.255.255.255")}
+            if unknown := real - self._nodes.keys():
+                return f"contains unknown nodes {unknown}"
+            if empty := [name for name in real if self._lacks(self._nodes[name], path)]:
+                return f"contains {empty}, which have no documents of {path}"
+        return ""
+
+    def _lacks(self, node: Node, path: str) -> bool:
+        """Whether a node has no documents of a file, while another node has some."""
+        files = {name: holder.volume.file(path) for name, holder in self._nodes.items()}
+        filled = {
+            name
+            for name, file in files.items()
+            if file and any(not doc_id.startswith("_design/") for doc_id in file.live)
+        }
+        return bool(filled) and node.name not in filled
+
+
+def _is_cordoned(node: Node, by: Node) -> bool:
+    """Whether one node keeps new databases off another one."""
+    return node.name in by.members and bool(by.membership.docs[node.name].winner.body.get("decom"))
+
+
+def node_has(node: Node) -> Callable[[str], bool]:
+    """Returns a function that tells whether a file of this node has documents of users."""
+
+    def has_documents(path: str) -> bool:
+        file = node.volume.file(path)
+        return file is not None and any(not name.startswith("_design/") for name in file.live)
+
+    return has_documents
+
+
+def run_and_kill(sandbox: Sandbox, at: int, *words: str, pod: str | None = None) -> Guard:
+    """Runs the command, and loses all answers from write number ``at`` on.
+
+    For the servers, this is the same as if the process were killed.
+    """
+    writes = 0
+
+    def kill(_: str, request: Request, proceed: Proceed) -> Answer:
+        nonlocal writes
+        if writes == at:
+            return Wire(reset=True)
+        writes += request.is_write and "/_config/couchdiscover/" not in request.path  # the lease
+        answer = proceed()
+        return answer if writes < at else Wire(reset=True)
+
+    guard = Guard(sandbox, kill)
+    run(sandbox, *words, "--timeout=3s", pod=pod)
+    guard.hook = None
+    guard.ended = writes < at
+    return guard
+
+
+def conflicting_databases(first: Node, second: Node) -> list[str]:
+    """Returns databases of both nodes whose shard maps have no common revision."""
+    databases = []
+    for name in first.dbs.live & second.dbs.live:
+        maps = [node.dbs.get(name) for node in (first, second)]
+        revisions = [{m.winner.digest, *m.winner.ancestors} for m in maps if m]
+        if revisions[0].isdisjoint(revisions[1]):
+            databases.append(name)
+    return databases

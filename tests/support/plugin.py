@@ -1,0 +1,183 @@
+"""Shared fixtures that create sandboxes, and the selection of tests. pyproject.toml loads it."""
+
+import functools
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, settings
+
+from couchdiscover_sandbox.http import Loop
+from tests.support.api import Api
+from tests.support.network import INSIDE, run_there
+from tests.support.nodes import Make
+from tests.support.processes import PASSWORD, REAL_PASSWORD
+from tests.support.releases import (
+    REQUIRE_REAL,
+    SIMULATED,
+    RealRelease,
+    real_releases,
+)
+from tests.support.runs import close
+from tests.support.sandbox import Sandbox
+
+TESTS = Path(__file__).parents[1]
+
+PROOFS = (TESTS / "benchmarks", TESTS / "proof")
+"""Folders that contain only proofs: `pytest -m proof` runs them, `pytest` does not."""
+
+BY_DEFAULT = "not proof and not e2e"
+"""The selection of tests without `-m` (pyproject.toml)."""
+
+TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "proof": 900}
+"""Seconds by mark, after which a test fails with a stack trace. The first mark counts.
+pyproject.toml has the limit of the other tests."""
+
+# Hypothesis gets no time limit, since a busy machine is no failure.
+settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Adds the option that CI uses."""
+    parser.addoption(
+        REQUIRE_REAL, action="store_true", help="fail, not skip, if CouchDB cannot be downloaded"
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Runs all tests of a file that is named on the command line, including proofs."""
+    names_file = any(".py" in str(argument) for argument in config.invocation_params.args)
+    if names_file and config.getoption("markexpr") == BY_DEFAULT:
+        config.option.markexpr = ""
+
+
+def pytest_unconfigure() -> None:
+    """Ends the processes that tests have started."""
+    close()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skips the import of deselected folders, which every worker process would repeat."""
+    is_default = config.getoption("markexpr") == BY_DEFAULT
+    return True if is_default and collection_path in (*PROOFS, TESTS / "e2e") else None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Marks the tests in ``PROOFS`` as proofs. The longest test of CI starts first."""
+    items.sort(key=lambda item: item.get_closest_marker("in_ci") is None)
+    for item in items:
+        if item.path.parent in PROOFS:
+            item.add_marker(pytest.mark.proof)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Gives slow kinds of tests more time, unless they have a limit of their own."""
+    for item in session.items:
+        limits = [limit for mark, limit in TIME_LIMITS.items() if item.get_closest_marker(mark)]
+        if limits and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(limits[0]))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Runs tests marked ``own_network`` in a network namespace."""
+    marker = pyfuncitem.get_closest_marker("own_network")
+    if marker is None or INSIDE in os.environ:
+        return None
+    run_there(pyfuncitem, *marker.args)
+    return True
+
+
+@pytest.fixture(scope="module")
+def loop() -> Iterator[Loop]:
+    """A loop for HTTP servers, which runs in a thread."""
+    loop = Loop()
+    yield loop
+    loop.close()
+
+
+@pytest.fixture
+def api(loop: Loop) -> Iterator[Api]:
+    """A server that answers what it is told."""
+    server = Api(loop)
+    yield server
+    loop.stop(server.server)
+
+
+@pytest.fixture
+def make_sandbox(request: pytest.FixtureRequest) -> Iterator[Make]:
+    """Creates sandboxes, and closes them after the test. Delays are a tenth of CouchDB's.
+
+    CouchDB places shards at random. Simulated nodes do it alike in each run of a test, so that a
+    failure can be repeated. COUCHDISCOVER_SEED chooses other places.
+    """
+    sandboxes: list[Sandbox] = []
+
+    def make(nodes: int = 3, **options: Any) -> Sandbox:
+        options = {"pace": 0.1, "password": PASSWORD, **options}
+        sandbox = Sandbox(nodes, **options)
+        sandbox.network.random.seed(f"{request.node.nodeid} {os.getenv('COUCHDISCOVER_SEED')}")
+        sandboxes.append(sandbox.__enter__())
+        return sandbox
+
+    yield make
+    for sandbox in reversed(sandboxes):
+        sandbox.__exit__(None, None, None)
+
+
+Release = str | RealRelease
+"""A simulated version, or a real release."""
+
+NEWEST, *OLDER = SIMULATED
+
+
+def _cases(usual: Sequence[Release], proofs: Sequence[Release] = ()) -> list[object]:
+    """Returns releases as parameters of a fixture. Slow ones belong to the proofs."""
+    cases: list[object] = []
+    for release in (*usual, *proofs):
+        marks = [pytest.mark.proof] if release in proofs else []
+        if isinstance(release, str):
+            cases.append(pytest.param(release, id=f"simulated-{release}", marks=marks))
+        else:
+            name = f"real-{release.version}"
+            cases.append(pytest.param(release, id=name, marks=[*marks, pytest.mark.real]))
+    return cases
+
+
+@pytest.fixture(params=_cases([NEWEST], proofs=[*OLDER, *real_releases()]))
+def any_sandbox(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
+    """Creates sandboxes, once for each simulated version and each real release."""
+    return _of_release(request, make_sandbox)
+
+
+@pytest.fixture(params=_cases(real_releases()))
+def real_sandbox(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
+    """Creates sandboxes with real nodes, once for each real release."""
+    return _of_release(request, make_sandbox)
+
+
+@pytest.fixture(params=_cases([NEWEST], proofs=real_releases()))
+def newest_or_real(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
+    """Creates sandboxes, once for the newest simulated version and for each real release."""
+    return _of_release(request, make_sandbox)
+
+
+@pytest.fixture(params=_cases(real_releases()))
+def real_home(request: pytest.FixtureRequest) -> Path:
+    """The folder of each real release."""
+    return _find_home(request)
+
+
+def _of_release(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
+    if isinstance(request.param, str):
+        return functools.partial(make_sandbox, version=request.param)
+    return functools.partial(make_sandbox, real=_find_home(request), password=REAL_PASSWORD)
+
+
+def _find_home(request: pytest.FixtureRequest) -> Path:
+    release: RealRelease = request.param
+    return release.find_home(request.config)
