@@ -96,6 +96,7 @@ AllowOneCopy = Annotated[
     Option(
         "--allow-one-copy",
         envvar="COUCHDISCOVER_ALLOW_ONE_COPY",
+        rich_help_panel=FORMING,
         help="Accept a cluster that keeps only one copy of each database",
     ),
 ]

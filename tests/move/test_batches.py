@@ -133,7 +133,7 @@ def test_the_log_says_every_30_seconds_what_is_left(
     log = LOGGER.info
 
     def note(text: str) -> None:
-        if "B) done, " in text:
+        if "% done" in text:
             times.append(sandbox.network.now())
         log(text)
 

@@ -87,11 +87,10 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
 
 def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
     ended = run(grown(make_sandbox), "rebalance")
-    first, *_, last = re.findall(
-        r"Copying: .*\((\d+) kB of (\d+) kB\) done, \d+ \((\d+) kB\) left", ended.err
-    )
-    assert (first[0], last[2]) == ("0", "0")
-    assert first[1] == first[2] == last[0] != "0"
+    lines = re.findall(r"Moving (\d+) shard copies \(\d+ kB\), .*: ([\d.]+) % done", ended.err)
+    shares = [float(share) for _, share in lines]
+    assert {int(copies) for copies, _ in lines} == {ended.step_kinds.count("copy_shards")}
+    assert (shares[0], shares[-1] >= 90, shares) == (0, True, sorted(shares))
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-3"])
@@ -664,5 +663,5 @@ def test_progress_is_shown_before_all_copies_are_filled(
     sandbox.scale(5)
     form_cluster(sandbox).pause_replication("couchdb-3")
     ended = run(sandbox, "rebalance", "--timeout=45s")
-    done, total = re.findall(r"Copying: .*\((\d+) kB of (\d+) kB\) done", ended.err)[-1]
-    assert (ended.code, 0 < int(done) < int(total)) == (4, True)
+    share = re.findall(r"copying: ([\d.]+) % done", ended.err)[-1]
+    assert (ended.code, 0 < float(share) < 30) == (4, True)  # filling is 30 % of a round

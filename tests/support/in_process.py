@@ -18,6 +18,9 @@ from urllib.parse import urlsplit
 
 import requests
 
+# Commands are imported late. While a test has patched a constant, that would copy it for good.
+import couchdiscover.adopt.command
+import couchdiscover.scale.command  # noqa: F401
 from couchdiscover.cli.main import exit_code
 from couchdiscover.net.deadline import Clock
 from couchdiscover.net.runtime import Runtime
