@@ -141,9 +141,15 @@ def test_links_and_files(path: Path) -> None:
         target = path.parent / name if name else path
         assert target.exists(), link
         assert not anchor or anchor in anchors(target.read_text()), link
-    folders = r"(?:examples|charts|couchdiscover|tests|docs|\.ci|\.github)"
-    for name in re.findall(rf"(?<![\w/.-]){folders}/[\w./-]+", " ".join(code(text))):
+    folders = r"(?:examples|charts|couchdiscover|sandbox|tests|docs|\.ci|\.github)"
+    # A name before "=" is a label, not a file.
+    for name in re.findall(rf"(?<![\w/.-]){folders}/[\w./-]++(?!=)", " ".join(code(text))):
         assert (ROOT / name).exists() or name == SAFE_PROBE, name
+
+
+def test_the_index_lists_each_page() -> None:
+    linked = set(re.findall(r"\]\(([\w-]+\.md)", page("README.md")))
+    assert linked == {path.name for path in (ROOT / "docs").glob("*.md")} - {"README.md"}
 
 
 @pytest.mark.proof
