@@ -19,6 +19,7 @@ from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Copies
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.search import SAMPLE
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import Role, find_problems
 from couchdiscover.diagnose.volumes import new_names
 from couchdiscover.engine.loop import converge, inspect
@@ -56,7 +57,7 @@ class Adoption(Planner[AdoptStep]):
             # The loop gives the observation in the history to ``apply``.
             observation = self.session.history.observation = self._read_more(observation)
         if not self.notes.begun and (error := find_wrong_former_name(observation)):
-            return Refuse(InvalidConfig(error, "volume_unidentified"))
+            return Refuse(InvalidConfig(error, ProblemKey.VOLUME_UNIDENTIFIED))
         problems = find_problems(observation, Role.ADOPT)
         if verdict := refusal(observation, problems):
             return verdict
@@ -82,7 +83,7 @@ class Adoption(Planner[AdoptStep]):
             Unsafe(
                 f"{wait.describe('Timed out waiting for', 'Timed out:')}. The pod could have "
                 "one of the volumes to adopt. Start it first.",
-                "nodes_unresponsive",
+                ProblemKey.NODES_UNRESPONSIVE,
             )
         )
 
@@ -126,7 +127,7 @@ class Adoption(Planner[AdoptStep]):
                     f"{database} has {counted(count, 'replication')} that would start. Choose "
                     "`--replications start`, or `--replications hold` to keep the database closed."
                 )
-                return Refuse(InvalidConfig(text, "replications_undecided"))
+                return Refuse(InvalidConfig(text, ProblemKey.REPLICATIONS_UNDECIDED))
             if count:
                 self.notes.held.add(database)
         return None

@@ -25,6 +25,7 @@ from couchdiscover.cluster.nodes import UNHEARD, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import NodeNames, is_replicator
 from couchdiscover.diagnose.coverage import verified_copies
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import FoundProblem, warnings_of
 from couchdiscover.diagnose.volumes import (
     former_names_of,
@@ -118,7 +119,7 @@ def refuse_older_files(observation: Observation) -> Refuse | None:
                 Incomplete(
                     f"The last copies of {database} are on missing volumes. To use older files "
                     f"of it, add `--undelete {database}`: deleted documents can come back.",
-                    "shards_lost",
+                    ProblemKey.SHARDS_LOST,
                 )
             )
     return None

@@ -14,6 +14,7 @@ from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.coverage import verified_copies
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import (
     RELEASE_ROLLED_BACK,
     Effect,
@@ -39,7 +40,7 @@ from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.settings import ClusterState
 
-HARMLESS_ALONE = {"node_name_unsuitable", "single_node_configured"}
+HARMLESS_ALONE = {ProblemKey.NODE_NAME_UNSUITABLE, ProblemKey.SINGLE_NODE_CONFIGURED}
 """Problems that only matter once other nodes join."""
 
 START_OTHERS = (
@@ -85,7 +86,7 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
     unread_copy = _describe_unread_copy(seen)
     if timed_out is not None:
         if unread_copy:
-            return Refuse(Denied(unread_copy, "credentials_refused"))
+            return Refuse(Denied(unread_copy, ProblemKey.CREDENTIALS_REFUSED))
         return earlier_cluster or _after_timeout(seen, timed_out, problems)
 
     # 3. The pod starts when nothing is left to do for its node. A node that was in the cluster
@@ -193,7 +194,9 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
         return problem
     node = observation.node(observation.own_pod)
     # Two clusters are the fault of neither, so the pods of the main one may start.
-    concerns_others = observation.own_pod not in problem.subjects or problem.key == "two_clusters"
+    concerns_others = (
+        observation.own_pod not in problem.subjects or problem.key == ProblemKey.TWO_CLUSTERS
+    )
     # Only joining could lose or hide data. A node that does not answer is judged when it does.
     joins_nothing = node is None or observation.is_in_main_cluster
     is_only_a_login = problem.effect is Effect.DENIED  # such a peer counts as unavailable

@@ -9,11 +9,12 @@ from couchdiscover.bootstrap.plan import remaining_stages
 from couchdiscover.bootstrap.steps import RemoveOldName, SetupStep
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.diagnose.coverage import verified_nodes
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import Effect, FoundProblem, warnings_of
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
 from couchdiscover.output.listing import SHOWN, counted, join_names
 
-FRAGILE = {"files_unmapped"}
+FRAGILE = {ProblemKey.FILES_UNMAPPED}
 """An application would create these databases again, which hides their files."""
 
 
@@ -39,7 +40,7 @@ def plan_check(
 def refuse_loss(observation: Observation, problems: Sequence[FoundProblem]) -> Refuse | None:
     """Ends a wait if documents are known to be lost: they do not come back by waiting."""
     for problem in problems:
-        if problem.error and problem.key == "shards_lost" and observation.copies.lost:
+        if problem.error and problem.key == ProblemKey.SHARDS_LOST and observation.copies.lost:
             return Refuse(problem.error, warnings_of(problems))
     return None
 

@@ -5,7 +5,6 @@ from itertools import count
 from typing import NamedTuple
 
 from msgspec import Struct, field
-from pyroaring import BitMap
 
 from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import (
@@ -16,7 +15,7 @@ from couchdiscover.cluster.copy_states import (
     replicated_seq,
 )
 from couchdiscover.couch.answers import ErrorAnswer
-from couchdiscover.couch.file_sets import TransferSet
+from couchdiscover.couch.file_sets import FileSet, TransferSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer, count_copies, has_hash
 
@@ -72,10 +71,13 @@ class Comparison(Struct):
         """Whether a reading has shown that the target could lack changes, and still could."""
         return transfer in self._seen_behind and transfer not in self._verified
 
-    def facts_like(self, transfer: Transfer) -> list[BitMap]:
-        """Returns the sets of databases on which ``is_verified`` and ``was_behind`` depend, for
-        transfers between the same nodes and ranges."""
-        return [self._verified.numbers_like(transfer), self._seen_behind.numbers_like(transfer)]
+    def verified_like(self, transfer: Transfer) -> FileSet:
+        """Returns the targets of the verified transfers between the same nodes and ranges."""
+        return self._verified.targets_like(transfer)
+
+    def seen_behind_like(self, transfer: Transfer) -> FileSet:
+        """Does the same for the transfers that a reading has shown to be behind."""
+        return self._seen_behind.targets_like(transfer)
 
     def begin_again(self, node: str) -> None:
         """Sets new goals for the transfers of a node that was away. It could have missed writes,

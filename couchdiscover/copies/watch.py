@@ -1,13 +1,12 @@
 """Watches shard copies that could be incomplete, until they are verified."""
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
 
 from msgspec import Struct, field
 from msgspec.structs import replace
-from pyroaring import BitMap
 
 from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import (
@@ -21,13 +20,14 @@ from couchdiscover.cluster.copy_states import (
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.backlog import Backlog
 from couchdiscover.copies.comparison import Comparison
+from couchdiscover.copies.facts import Evidence, judge, judge_caught_up
 from couchdiscover.copies.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.copies.outages import GRACE_SECONDS, Outages
 from couchdiscover.copies.search import Findings, Search
 from couchdiscover.copies.unnamed_files import UnnamedFiles, read_unnamed_files
-from couchdiscover.couch.file_sets import CopySet, FileSet, file_of, partition
+from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shard_maps import ShardMaps
-from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, count_copies, overlap
+from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, overlap
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
 from couchdiscover.output.progress import ProgressDisplay
@@ -282,7 +282,7 @@ class CopyWatch(Struct):
         )
         suspects = self._named_suspects(observation)
         watched = self._take_turn(observation, self._incomplete(observation, suspects))
-        transfers = [transfer for copy in watched for transfer in self._left(observation, copy)]
+        transfers = [*chain(*map(self._evidence(observation).awaited_transfers, watched))]
         behind = comparison.compare(readers, transfers)
         lagging = filter(comparison.was_behind, behind.keys() - comparison.failed.keys())
         self._note_lag(observation, (transfer.target for transfer in lagging))
@@ -305,7 +305,7 @@ class CopyWatch(Struct):
         self._outages.read_files(readers, more, dict(islice(stuck.items(), STUCK_PUSHES)))
         self._suspects.update(self._outages.failing)
         suspects = self._named_suspects(observation)
-        states = self._judge_all(observation, suspects, self._judge)
+        states = self._evidence(observation).judge_all(suspects, judge)
         return Copies(
             states,
             older=frozenset(self._older),
@@ -331,9 +331,9 @@ class CopyWatch(Struct):
 
     def _advance_backlog(self, observation: Observation) -> None:
         """Replaces the suspects of ``expect_equal`` that are verified by postponed ones."""
-        backlog, unverified = self._backlog, 0
+        backlog, evidence, unverified = self._backlog, self._evidence(observation), 0
         for copy in self._named_suspects(observation) if backlog.expected else ():
-            state = self._judge(observation, copy)
+            state = judge(evidence.facts_of(copy))
             transfers = _transfers_to(copy, observation.maps[copy.file.database])
             is_verified = all(map(self._comparison.is_verified, transfers))
             can_forget = copy in backlog.expected and copy not in self._refilled
@@ -368,61 +368,18 @@ class CopyWatch(Struct):
         self._had_turn.update(watched)
         return watched
 
-    def _left(self, observation: Observation, copy: Copy) -> list[Transfer]:
-        """Returns the transfers to a copy that are not verified, and that it must wait for."""
-        lost, outages = lost_volumes(observation), self._outages
-        files = {node.name: node.files for node in observation.nodes}
-
-        def is_awaited(source: Copy) -> bool:
-            if source.node not in self._reachable:
-                is_behind = self._comparison.was_behind(Transfer(source, copy))
-                return is_behind and outages.has_just_answered(source.node)
-            # Clients also write to a new volume, but not before it has the file.
-            could_have_more = source.node not in lost or source.file in files[source.node]
-            is_verified = self._comparison.is_verified(Transfer(source, copy))
-            return could_have_more and not is_verified and not outages.is_unreadable(source)
-
-        others = (other for other in observation.copies_near(copy.file) if other.node != copy.node)
-        return [Transfer(source, copy) for source in others if is_awaited(source)]
-
-    def _lacks_settings(self, observation: Observation, copy: Copy) -> bool:
-        """Whether a refilled copy has a file whose settings are not verified."""
-        if copy not in self._refilled or copy in self._settled:
-            return False
-        return any(node.name == copy.node and copy.file in node.files for node in observation.nodes)
-
     def _compare_settings(
         self, readers: Readers, copies: Sequence[Copy], without_vote: Collection[Copy]
     ) -> frozenset[Copy]:
         """Verifies the settings of refilled copies. Returns those that certainly lack some."""
-        lacking = set[Copy]()
-        unsettled = [copy for copy in copies if self._lacks_settings(readers.observation, copy)]
+        lacking, evidence = set[Copy](), self._evidence(readers.observation)
+        unsettled = [copy for copy in copies if evidence.facts_of(copy).lacks_settings]
         for batch in batches(unsettled, BATCH):
             for copy, refill in read_refills(readers, batch, without_vote).items():
                 (self._settled if refill.is_done else lacking).add(copy)
                 if refill.is_disputed:
                     self._unequal_security.add(copy.file.database)
         return frozenset(lacking)
-
-    def _judge(self, observation: Observation, copy: Copy) -> CopyState:
-        if self._outages.is_unreadable(copy):
-            return CopyState.UNREADABLE
-        is_open = self._outages.is_failing(copy) or self._lacks_settings(observation, copy)
-        if is_open or self._left(observation, copy):
-            return CopyState.INCOMPLETE
-        return self._judge_rest(observation, copy)
-
-    def _judge_rest(self, observation: Observation, copy: Copy) -> CopyState:
-        """Judges a copy that has everything that its available sources have."""
-        lost, kept = lost_volumes(observation), _kept_sources(observation, copy)
-        readable = [other for other in kept if not self._outages.is_unreadable(other)]
-        if _cover((other for other in readable if other.node in self._reachable), copy):
-            return CopyState.COMPLETE
-        if _cover(kept, copy):
-            return CopyState.NOT_CHECKED
-        if copy.node in lost and not copy.file.made_after(lost[copy.node]):
-            return CopyState.LOST
-        return CopyState.COMPLETE  # it is the only copy
 
     def _count(self, observation: Observation, states: CopyStates) -> Tally:
         """Counts the copies on the nodes that the search concerns."""
@@ -434,7 +391,7 @@ class CopyWatch(Struct):
             compared = self._search.files_read | self._backlog.verified.on(name)
             read.add_files(name, unsuspected & compared)
             unread += len(unsuspected) - len(read.on(name))
-        others = self._judge_all(observation, read, self._judge_rest)
+        others = self._evidence(observation).judge_all(read, judge_caught_up)
 
         def count(state: CopyState) -> int:
             suspects = sum(len(states.copies[state].on(name)) for name in names)
@@ -442,64 +399,12 @@ class CopyWatch(Struct):
 
         return Tally(count(CopyState.COMPLETE), unread, count(CopyState.NOT_CHECKED))
 
-    # --- judging many at once ---
-
     def _incomplete(self, observation: Observation, suspects: CopySet) -> CopySet:
-        return self._judge_all(observation, suspects, self._judge).copies[CopyState.INCOMPLETE]
+        return self._evidence(observation).judge_all(suspects, judge).copies[CopyState.INCOMPLETE]
 
-    def _judge_all(
-        self,
-        observation: Observation,
-        copies: CopySet,
-        judge: Callable[[Observation, Copy], CopyState],
-    ) -> CopyStates:
-        """Judges copies that the shard maps name. One copy stands for all that are alike."""
-        states = CopyStates()
-        for name in sorted(observation.names):
-            for files in self._alike(observation, name, copies.on(name)):
-                state = judge(observation, Copy(name, next(iter(files))))
-                states.copies[state].add_files(name, files)
-        return states
-
-    def _alike(self, observation: Observation, node: str, files: FileSet) -> Iterator[FileSet]:
-        """Splits a node's files into sets with the same layout, range and ``_facts``. A database
-        with a failing file is like no other."""
-        failing = self._outages.failing.files.all_numbers
-        for group in observation.maps.groups:
-            for range_ in group.layout.by_range:
-                numbers = files.numbers(range_) & group.numbers
-                parts = [BitMap([number]) for number in numbers & failing]
-                if usual := numbers - failing:
-                    parts += partition(usual, self._facts(observation, node, range_, usual))
-                yield from (FileSet.of_numbers({range_: part}) for part in parts)
-
-    def _facts(
-        self, observation: Observation, node: str, range_: str, numbers: BitMap
-    ) -> Iterator[BitMap]:
-        """Yields the databases for which each fact is true that ``_judge`` asks of a copy. These
-        ``numbers`` have one layout. If ``_judge`` asks for a new fact, add it here."""
-        copy = Copy(node, file_of(numbers.min(), range_))
-        yield self._refilled.on(node).numbers(range_)
-        yield self._settled.on(node).numbers(range_)
-        for other in observation.copies_near(copy.file):  # the copy itself is one of them
-            yield from self._comparison.facts_like(Transfer(other, copy))
-            for holder in observation.nodes:
-                if holder.name == other.node:
-                    yield holder.files.numbers(other.file.range)
-        lost = lost_volumes(observation)
-        if node in lost and not _cover(_kept_sources(observation, copy), copy):
-            yield BitMap(n for n in numbers if file_of(n, range_).made_after(lost[node]))
-
-
-def _kept_sources(observation: Observation, copy: Copy) -> list[Copy]:
-    """Returns the other copies of a copy's range whose volumes were not lost."""
-    lost, near = lost_volumes(observation), observation.copies_near(copy.file)
-    return [other for other in near if other.node != copy.node and other.node not in lost]
-
-
-def _cover(sources: Iterable[Copy], copy: Copy) -> bool:
-    """Whether the sources together have the whole range of a copy."""
-    return count_copies(tuple(other.file.range for other in sources), copy.file.range) > 0
+    def _evidence(self, observation: Observation) -> Evidence:
+        unsettled = self._refilled - self._settled
+        return Evidence(observation, self._comparison, self._outages, self._reachable, unsettled)
 
 
 def _transfers_to(copy: Copy, shard_map: ShardMap) -> list[Transfer]:

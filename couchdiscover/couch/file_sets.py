@@ -5,28 +5,22 @@ two such sets take microseconds. Iterating creates an object for each item, so c
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, MutableSet
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSet
 from collections.abc import Set as AbstractSet
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from pyroaring import BitMap
 
 from couchdiscover.couch.catalog import CATALOG
 from couchdiscover.couch.shards import SHARD_PATH, Copy, ShardFile, Transfer
 
+Answers = TypeVar("Answers")
+
 
 def names_of(numbers: Iterable[int]) -> list[str]:
     """Returns the sorted names of the databases with these numbers, each once."""
     names = sorted(map(CATALOG.name, numbers))
     return [name for index, name in enumerate(names) if not index or name != names[index - 1]]
-
-
-def partition(numbers: BitMap, others: Iterable[BitMap]) -> list[BitMap]:
-    """Splits numbers into parts, so that each of the ``others`` has all of a part, or nothing."""
-    parts = [numbers]
-    for other in others:
-        parts = [half for part in parts for half in (part & other, part - other) if half]
-    return parts
 
 
 def file_of(number: int, range_: str) -> ShardFile:
@@ -72,6 +66,15 @@ class FileSet(MutableSet[ShardFile]):
     def without_databases_of(self, other: "FileSet") -> "FileSet":
         """Returns the files whose database has no file with the same suffix in the other set."""
         return self.without_numbers(other.all_numbers)
+
+    def with_numbers(self, numbers: BitMap) -> "FileSet":
+        """Returns the files of the databases with these numbers."""
+        return FileSet.of_numbers({range_: own & numbers for range_, own in self._by_range.items()})
+
+    @property
+    def ranges(self) -> list[str]:
+        """The ranges with any file."""
+        return [range_ for range_, numbers in self._by_range.items() if numbers]
 
     @property
     def all_numbers(self) -> BitMap:
@@ -170,6 +173,54 @@ class FileSet(MutableSet[ShardFile]):
 
 
 _NONE = BitMap()
+
+
+class Alike:
+    """Files of one range that have given the same answer to each question so far.
+
+    A question returns the answer for ``file``, and sets aside the files with another answer.
+    """
+
+    def __init__(self, numbers: BitMap, range_: str) -> None:
+        self._numbers, self._first = numbers, numbers.min()
+        self.file = file_of(self._first, range_)
+
+    @classmethod
+    def of(cls, file: ShardFile) -> "Alike":
+        """Returns a single file."""
+        return cls(BitMap([CATALOG.register(file.database, file.suffix)]), file.range)
+
+    @property
+    def files(self) -> FileSet:
+        """The files that were not set aside."""
+        return FileSet.of_numbers({self.file.range: self._numbers})
+
+    def is_in(self, files: FileSet, range_: str | None = None) -> bool:
+        """Whether a set has the file, or else the file of the same database with ``range_``."""
+        return self._is_among(files.numbers(self.file.range if range_ is None else range_))
+
+    def is_true(self, question: Callable[[ShardFile], object]) -> bool:
+        """Asks any question. It is slow, because it asks about each file."""
+        range_ = self.file.range
+        return self._is_among(BitMap(n for n in self._numbers if question(file_of(n, range_))))
+
+    def _is_among(self, numbers: BitMap) -> bool:
+        answer = self._first in numbers
+        self._numbers = self._numbers & numbers if answer else self._numbers - numbers
+        return answer
+
+
+def group_alike(
+    files: FileSet, ask: Callable[[Alike], Answers]
+) -> Iterator[tuple[Answers, FileSet]]:
+    """Yields each result of ``ask``, with the files that gave the same answers to it."""
+    for range_ in files.ranges:
+        left = files.numbers(range_)
+        while left:
+            alike = Alike(left, range_)
+            answers, same = ask(alike), alike.files
+            yield answers, same
+            left = left - same.numbers(range_)
 
 
 class FrozenFileSet(AbstractSet[ShardFile]):
@@ -288,10 +339,10 @@ class TransferSet:
     def __contains__(self, transfer: Transfer) -> bool:
         return transfer.target.file in self._targets.get(_Route.of(transfer), ())
 
-    def numbers_like(self, transfer: Transfer) -> BitMap:
-        """Returns the numbers of the databases with a transfer between the same nodes and ranges.
+    def targets_like(self, transfer: Transfer) -> FileSet:
+        """Returns the target files of the transfers from the same node and range to the same node.
         Do not change them."""
-        return self._targets.get(_Route.of(transfer), FileSet()).numbers(transfer.target.file.range)
+        return self._targets.get(_Route.of(transfer), FileSet())
 
     def add(self, transfer: Transfer) -> None:
         """Adds a transfer."""

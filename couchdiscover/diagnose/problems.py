@@ -19,6 +19,7 @@ from couchdiscover.diagnose.identity import (
     differing_administrators,
     uuid_at_risk,
 )
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.spread import concentrated_databases
 from couchdiscover.diagnose.volumes import duplicated_volumes, incomplete_databases
 from couchdiscover.errors import CouchdiscoverError, Denied, Incomplete, InvalidConfig, Unsafe
@@ -123,7 +124,7 @@ class Problem(Struct, frozen=True):
     """A row of the table. In ``text``, ``{}`` stands for the subjects that ``find`` returns, and
     ``{fix}`` for what ``fix`` returns."""
 
-    key: str
+    key: ProblemKey
     find: Finder
     text: str
     effects: Effects
@@ -133,7 +134,7 @@ class Problem(Struct, frozen=True):
 class FoundProblem(Struct, frozen=True):
     """A problem that a cluster has, with its effect on the command."""
 
-    key: str
+    key: ProblemKey
     effect: Effect
     subjects: tuple[str, ...]
     text: str
@@ -147,7 +148,7 @@ class FoundProblem(Struct, frozen=True):
 KNOWN_STATUS = {"ok", "maintenance_mode", "nolb", "seeding"}
 """The answers of ``/_up`` that need no problem of their own."""
 
-FIXED_BY_SYNC = {"settings_differ", "session_secret_missing"}
+FIXED_BY_SYNC = {ProblemKey.SETTINGS_DIFFER, ProblemKey.SESSION_SECRET_MISSING}
 """Problems that ``run`` fixes, unless ``--sync-settings`` is off."""
 
 
@@ -193,7 +194,7 @@ def sentence(text: str, subjects: Subjects) -> str:
 
 
 RELEASE_ROLLED_BACK = Problem(
-    "release_rolled_back",
+    ProblemKey.RELEASE_ROLLED_BACK,
     finders.release_rolled_back,
     "CouchDB 3.3 cannot read what a newer release wrote to these volumes: {}. Each write, and some "
     "reads, can lose these documents for good. Start the newer release again, and write nothing.",
@@ -202,7 +203,7 @@ RELEASE_ROLLED_BACK = Problem(
 """The only problem that a pod also looks for without the Kubernetes API."""
 
 FILES_LEFT = Problem(
-    "files_left",
+    ProblemKey.FILES_LEFT,
     finders.files_left,
     "Old files of moved copies take space: {}. To free it, {fix}.",
     INFORMS_CHECK,
@@ -211,49 +212,49 @@ FILES_LEFT = Problem(
 
 PROBLEMS = (
     Problem(
-        "couchdb_too_old",
+        ProblemKey.COUCHDB_TOO_OLD,
         finders.unavailable(Unavailability.TOO_OLD),
         "CouchDB is too old: {}. Upgrade to CouchDB 3.3 or newer.",
         _everywhere(Effect.INVALID_CONFIG),
     ),
     RELEASE_ROLLED_BACK,
     Problem(
-        "credentials_refused",
+        ProblemKey.CREDENTIALS_REFUSED,
         finders.credentials_refused,
         "CouchDB refused the login on {}: {fix}.",
         _everywhere(Effect.DENIED),
         fix=finders.describe_refusals,
     ),
     Problem(
-        "node_name_unsuitable",
+        ProblemKey.NODE_NAME_UNSUITABLE,
         pods_where(lambda node: "$" in node.name and node.name),
         "Kubernetes did not replace a variable in the node name: {}. Define the variable above "
         "NODENAME in the pod template.",
         BLOCKS,
     ),
     Problem(
-        "node_name_duplicated",
+        ProblemKey.NODE_NAME_DUPLICATED,
         finders.node_name_duplicated,
         "Several nodes have the same name: {}. A cluster would treat them as one node. Set "
         "NODENAME to each pod's fully qualified host name and restart.",
         BLOCKS,
     ),
     Problem(
-        "node_name_unsuitable",
+        ProblemKey.NODE_NAME_UNSUITABLE,
         finders.node_name_unsuitable,
         "Other nodes cannot reach this node name: {}. Set NODENAME to the pod's fully qualified "
         "host name and restart. If the node has databases, run `couchdiscover adopt`.",
         BLOCKS,
     ),
     Problem(
-        "single_node_configured",
+        ProblemKey.SINGLE_NODE_CONFIGURED,
         finders.single_node_configured,
         "Nodes are configured to run alone: {}. New databases would have one copy only. Remove "
         "`[cluster] n = 1` and `[couchdb] single_node = true`, or use `--allow-one-copy`.",
         BLOCKS,
     ),
     Problem(
-        "volume_duplicated",
+        ProblemKey.VOLUME_DUPLICATED,
         finders.volume_in_several_pods,
         "Pods have copies of one volume: {}. Take snapshots of the copies. Scale down until one "
         "copy is left, and run `couchdiscover adopt`. Delete the other copies' claims, scale up, "
@@ -261,42 +262,42 @@ PROBLEMS = (
         BLOCKS,
     ),
     Problem(
-        "volume_duplicated",
+        ProblemKey.VOLUME_DUPLICATED,
         lambda observation: duplicated_volumes(observation).copies,
         "Pods run on a copy of another running node's volume: {}. Both write to one cluster. Scale "
         "the copies to 0, and change their Erlang cookie before you start them again.",
         BLOCKS,
     ),
     Problem(
-        "node_name_changed",
+        ProblemKey.NODE_NAME_CHANGED,
         finders.node_name_changed,
         "NODENAME was changed on some pods only: {}. These pods cannot read their databases. "
         "Change it back. Delete these pods and the new names' documents in /_node/_local/_nodes.",
         BLOCKS_EXCEPT_ADOPT,
     ),
     Problem(
-        "shard_maps_outdated",
+        ProblemKey.SHARD_MAPS_OUTDATED,
         finders.shard_maps_outdated,
         "Shard maps contain old node names: {}. Delete nothing. Run `couchdiscover adopt` to make "
         "the databases readable.",
         BLOCKS_EXCEPT_PODS,
     ),
     Problem(
-        "old_node_running",
+        ProblemKey.OLD_NODE_RUNNING,
         finders.old_node_running,
         "The node that had this volume before is still running: {}. Both would write to one "
         "cluster. Stop the old node, or block ports 4369 and 9100 between the two.",
         Effects(adopt=Effect.UNSAFE),
     ),
     Problem(
-        "seedlist_outdated",
+        ProblemKey.SEEDLIST_OUTDATED,
         finders.seedlist_outdated,
         "`[cluster] seedlist` contains old node names: {}. CouchDB would add them as members at "
         "each start. Remove them from the setting and restart the pods.",
         Effects(adopt=Effect.UNSAFE),
     ),
     Problem(
-        "two_clusters",
+        ProblemKey.TWO_CLUSTERS,
         lambda observation: observation.join_conflicts,
         "The volumes belong to separate clusters: {}. Joining them could hide documents. Use the "
         "volumes of one cluster. If a database was created after the restore, save its documents "
@@ -304,42 +305,42 @@ PROBLEMS = (
         Effects(adopt=Effect.UNSAFE),
     ),
     Problem(
-        "volume_unidentified",
+        ProblemKey.VOLUME_UNIDENTIFIED,
         finders.volume_unidentified,
         "Cannot tell which pod has the volume of these old nodes: {}. Name the pod with "
         "`--former-name OLD=POD`.",
         Effects(adopt=Effect.INVALID_CONFIG),
     ),
     Problem(
-        "two_clusters",
+        ProblemKey.TWO_CLUSTERS,
         finders.two_clusters,
         "The pods belong to separate clusters: {}. Joining them could hide documents. Replicate "
         "the data into one cluster, then start the other pods with new volumes.",
         BLOCKS_EXCEPT_ADOPT,
     ),
     Problem(
-        "databases_diverged",
+        ProblemKey.DATABASES_DIVERGED,
         lambda observation: {} if finders.two_clusters(observation) else observation.join_conflicts,
         "Cannot add to the cluster: {}. Joining could hide or delete documents. Keep the volume "
         "and start the pod with a new one.",
         BLOCKS_EXCEPT_ADOPT,
     ),
     Problem(
-        "members_unknown",
+        ProblemKey.MEMBERS_UNKNOWN,
         lambda observation: finders.absent_members(observation, finished=False),
         "Members have no pod and do not answer: {}. Remove them from `[cluster] seedlist`, then "
         "delete their documents in /_node/_local/_nodes.",
         BLOCKS_EXCEPT_ADOPT,
     ),
     Problem(
-        "volumes_empty",
+        ProblemKey.VOLUMES_EMPTY,
         finders.volumes_empty,
         "These pods have no cluster: {}. `--cluster-state existing` does not allow a new one. "
         "Restore the volumes, or run once with `--cluster-state auto`.",
         BLOCKS,
     ),
     Problem(
-        "volumes_empty",
+        ProblemKey.VOLUMES_EMPTY,
         lambda observation: without_details(
             node.pod for node in observation.nodes if observation.volumes_may_be_lost
         ),
@@ -348,7 +349,7 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        "shard_maps_conflicting",
+        ProblemKey.SHARD_MAPS_CONFLICTING,
         lambda observation: without_details(
             observation.maps.where(lambda layout: layout.conflicting)
         ),
@@ -358,21 +359,21 @@ PROBLEMS = (
         FAILS_WITH_ADOPT,
     ),
     Problem(
-        "maintenance_mode",
+        ProblemKey.MAINTENANCE_MODE,
         pods_where(lambda node: node.config.maintenance == "true"),
         "Maintenance mode is on: {}. CouchDB does not read the copies there. Set "
         "`maintenance_mode` to false when the work is done.",
         FAILS,
     ),
     Problem(
-        "maintenance_mode",
+        ProblemKey.MAINTENANCE_MODE,
         pods_where(lambda node: node.up == "nolb"),
         "`maintenance_mode` is nolb: {}. /_up returns 404, so these pods are not Ready and get no "
         "requests. Set it to false when the work is done.",
         FAILS,
     ),
     Problem(
-        "members_stale",
+        ProblemKey.MEMBERS_STALE,
         lambda observation: without_details(
             finders.members_stale(observation).keys()
             - finders.members_scaled_away(observation).keys()
@@ -382,14 +383,14 @@ PROBLEMS = (
         FAILS_EXCEPT_WAIT,
     ),
     Problem(
-        "members_stale",
+        ProblemKey.MEMBERS_STALE,
         finders.members_scaled_away_with_data,
         "Members no longer have a pod: {}. {fix}, then drain.",
         FAILS_EXCEPT_WAIT,
         fix=finders.way_back_to_data,
     ),
     Problem(
-        "members_stale",
+        ProblemKey.MEMBERS_STALE,
         finders.members_scaled_away,
         "Members no longer have a pod: {}. {fix}, then drain. If you drained them before, remove "
         "them from any seedlist and run `couchdiscover run`.",
@@ -397,7 +398,7 @@ PROBLEMS = (
         fix=finders.way_back,
     ),
     Problem(
-        "files_unmapped",
+        ProblemKey.FILES_UNMAPPED,
         finders.if_rollback_possible(finders.files_unmapped),
         "Shard maps do not name the files of these databases: {}. If a pod went back from CouchDB "
         "3.5 to 3.3, start 3.5 again and write nothing. If not, see `files_unmapped` in "
@@ -405,62 +406,62 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
-        "files_unmapped",
+        ProblemKey.FILES_UNMAPPED,
         finders.files_unmapped,
         "Shard maps do not name the files of these databases, so documents cannot be read: {}. "
         "Restore _dbs.couch from the same backup, or run `couchdiscover adopt`.",
         FAILS,
     ),
     Problem(
-        "shards_lost",
+        ProblemKey.SHARDS_LOST,
         lambda observation: without_details(incomplete_databases(observation)),
         "Part of a database is missing from all volumes: {}. {fix}.",
         FAILS_WITH_ADOPT,
         fix=finders.way_back_to_volumes,
     ),
     Problem(
-        "adoption_unfinished",
+        ProblemKey.ADOPTION_UNFINISHED,
         pods_where(lambda node: node.adopting),
         "The adoption of volumes is not finished: {}. Run `couchdiscover adopt` again.",
         FAILS,
     ),
     Problem(
-        "databases_unavailable",
+        ProblemKey.DATABASES_UNAVAILABLE,
         finders.databases_unavailable,
         "Cannot open databases: {}. Start the members that have the copies. If a database does not "
         "exist, create it with `couchdiscover run --ensure-db NAME`.",
         FAILS,
     ),
     Problem(
-        "nodes_disconnected",
+        ProblemKey.NODES_DISCONNECTED,
         finders.nodes_disconnected,
         "Members are not connected: {}. Reads may miss documents. Check the Erlang cookie, DNS, "
         "ports 4369 and 9100, and the TLS settings of Erlang's distribution.",
         FAILS,
     ),
     Problem(
-        "seeding_unfinished",
+        ProblemKey.SEEDING_UNFINISHED,
         pods_where(lambda node: node.up == "seeding"),
         "CouchDB waits for a node of `[cluster] seedlist`: {}. Until one answers, /_up returns "
         "404. Correct the setting, or remove it.",
         FAILS,
     ),
     Problem(
-        "node_not_ready",
+        ProblemKey.NODE_NOT_READY,
         pods_where(lambda node: node.up not in KNOWN_STATUS and node.up),
         "CouchDB reports that it is not ready: {}. /_up returns 404, so these pods get no "
         "requests. Read the log of CouchDB.",
         FAILS,
     ),
     Problem(
-        "zone_empty",
+        ProblemKey.ZONE_EMPTY,
         finders.zone_empty,
         "`[cluster] placement` names zones without members: {}. CouchDB cannot create databases. "
         "Set COUCHDB_ZONE on the members, or correct the setting. It must have no spaces.",
         FAILS,
     ),
     Problem(
-        "copies_unreadable",
+        ProblemKey.COPIES_UNREADABLE,
         finders.copies_unreadable,
         "CouchDB cannot read shard files: {}. Read its log, and stop no other node. To refill a "
         "damaged copy from the other ones, move the file out of the data folder, keep it, and "
@@ -468,7 +469,7 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
-        "copies_incomplete",
+        ProblemKey.COPIES_INCOMPLETE,
         finders.copies_incomplete,
         "Shard copies are not verified as complete: {}. Run {fix} to refill them. Stop no other "
         "node until then.",
@@ -476,55 +477,55 @@ PROBLEMS = (
         fix=finders.how_to_refill,
     ),
     Problem(
-        "copies_incomplete",
+        ProblemKey.COPIES_INCOMPLETE,
         finders.copies_not_compared,
         "This node could lack documents of nodes that refuse the login: {}. Stop no other node "
         "until CouchDB has had time to bring them.",
         Effects(pod=Effect.WARNING),
     ),
     Problem(
-        "copies_incomplete",
+        ProblemKey.COPIES_INCOMPLETE,
         finders.copies_unread,
         "Some shard copies were behind, and no time was left to read all others: {}. Run "
         "`couchdiscover run --all-copies` before you stop another node.",
         Effects(run=Effect.WARNING, pod=Effect.WARNING),
     ),
     Problem(
-        "copies_unavailable",
+        ProblemKey.COPIES_UNAVAILABLE,
         finders.copies_unavailable,
         "Databases have at most one running copy of a range: {}. Start the members that have the "
         "other copies, then drain them. Stop no other node until then.",
         FAILS_CHECK,
     ),
     Problem(
-        "volume_duplicated",
+        ProblemKey.VOLUME_DUPLICATED,
         lambda observation: duplicated_volumes(observation).originals,
         "Nodes elsewhere run on copies of these pods' volumes: {}. Both write to one cluster. "
         "Scale the copies to 0, then delete their documents in /_node/_local/_nodes.",
         replace(FAILS_EXCEPT_WAIT, adopt=Effect.ERROR),
     ),
     Problem(
-        "replications_held",
+        ProblemKey.REPLICATIONS_HELD,
         finders.replications_held,
         "Replicator databases are still closed after an adoption: {}. Run `couchdiscover adopt "
         "--replications start` to open them and start their replications.",
         replace(FAILS_EXCEPT_WAIT, adopt=Effect.WARNING),
     ),
     Problem(
-        "settings_differ",
+        ProblemKey.SETTINGS_DIFFER,
         finders.settings_differ,
         "Shared settings differ: {}. Sessions may fail. Run `couchdiscover run` to fix this.",
         FAILS_EXCEPT_WAIT,
     ),
     Problem(
-        "settings_differ",
+        ProblemKey.SETTINGS_DIFFER,
         lambda observation: without_details(compare_settings(observation).without_uuid),
         "Nodes have lost the cluster's UUID in a restart: {}. Replications would start from the "
         "beginning. Run `couchdiscover run` to restore it.",
         FAILS_EXCEPT_WAIT,
     ),
     Problem(
-        "session_secret_missing",
+        ProblemKey.SESSION_SECRET_MISSING,
         lambda observation: without_details(
             node.pod for node in observation.nodes if compare_settings(observation).secretless
         ),
@@ -533,7 +534,7 @@ PROBLEMS = (
         FAILS_EXCEPT_WAIT,
     ),
     Problem(
-        "session_secrets_differ",
+        ProblemKey.SESSION_SECRETS_DIFFER,
         lambda observation: without_details(
             compare_settings(observation).intended if not observation.topology.rollout else ()
         ),
@@ -542,7 +543,7 @@ PROBLEMS = (
         FAILS_EXCEPT_WAIT,
     ),
     Problem(
-        "copies_outdated",
+        ProblemKey.COPIES_OUTDATED,
         finders.if_rollback_possible(lambda observation: without_details(observation.copies.older)),
         "Copies are older than the other nodes remember: {}. If a pod went back from CouchDB 3.5 "
         "to 3.3, start 3.5 again and write nothing. If not, see `copies_outdated` in "
@@ -550,41 +551,41 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
-        "copies_outdated",
+        ProblemKey.COPIES_OUTDATED,
         lambda observation: without_details(observation.copies.older),
         "Copies are older than the other nodes remember, as after restoring a snapshot: {}. Purged "
         "documents may come back. Run `couchdiscover adopt` to fix this.",
         FAILS,
     ),
     Problem(
-        "shards_lost",
+        ProblemKey.SHARDS_LOST,
         finders.documents_lost,
         "The last complete copies of a shard range were lost with their volumes: {}. Restore a "
         "backup, or accept the loss with `couchdiscover run --accept-data-loss`.",
         replace(FAILS, adopt=Effect.WARNING),
     ),
     Problem(
-        "shards_lost",
+        ProblemKey.SHARDS_LOST,
         lambda observation: without_details(observation.copies.lost),
         "The loss of documents is accepted in these databases: {}.",
         Effects(run=Effect.WARNING, pod=Effect.WARNING),
     ),
     Problem(
-        "security_differs",
+        ProblemKey.SECURITY_DIFFERS,
         lambda observation: without_details(observation.copies.unequal_security),
         "The copies of databases have different permissions: {}. The node that a client reaches "
         "decides about its access. Send the right permissions to `PUT /DATABASE/_security`.",
         WARNS,
     ),
     Problem(
-        "volume_unverified",
+        ProblemKey.VOLUME_UNVERIFIED,
         finders.volume_unverified,
         "Pods have new volumes with complete copies, but `run` has not recorded this: {}. Run "
         "`couchdiscover run` before you replace another volume.",
         WARNS_CHECK,
     ),
     Problem(
-        "copies_single",
+        ProblemKey.COPIES_SINGLE,
         finders.copies_single,
         "Databases have only one copy of a range: {}. They are closed while its node is down, and "
         "lost with its volume. Add copies with `couchdiscover rebalance`, or use "
@@ -592,20 +593,20 @@ PROBLEMS = (
         WARNS_CHECK,
     ),
     Problem(
-        "versions_differ",
+        ProblemKey.VERSIONS_DIFFER,
         finders.md5_beside_xxhash,
         "Nodes run different CouchDB versions: {}. Replications may not run, and going back to 3.3 "
         "hides what the newer release wrote. Finish the upgrade.",
         replace(WARNS, adopt=Effect.UNSAFE),  # it could be a rollback without a checksum marker
     ),
     Problem(
-        "versions_differ",
+        ProblemKey.VERSIONS_DIFFER,
         finders.versions_differ,
         "Nodes run different CouchDB versions: {}. Replications may not run. Finish the upgrade.",
         WARNS,
     ),
     Problem(
-        "administrators_differ",
+        ProblemKey.ADMINISTRATORS_DIFFER,
         differing_administrators,
         "Administrators differ between nodes: {}. If you deleted one, delete it on all nodes. "
         "Otherwise run `couchdiscover run --sync-settings-from POD` with a pod that has the right "
@@ -613,42 +614,42 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        "administrators_differ",
+        ProblemKey.ADMINISTRATORS_DIFFER,
         pods_where(lambda node: node.has_former_login),
         "These nodes still have the former user or password: {}. Restart their pods. If "
         "etc/local.d is on a volume, change the administrator there.",
         WARNS,
     ),
     Problem(
-        "configuration_differs",
+        ProblemKey.CONFIGURATION_DIFFERS,
         finders.configuration_differs,
         "Settings differ between the nodes: {}. What a client gets depends on the node that it "
         "reaches. Put the wanted values in an ini file for all pods, and restart them.",
         WARNS_CHECK,
     ),
     Problem(
-        "settings_unsaved",
+        ProblemKey.SETTINGS_UNSAVED,
         pods_where(lambda node: node.config.unsaved),
         "CouchDB could not write its ini file: {}. The next restart loses the settings that `run` "
         "has changed. Give CouchDB a writable etc/local.d with free space.",
         WARNS,
     ),
     Problem(
-        "uuid_changed",
+        ProblemKey.UUID_CHANGED,
         changed_uuids,
         "The UUID has changed, so replications start from the beginning. If you did not intend "
         "this, set `[couchdb] uuid` in an ini file to the former value: {}.",
         WARNS,
     ),
     Problem(
-        "uuid_not_configured",
+        ProblemKey.UUID_NOT_CONFIGURED,
         uuid_at_risk,
         "No UUID seems to be configured. After a restart, replications could start from the "
         "beginning. Set `[couchdb] uuid` in an ini file to the present value: {}.",
         WARNS,
     ),
     Problem(
-        "node_name_unsuitable",
+        ProblemKey.NODE_NAME_UNSUITABLE,
         pods_where(finders.name_without_host),
         "The node name contains an IP address or a loopback host: {}. A replaced pod cannot read "
         "its databases. Set NODENAME to the pod's fully qualified host name, then run "
@@ -656,7 +657,7 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        "storage_not_persistent",
+        ProblemKey.STORAGE_NOT_PERSISTENT,
         finders.storage_not_persistent,
         "CouchDB's data is not on a persistent volume: {}. A replaced pod loses its data. "
         "Replicate the databases to another server, then mount a volume of "
@@ -664,75 +665,75 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        "storage_shared",
+        ProblemKey.STORAGE_SHARED,
         finders.storage_shared,
         "Several pods can share one data folder: {}. CouchDB nodes destroy each other's files "
         "there. Replicate the databases to another server, then use `volumeClaimTemplates`.",
         WARNS,
     ),
     Problem(
-        "cluster_n_unsuitable",
+        ProblemKey.CLUSTER_N_UNSUITABLE,
         finders.cluster_n_unsuitable,
         "`[cluster] n` is low or differs between nodes: {}. New databases may get too few copies. "
         "Set it to 3 on all nodes.",
         WARNS,
     ),
     Problem(
-        "zone_too_small",
+        ProblemKey.ZONE_TOO_SMALL,
         finders.zone_too_small,
         "Zones have fewer members than copies in `[cluster] placement`: {}. New databases get too "
         "few copies. Add nodes to these zones, or change the setting.",
         WARNS,
     ),
     Problem(
-        "shards_underreplicated",
+        ProblemKey.SHARDS_UNDERREPLICATED,
         finders.shards_underreplicated,
         "Databases have copies on nodes that are not members: {}. Run `couchdiscover rebalance` to "
         "remove these nodes from the shard maps, and to create new copies.",
         WARNS,
     ),
     Problem(
-        "shards_splitting",
+        ProblemKey.SHARDS_SPLITTING,
         lambda observation: observation.splits or {},
         "CouchDB has not finished splitting the shards of databases: {}. If a job has stopped or "
         "failed, resume or delete it in /_reshard/jobs.",
         WARNS_CHECK,
     ),
     Problem(
-        "files_obsolete",
+        ProblemKey.FILES_OBSOLETE,
         finders.files_unsaved,
         "Files that no shard map names could have documents that no other copy has: {}. Before you "
         "delete a file, save /_node/_local/FILE/_all_docs?include_docs=true&attachments=true.",
         WARNS,
     ),
     Problem(
-        "files_obsolete",
+        ProblemKey.FILES_OBSOLETE,
         finders.files_obsolete,
         "Volumes have files of deleted or incomplete databases: {}. To get one back, save and "
         "delete any new database with its name, and run `couchdiscover adopt --undelete NAME`.",
         replace(INFORMS_CHECK, adopt=Effect.WARNING),
     ),
     Problem(
-        "members_external",
+        ProblemKey.MEMBERS_EXTERNAL,
         finders.members_external,
         "The cluster has members outside this StatefulSet: {}. couchdiscover does not change them.",
         INFORMS,
     ),
     Problem(
-        "nodes_empty",
+        ProblemKey.NODES_EMPTY,
         finders.nodes_empty,
         "Nodes have no data: {}. Run `couchdiscover rebalance`.",
         INFORMS,
     ),
     Problem(
-        "copies_too_few",
+        ProblemKey.COPIES_TOO_FEW,
         finders.copies_too_few,
         "Databases have a range with fewer copies than `[cluster] n`: {}. Run `couchdiscover "
         "rebalance` to create more.",
         replace(WARNS, adopt=Effect.NOTHING),
     ),
     Problem(
-        "copies_concentrated",
+        ProblemKey.COPIES_CONCENTRATED,
         concentrated_databases,
         "One zone or machine has most copies of a range: {}. If it fails, these copies are all "
         "unavailable. Run `couchdiscover rebalance`.",
@@ -740,7 +741,7 @@ PROBLEMS = (
     ),
     FILES_LEFT,
     Problem(
-        "drain_active",
+        ProblemKey.DRAIN_ACTIVE,
         lambda observation: without_details(
             observation.pods[name] for name in observation.leaving & observation.names
         ),
@@ -749,14 +750,14 @@ PROBLEMS = (
         INFORMS_CHECK,
     ),
     Problem(
-        "peruser_disabled",
+        ProblemKey.PERUSER_DISABLED,
         pods_where(lambda node: node.config.peruser == "false"),
         "`[couch_peruser] enable` is false: {}. CouchDB sets this if `_users` does not exist 5 s "
         "after its start. To create a database for each user, set it to true on all nodes.",
         INFORMS_CHECK,
     ),
     Problem(
-        "moves_unfinished",
+        ProblemKey.MOVES_UNFINISHED,
         lambda observation: without_details(
             observation.maps.where(lambda layout: layout.moving is not None)
         ),

@@ -15,6 +15,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.diagnose.finders import members_scaled_away, way_back, without_details
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import FoundProblem, sentence
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
@@ -34,7 +35,7 @@ from couchdiscover.move.steps import (
 )
 from couchdiscover.output.listing import join_names
 
-REPORTED_LAST = frozenset({"files_unmapped", "shards_lost"})
+REPORTED_LAST = frozenset({ProblemKey.FILES_UNMAPPED, ProblemKey.SHARDS_LOST})
 """Problems that do not stop the moves, but end the command with an error afterwards."""
 
 
@@ -97,7 +98,7 @@ def _refuse_other_members(observation: Observation) -> None:
             f"Cannot move data: members have no pod in this StatefulSet: {{}}. {fix}. If you "
             "drained them, run `couchdiscover run` instead, which removes them."
         )
-        raise Incomplete(sentence(text, without_details(others)), "members_external")
+        raise Incomplete(sentence(text, without_details(others)), ProblemKey.MEMBERS_EXTERNAL)
 
 
 def cordon_nodes(observation: Observation, leaving: NodeNames) -> list[Stage[MoveStep]]:

@@ -8,6 +8,7 @@ from couchdiscover.cluster.nodes import DATA_FOLDER, release_of
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.diagnose.finders import former_ordinals, release_rolled_back
+from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems
 from couchdiscover.engine.verdicts import (
     Confirm,
@@ -31,10 +32,12 @@ from couchdiscover.scale.steps import Change
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
 """An annotation of the StatefulSet. With "true", its pods are not Ready before they are members."""
 
-ABSENT_MEMBERS = frozenset({"members_unknown", "members_stale"})
+ABSENT_MEMBERS = frozenset({ProblemKey.MEMBERS_UNKNOWN, ProblemKey.MEMBERS_STALE})
 """Problems that a change of the replicas, or of the seed list with it, can end."""
 
-ENDED_BY_REBALANCE = frozenset({"nodes_empty", "copies_too_few", "moves_unfinished"})
+ENDED_BY_REBALANCE = frozenset(
+    {ProblemKey.NODES_EMPTY, ProblemKey.COPIES_TOO_FEW, ProblemKey.MOVES_UNFINISHED}
+)
 """Problems that need no warning if a rebalance follows."""
 
 # --- both directions ---
@@ -240,7 +243,7 @@ def judge_rollback(observation: Observation, version: str) -> Verdict[Never]:
             f"{join_names(at_risk)}. Going back would hide documents. Keep the present image, and "
             "read docs/upgrades.md."
         )
-        return Refuse(Unsafe(text, "release_rolled_back"))
+        return Refuse(Unsafe(text, ProblemKey.RELEASE_ROLLED_BACK))
     if refused := refuse_danger(observation, find_problems(observation, Role.CHECK)):
         return refused
     unknown = [*observation.unavailable, *(n.pod for n in observation.nodes if not n.release)]
@@ -250,5 +253,7 @@ def judge_rollback(observation: Observation, version: str) -> Verdict[Never]:
             f"{join_names(unknown) or 'all'}. Start them. If no newer release has run there, skip "
             "this hook with Helm's option --no-hooks, and keep the replicas."
         )
-        return unconfirmed(observation, unknown) or Refuse(Unsafe(text, "release_rolled_back"))
+        return unconfirmed(observation, unknown) or Refuse(
+            Unsafe(text, ProblemKey.RELEASE_ROLLED_BACK)
+        )
     return Done(f"CouchDB {version} can read all volumes.")

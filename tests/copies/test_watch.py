@@ -5,32 +5,30 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover.cluster.copy_states import CopyState, CopyStates
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies import comparison
 from couchdiscover.copies import watch as copy_watch
-from couchdiscover.couch.file_sets import CopySet
-from couchdiscover.couch.shards import Copy
+from couchdiscover.copies.facts import Evidence, Facts
+from couchdiscover.couch.file_sets import Alike, CopySet, FileSet, group_alike
+from couchdiscover.couch.shards import ShardFile
 from tests.support.nodes import QUICK, Make, has_equal_copies, put
 from tests.support.runs import form_cluster, run
 
 NAMES = [f"db{number}" for number in range(7)]
 
-Judge = Callable[[Observation, Copy], CopyState]
+Judge = Callable[[Facts], CopyState]
 
 
 def test_a_lost_volume_with_more_copies_than_are_watched(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    judge_all = copy_watch.CopyWatch._judge_all
+    judge_all = Evidence.judge_all
 
-    def judge_each_too(
-        watch: copy_watch.CopyWatch, observation: Observation, copies: CopySet, judge: Judge
-    ) -> CopyStates:
-        states = judge_all(watch, observation, copies, judge)
-        assert {**states} == {copy: judge(observation, copy) for copy in copies}
+    def judge_each_too(evidence: Evidence, copies: CopySet, judge: Judge) -> CopyStates:
+        states = judge_all(evidence, copies, judge)
+        assert {**states} == {copy: judge(evidence.facts_of(copy)) for copy in copies}
         return states
 
-    monkeypatch.setattr(copy_watch.CopyWatch, "_judge_all", judge_each_too)
+    monkeypatch.setattr(Evidence, "judge_all", judge_each_too)
     monkeypatch.setattr(copy_watch, "WATCHED", 4)
     monkeypatch.setattr(comparison, "FEW_GOALS", 0)
     monkeypatch.setattr(comparison, "MANY_GOALS", 2)
@@ -47,3 +45,18 @@ def test_a_lost_volume_with_more_copies_than_are_watched(
     ended = run(sandbox, pod="couchdb-1")
     assert (ended.code, ended.json["not_checked"]) == (0, []), ended.err
     assert all(has_equal_copies(sandbox, name) for name in NAMES)
+
+
+def test_files_share_a_result_only_if_each_question_has_the_same_answer() -> None:
+    low, high = "00000000-7fffffff", "80000000-ffffffff"
+    files = [ShardFile(name, range_, ".1") for name in NAMES for range_ in (low, high)]
+    some, others = FileSet(files[:5]), FileSet(files[3::4])
+
+    def ask(alike: Alike) -> tuple[bool, ...]:
+        is_last = alike.is_true(lambda file: file.database == NAMES[-1])
+        return is_last, alike.is_in(some) or alike.is_in(others, high)
+
+    groups = [*group_alike(FileSet(files), ask)]
+    assert sorted(file for _, same in groups for file in same) == sorted(files)
+    assert all(ask(Alike.of(file)) == answers for answers, same in groups for file in same)
+    assert len(groups) < len(files)
