@@ -18,6 +18,9 @@ TIMEOUT, REQUEST_TIMEOUT, TOLERANCE = 300.0, 5.0, 0.2
 DEFAULT_DATABASES = ("_users", "_replicator")
 """Databases that ``finish_cluster`` creates by default."""
 
+RELEASE_VARIABLE = "COUCHDISCOVER_RELEASE"
+"""The chart sets it to the name of its Helm release."""
+
 
 class CommandName(StrEnum):
     """The commands that work on a cluster."""

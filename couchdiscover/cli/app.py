@@ -11,6 +11,7 @@ from couchdiscover import __version__
 from couchdiscover.cli import parsers
 from couchdiscover.cli.common import Common, with_common_options
 from couchdiscover.cli.demo import demo
+from couchdiscover.cli.help import Command, Program
 from couchdiscover.settings import (
     MAX_SIZE,
     TIMEOUT,
@@ -32,6 +33,7 @@ EPILOG = (
 
 app = typer.Typer(
     name="couchdiscover",
+    cls=Program,
     rich_markup_mode="markdown",
     pretty_exceptions_enable=False,
     epilog=EPILOG,
@@ -40,8 +42,8 @@ app = typer.Typer(
 
 
 FORMING, SHARED, COPIES = "Forming the cluster", "Shared settings", "Shard copies"
-HOOKS = "Hooks of Helm and other tools"
-"""Panels of the help."""
+RISKS, HOOKS = "Accepting risks", "Hooks of Helm and other tools"
+"""Panels of ``--help``. ``-h`` shows only the options without a panel."""
 
 # --- options of several commands ---
 
@@ -96,6 +98,7 @@ AllowOneCopy = Annotated[
     Option(
         "--allow-one-copy",
         envvar="COUCHDISCOVER_ALLOW_ONE_COPY",
+        rich_help_panel=RISKS,
         help="Accept a cluster that keeps only one copy of each database",
     ),
 ]
@@ -146,7 +149,7 @@ StartAlone = Annotated[
     Option(
         "--start-alone",
         envvar="COUCHDISCOVER_START_ALONE",
-        rich_help_panel=FORMING,
+        rich_help_panel=RISKS,
         help="Let an empty pod start although unavailable pods could have a cluster",
     ),
 ]
@@ -173,7 +176,7 @@ def _general(
 
 
 def _command(function: Callable[..., int]) -> Callable[..., int]:
-    return app.command(epilog=EPILOG)(with_common_options(function))
+    return app.command(cls=Command, epilog=EPILOG)(with_common_options(function))
 
 
 def _execute(name: CommandName, common: Common, settings: Settings) -> int:
@@ -208,7 +211,7 @@ def run(
         bool,
         Option(
             "--accept-data-loss",
-            rich_help_panel=COPIES,
+            rich_help_panel=RISKS,
             help="Accept that documents were lost with a volume, so that commands succeed again",
         ),
     ] = False,
@@ -464,6 +467,7 @@ def scale(
         bool,
         Option(
             "--force-replicas",
+            rich_help_panel=RISKS,
             help="Set the replicas although Helm, Argo CD, Flux or an autoscaler manages them",
         ),
     ] = False,
@@ -471,6 +475,7 @@ def scale(
         bool,
         Option(
             "--reuse-claims",
+            rich_help_panel=RISKS,
             help="Let new pods start with old volumes. Keep clients away until they have joined",
         ),
     ] = False,
@@ -479,6 +484,7 @@ def scale(
         Option(
             "--remove-unread",
             metavar="POD",
+            rich_help_panel=RISKS,
             help="Remove this pod without reading it, unless it is a connected member. Documents "
             "that only this pod has are left behind. Repeatable",
         ),
@@ -549,4 +555,4 @@ def scale(
     return _execute(CommandName.SCALE, common, settings)
 
 
-app.command()(demo)
+app.command(cls=Command)(demo)

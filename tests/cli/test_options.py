@@ -119,7 +119,7 @@ def test_log_level_may_be_meant_for_another_program(
 def test_the_usual_options_come_first_in_the_help() -> None:
     text = fork_server()("run", "--help", environment={"COLUMNS": "200"}).out
     panels = re.split(r"\n[╭+]", text)[1:]
-    assert len(panels) == 7
+    assert len(panels) == 8
     usual = re.findall(r"^[│|] +(--[a-z-]+)", panels[0], re.MULTILINE)
     assert usual == [
         "--statefulset",
@@ -144,8 +144,3 @@ def test_the_usual_options_come_first_in_the_help() -> None:
 )
 def test_the_output_format_in_an_invalid_command_line(words: str, as_json: bool) -> None:
     assert (read_outputs(words.split()).result_format is Format.JSON) == as_json
-
-
-def test_a_narrow_help_shortens_no_option() -> None:
-    text = fork_server()("run", "--help", environment={"COLUMNS": "80"}).out
-    assert not re.findall(r"--[a-z-]*…", text)

@@ -14,10 +14,11 @@ from couchdiscover import errors
 from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume
 from couchdiscover.cli.app import app
+from couchdiscover.cli.help import PREFIX
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
-from couchdiscover.scale.command import RELEASE_VARIABLE
 from couchdiscover.scale.plan import SAFE_PROBE
 from couchdiscover.scale.steps import ScaleStep
+from couchdiscover.settings import RELEASE_VARIABLE
 from tests.support.examples import ROOT, find_matches, texts
 from tests.support.markdown import anchors, code, rows
 from tests.support.nodes import Make
@@ -47,6 +48,16 @@ def test_commands() -> None:
     assert set(first(README, "| command |")) == set(COMMANDS)
 
 
+def variable_of(option: str) -> str | None:
+    """Returns the variable that the first paragraph of the options gives to an option."""
+    paragraph = " ".join(page("options.md").split("\n\n")[1].split())
+    rule, _, missing = paragraph.partition("Without a variable:")
+    if option in code(missing):
+        return None
+    named = re.search(f"`([A-Z_]+)` sets `{option}`", rule)
+    return named[1] if named else PREFIX + option[2:].replace("-", "_").upper()
+
+
 def test_options_their_variables_and_their_commands() -> None:
     known: dict[frozenset[str], tuple[object, set[str]]] = {}
     for command in COMMANDS.keys() - {"demo"}:
@@ -55,10 +66,10 @@ def test_options_their_variables_and_their_commands() -> None:
             known.setdefault(names, (parameter.envvar, set()))[1].add(command)
     assert known == {
         frozenset(name for name in code(option) if name.startswith("-")): (
-            next(iter(code(variable)), None),
+            variable_of(code(option)[0]),
             COMMANDS.keys() - {"demo"} if commands == "all" else set(commands.split()),
         )
-        for option, variable, commands, _ in rows(page("options.md"), "| option |")
+        for option, commands, _ in rows(page("options.md"), "| option |")
     }
 
 
@@ -68,7 +79,7 @@ def test_mentioned_options_and_variables_exist() -> None:
     for path in (path for path in texts() if path.suffix == ".md"):
         spans = re.findall(r"`((?:couchdiscover |--)[^`]*)`", path.read_text())
         mentioned = {name for span in spans for name in re.findall(r"(?<!\S)--?[a-z][a-z-]*", span)}
-        assert mentioned <= options | {"--help", "--target", *OF_HELM}, path
+        assert mentioned <= options | {"-h", "--help", "--target", *OF_HELM}, path
     variables = {RELEASE_VARIABLE, *(str(option.envvar) for option in parameters)}
     assert find_matches(r"\bCOUCHDISCOVER_[A-Z_]+\b", texts()) <= variables
 

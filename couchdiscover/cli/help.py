@@ -1,0 +1,95 @@
+"""The two kinds of help: ``-h`` fits one screen, and ``--help`` has all options.
+
+Contexts and formatters are ``Any``, because some versions of typer have their own copy of click.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from typer.core import TyperCommand, TyperGroup, TyperOption
+
+PREFIX = "COUCHDISCOVER_"
+
+NAMING_RULE = (
+    f"Variables: to set an option, write `{PREFIX}` and its name in capitals, with `_` for `-`. "
+    f"For example, `{PREFIX}LOG_LEVEL` sets `--log-level`."
+)
+
+_IS_SHORT = "couchdiscover.is_short_help"
+"""A key in the context's ``meta``. click does not tell by which name an option was given."""
+
+
+class Command(TyperCommand):
+    """A command. Its ``-h`` shows the options that have no panel."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Notes which help is wanted, and parses the arguments."""
+        ctx.meta[_IS_SHORT] = "--help" not in args
+        return super().parse_args(ctx, args)
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Writes the help that is wanted."""
+        options = [option for option in self.params if isinstance(option, TyperOption)]
+        if ctx.meta.get(_IS_SHORT):
+            rows = [_option_row(option, ctx) for option in options if not option.rich_help_panel]
+            _write_short_help(self, ctx, formatter, "Usual options", rows)
+            return
+        # Only here, because the error for an invalid value should still name the variable.
+        for option in options:
+            option.show_envvar = False
+        if any(option.envvar for option in options):
+            self.epilog = f"{_describe_variables(options)}\n\n{self.epilog or ''}"
+        super().format_help(ctx, formatter)
+
+
+class Program(TyperGroup):
+    """The group of all commands. Its ``-h`` lists them."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Notes which help is wanted, and parses the arguments."""
+        ctx.meta[_IS_SHORT] = "--help" not in args
+        return super().parse_args(ctx, args)
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Writes the help that is wanted."""
+        if not ctx.meta.get(_IS_SHORT):
+            super().format_help(ctx, formatter)
+            return
+        rows = [(name, _summary(command.help)) for name, command in self.commands.items()]
+        _write_short_help(self, ctx, formatter, "Commands (the default is `run`)", rows)
+        formatter.write_text(f"Run `{ctx.command_path} COMMAND -h` for the options of a command.")
+
+
+def _write_short_help(
+    command: Command | Program, ctx: Any, formatter: Any, title: str, rows: Sequence[Sequence[str]]
+) -> None:
+    """It has no frames, because they would take the room of several options."""
+    command.format_usage(ctx, formatter)
+    formatter.write_paragraph()
+    formatter.write_text(_summary(command.help))
+    with formatter.section(title):
+        formatter.write_dl(rows, col_max=22)
+    formatter.write_paragraph()
+    formatter.write_text(f"Run `{ctx.command_path} --help` for all options and details.")
+
+
+def _summary(text: str | None) -> str:
+    return (text or "").partition("\n\n")[0]
+
+
+def _option_row(option: TyperOption, ctx: Any) -> tuple[str, str]:
+    names, _ = option.get_help_record(ctx) or ("", "")
+    return names, option.help or ""
+
+
+def _describe_variables(options: Sequence[TyperOption]) -> str:
+    """Returns the naming rule, with its exceptions among these options."""
+    variables = {option.opts[0]: option.envvar for option in options}
+    irregular = [
+        f"`{variable}` sets `{name}`"
+        for name, variable in variables.items()
+        if variable and variable != PREFIX + name.removeprefix("--").replace("-", "_").upper()
+    ]
+    missing = [f"`{name}`" for name, variable in variables.items() if not variable]
+    text = f"{NAMING_RULE} Exceptions: {', '.join(irregular)}."
+    return f"{text} Without a variable: {', '.join(missing)}." if missing else text

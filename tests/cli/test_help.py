@@ -1,0 +1,40 @@
+"""``-h`` fits one screen, and ``--help`` has everything."""
+
+import pytest
+
+from couchdiscover.cli.main import program
+from tests.support.runs import fork_server
+
+COMMANDS = ["", *program().commands]
+
+
+def help_of(words: str) -> str:
+    ended = fork_server()(*words.split(), environment={"COLUMNS": "80"})
+    assert ended.code == 0, ended.err
+    return ended.out
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_the_short_help_fits_one_screen(command: str) -> None:
+    text = help_of(f"{command} -h")
+    assert len(text.splitlines()) <= 24
+    assert max(map(len, text.splitlines())) <= 80
+    assert f"{command} --help` for all options" in text
+
+
+def test_the_short_help_has_the_usual_options_of_its_command() -> None:
+    text = help_of("drain -h")
+    assert all(option in text for option in ("--statefulset", "--replicas", "--dry-run"))
+    assert not any(option in text for option in ("--allow-one-copy", "--kubeconfig"))
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_the_long_help_cuts_off_no_name(command: str) -> None:
+    assert "…" not in help_of(f"{command} --help")
+
+
+def test_the_naming_rule_is_stated_once_with_its_exceptions() -> None:
+    text = " ".join(help_of("run --help").split())
+    assert ("env var" not in text, text.count("Variables:")) == (True, 1)
+    assert "Exceptions: COUCHDB_CLUSTER_SIZE sets --size, KUBECONFIG sets --kubeconfig." in text
+    assert "Without a variable: --dry-run, --accept-data-loss." in text
