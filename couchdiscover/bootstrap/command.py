@@ -1,28 +1,36 @@
 """Ties ``run`` and ``plan`` to the loop."""
 
 import contextlib
-from collections.abc import Sequence
-from functools import partial
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap.apply import apply_steps, mark_unobserved_node
 from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
 from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
-from couchdiscover.bootstrap.steps import BootstrapStep, RestoreUuid, SetSessionSecret, SyncSettings
+from couchdiscover.bootstrap.steps import (
+    AddNode,
+    BootstrapStep,
+    FinishCluster,
+    RestoreUuid,
+    SetSessionSecret,
+    SyncSettings,
+)
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.watch import Depth
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import Server
 from couchdiscover.engine.loop import converge, inspect
-from couchdiscover.engine.planner import Planner
+from couchdiscover.engine.planner import Planner, Waiter
 from couchdiscover.engine.session import Session
-from couchdiscover.engine.steps import Step
+from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
 from couchdiscover.errors import CouchdiscoverError
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.observer import finds_rollback
+from couchdiscover.output.listing import counted
+from couchdiscover.output.log import LOGGER, introduce
 
 OWN_NODE_SECONDS = 10.0
 """Seconds for asking this pod's node if the Kubernetes API did not answer until the deadline."""
@@ -34,7 +42,7 @@ def run(session: Session) -> str:
         return inspect(session, Bootstrap(session))
     planner = Bootstrap(session)
     try:
-        return converge(session, planner, partial(apply_steps, session))
+        return converge(session, planner, planner.apply)
     finally:
         if planner.own_reader is not None:
             session.warn(mark_unobserved_node(planner.own_reader))
@@ -48,18 +56,34 @@ class Bootstrap(Planner[BootstrapStep]):
     own_reader: NodeReader | None = None
     """The reader of this pod's node, if only this node was asked, and can read its volume."""
 
+    _has_observed = False
+    _has_said_forming = False
+
     def announce(self, nodes: str, statefulset: str) -> str:
         pod = self.session.discovery.own_pod
         if self.session.settings.dry_run:
             return f"Planning the steps for {pod or nodes} of {statefulset}."
         if pod is not None:
-            return f"Adding {pod} to the cluster of {statefulset}."
-        return f"Forming a cluster of {nodes} from {statefulset}."
+            return f"Checking {pod} of {statefulset}."
+        return f"Checking {statefulset} ({nodes})."
 
     def plan(self, observation: Observation) -> Verdict[BootstrapStep]:
+        if not self._has_observed:  # later, the cluster could be the work of this run
+            self._has_observed = True
+            _log_clusters(observation)
         if observation.own_pod is None:
             return plan_statefulset(observation)
         return may_start(observation)
+
+    def apply(
+        self, steps: Sequence[BootstrapStep], observation: Observation, waiter: Waiter
+    ) -> Iterable[Outcome]:
+        """Applies steps, and first says if they form a new cluster."""
+        if not self._has_said_forming and _forms_cluster(steps, observation):
+            self._has_said_forming = True
+            nodes = counted(len(observation.topology.expected), "node")
+            LOGGER.info(f"Forming a new cluster of {nodes}.")
+        return apply_steps(self.session, steps, observation, waiter)
 
     def precautions(self, observation: Observation) -> Sequence[BootstrapStep]:
         steps = mark_checksums(observation)
@@ -103,3 +127,15 @@ class Bootstrap(Planner[BootstrapStep]):
                     is_member = has_peers and is_known and reader.setup_state().finished
                     return OwnNode(pod.name, is_member)
         return None
+
+
+def _log_clusters(observation: Observation) -> None:
+    for cluster in observation.existing_clusters:
+        kind = "a cluster" if cluster.finished else "an unfinished cluster"
+        introduce(f"Found {kind} with {counted(len(cluster.names), 'member')}.")
+
+
+def _forms_cluster(steps: Sequence[BootstrapStep], observation: Observation) -> bool:
+    """Earlier steps do not count: they also run while an unavailable pod could have a cluster."""
+    joins = any(isinstance(step, AddNode | FinishCluster) for step in steps)
+    return joins and not observation.existing_clusters

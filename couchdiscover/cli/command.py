@@ -7,15 +7,15 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from couchdiscover.cli.common import Format, LogLevel, Outputs
-from couchdiscover.cli.exit import end
+from couchdiscover.cli.exit import end, is_on_terminal
 from couchdiscover.cli.process import stop_if_interrupted
 from couchdiscover.cli.report import Ending
 from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.output.log import set_up
+from couchdiscover.output.log import Style, set_up
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.settings import CommandName, Settings
+from couchdiscover.settings import RELEASE_VARIABLE, CommandName, Settings
 
 if TYPE_CHECKING:
     from couchdiscover.engine.session import Session
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime: Runtime) -> int:
     """Runs a command, reports its result, and returns its exit code."""
     history = History(name)
-    redactor = _start_log(history, outputs)
+    redactor = _start_log(history, outputs, is_hook=_is_hook(settings))
     started = runtime.clock.now()
     try:
         from couchdiscover.engine.session import Session
@@ -48,14 +48,30 @@ def report_early_failure(command: str | None, outputs: Outputs, error: BaseExcep
     return end(history, Ending.of_failure(error), 0.0, outputs, redactor)
 
 
-def _start_log(history: History, outputs: Outputs) -> Redactor:
+def _start_log(history: History, outputs: Outputs, *, is_hook: bool = False) -> Redactor:
     """Sets up the log. LOG_LEVEL counts as in 0.2.4, but may be intended for another program."""
     redactor = Redactor(history.public_names)
     redactor.hide_environment(os.environ)
     inherited = LogLevel.__members__.get(os.getenv("LOG_LEVEL", "").upper())
     level = outputs.log_level or inherited or LogLevel.INFO
-    set_up(str(level), redactor, as_json=outputs.log_format is Format.JSON)
+    style = _choose_style(outputs, level, is_hook=is_hook)
+    set_up(str(level), redactor, style, as_json=outputs.log_format is Format.JSON)
     return redactor
+
+
+def _is_hook(settings: Settings) -> bool:
+    """The chart's CronJob and test have the variable, too. A dry run has to print its plan."""
+    has_release = bool(settings.environment.get(RELEASE_VARIABLE))
+    return has_release and settings.phase is not None and not settings.dry_run
+
+
+def _choose_style(outputs: Outputs, level: LogLevel, *, is_hook: bool) -> Style:
+    """A user who has chosen a format or a level gets all lines of this level."""
+    if level is not LogLevel.INFO or Format.JSON in (outputs.result_format, outputs.log_format):
+        return Style.FULL
+    if is_hook:
+        return Style.HOOK
+    return Style.TERMINAL if is_on_terminal() else Style.FULL
 
 
 def _load(name: CommandName) -> "Callable[[Session], str]":

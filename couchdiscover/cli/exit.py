@@ -17,9 +17,10 @@ from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
 from couchdiscover.net.workers import batches_of
 from couchdiscover.output.listing import LONGEST
-from couchdiscover.output.log import LOGGER, conclude
+from couchdiscover.output.log import LOGGER, Style, conclude, current_style
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.output.text import as_text
+from couchdiscover.output.report import Report
+from couchdiscover.output.text import as_text, for_terminal
 from couchdiscover.settings import CommandName
 
 DEFAULT_TERMINATION_LOG = Path("/dev/termination-log")
@@ -37,13 +38,16 @@ def end(
     """Writes the result to stdout, and its message to the termination log and the log. Returns the
     exit code.
 
-    A message that is too long is first logged completely, and then shortened. A signal ends this at
-    once: the program that reads stdout could have stopped reading.
+    A message that is too long is first logged completely, and then shortened. A hook writes no
+    result, and logs its message only once. A signal ends this at once: the program that reads
+    stdout could have stopped reading.
     """
+    style, whole = current_style(), ending.message
     try:
-        if len(ending.message) > LONGEST:
-            LOGGER.info(ending.message)
-            ending = replace(ending, message=f"{ending.message[: LONGEST - 4]} ...")
+        if len(whole) > LONGEST:
+            if style is not Style.HOOK:
+                LOGGER.info(whole)
+            ending = replace(ending, message=f"{whole[: LONGEST - 4]} ...")
         as_json = outputs.result_format is Format.JSON
         with_conditions = as_json or history.command == CommandName.CHECK
         report = make_report(
@@ -53,21 +57,32 @@ def end(
         if as_json:
             for pieces in batches_of(report.as_json(), JSON_PIECES):
                 typer.echo("".join(pieces), nl=False)
-        else:
-            # The message appears once: a terminal shows the result, and a container's log, which
-            # merges both streams, ends with the log's line.
-            on_terminal = sys.stdout.isatty() and sys.stderr.isatty()
-            with_message = on_terminal or _stdout_is_separate() or not LOGGER.isEnabledFor(level)
-            if text := as_text(report, is_plan=bool(history.planned), with_message=with_message):
-                typer.echo(text)
-                if not with_message and "KUBERNETES_SERVICE_HOST" in os.environ:
-                    _wait_until_stdout_is_read()
-            level = logging.DEBUG if on_terminal else level
+        elif style is not Style.HOOK:
+            _print_text(report, style, level, is_plan=bool(history.planned))
+            level = logging.DEBUG if is_on_terminal() else level
         _write_termination_message(report.message, outputs.termination_log)
-        conclude(level, ending.message)
+        conclude(level, whole if style is Style.HOOK else ending.message)
     except Interrupted as error:
         return error.exit_code
     return ending.exit_code
+
+
+def is_on_terminal() -> bool:
+    """Whether both the result and the log go to a terminal."""
+    return sys.stdout.isatty() and sys.stderr.isatty()
+
+
+def _print_text(report: Report, style: Style, level: int, *, is_plan: bool) -> None:
+    """The message appears once: a terminal shows the result, and a container's log, which merges
+    both streams, ends with the log's line. ``level`` is the level of this line."""
+    if style is Style.TERMINAL:
+        typer.echo(for_terminal(report, is_plan=is_plan))
+        return
+    with_message = is_on_terminal() or _stdout_is_separate() or not LOGGER.isEnabledFor(level)
+    if text := as_text(report, is_plan=is_plan, with_message=with_message):
+        typer.echo(text)
+        if not with_message and "KUBERNETES_SERVICE_HOST" in os.environ:
+            _wait_until_stdout_is_read()
 
 
 def _wait_until_stdout_is_read() -> None:

@@ -1,7 +1,7 @@
 """Chooses how the nodes are reached: at their addresses, or through forwarded ports."""
 
 from couchdiscover.net.address import Route
-from couchdiscover.output.log import LOGGER
+from couchdiscover.output.log import introduce
 from couchdiscover.settings import Settings, Via
 
 
@@ -16,5 +16,5 @@ def choose_route(settings: Settings, context: str | None, namespace: str) -> Rou
     from couchdiscover.kube.forward import PortForwards  # runs in pods do not need it
 
     route = PortForwards(namespace, context, settings.kubeconfig, settings.environment)
-    LOGGER.info("Connecting to the pods through kubectl port-forward.")
+    introduce("Connecting to the pods through kubectl port-forward.")
     return route

@@ -37,7 +37,7 @@ from couchdiscover.engine.verdicts import (
 from couchdiscover.errors import ApiUnavailable, Incomplete, NotReadyYet, TimedOut
 from couchdiscover.kube.client import DeniedForNow
 from couchdiscover.output.listing import LONGEST, counted, first_of
-from couchdiscover.output.log import LOGGER
+from couchdiscover.output.log import LOGGER, introduce
 from couchdiscover.output.progress import Progress
 from couchdiscover.settings import CommandName
 
@@ -196,7 +196,7 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
 def _announce(session: Session, planner: Planner[OwnStep]) -> None:
     topology = session.topology()
     statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
-    LOGGER.info(planner.announce(counted(len(topology.expected), "node"), statefulset))
+    introduce(planner.announce(counted(len(topology.expected), "node"), statefulset))
 
 
 def _end(session: Session, verdict: Done[Step] | Refuse) -> str:

@@ -25,7 +25,7 @@ from couchdiscover.net.address import Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.observe.observer import Observer
-from couchdiscover.output.log import LOGGER
+from couchdiscover.output.log import detail, warn_early
 from couchdiscover.output.progress import ProgressDisplay
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.settings import Settings
@@ -95,7 +95,7 @@ class Session:
         for warning in warnings:
             if warning not in self.history.warnings:
                 self.history.warnings.append(warning)
-                LOGGER.warning(warning)
+                warn_early(warning)
 
     def sleep(self, seconds: float) -> None:
         """Sleeps, but not beyond the deadline, and keeps the lock meanwhile."""
@@ -209,4 +209,4 @@ def _log_changes(observation: Observation, previous: Observation | None) -> None
     logged = set(map(line, previous.nodes if previous else ()))
     for text in map(line, observation.nodes):
         if text not in logged:
-            LOGGER.info(text)
+            detail(text)

@@ -5,20 +5,37 @@ import logging
 import sys
 import time
 from collections.abc import Callable
+from enum import Enum, auto
 
 from couchdiscover.output.redaction import Redactor
+from couchdiscover.output.terminal import wrap
 
 LOGGER = logging.getLogger("couchdiscover")
 
 
-class Output(logging.Handler):
-    """Writes log lines without secrets."""
+class Style(Enum):
+    """For which reader the log and the result are written."""
 
-    def __init__(self, redactor: Redactor, *, as_json: bool) -> None:
+    FULL = auto()
+    """Every line, with its time."""
+    TERMINAL = auto()
+    """A person sees the log and the result together, so a quick run shows only the result."""
+    HOOK = auto()
+    """Helm prints the log of a failed hook as one line, in which the reason must stand out."""
+
+
+class Output(logging.Handler):
+    """Writes log lines without secrets. Except in the full style, it holds introductions back until
+    a line shows that the command works or waits."""
+
+    def __init__(self, redactor: Redactor, style: Style, *, as_json: bool) -> None:
         super().__init__()
         self.write: Callable[[str], None] = _to_stderr
         self._redactor = redactor
         self.as_json = as_json
+        self.style = style
+        self._is_holding = style is not Style.FULL
+        self._held = list[logging.LogRecord]()
 
     def format(self, record: logging.LogRecord) -> str:
         """Returns the line for a record."""
@@ -27,14 +44,54 @@ class Output(logging.Handler):
         if record.exc_info:
             text += "\n" + logging.Formatter().formatException(record.exc_info)
         text = self._redactor.clean(text)
+        if self.style is Style.TERMINAL:
+            is_plain = record.levelno == logging.INFO
+            return wrap(text if is_plain else f"{record.levelname.capitalize()}: {text}")
         if not self.as_json:
             return f"{time_} {record.levelname:<7} {text}"
         line = {"time": time_, "level": record.levelname.lower(), "message": text}
         return json.dumps(line, ensure_ascii=False)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Writes one record."""
+        """Writes one record, or holds it back."""
+        if self._is_holding and hasattr(record, "can_wait"):
+            self._held.append(record)
+            return
+        if record.levelno == logging.INFO:
+            self.stop_holding()
         self.write(self.format(record))
+
+    def stop_holding(self) -> None:
+        """Writes the lines that were held back. Any thread may call it."""
+        self.acquire()
+        try:
+            held, self._held, self._is_holding = self._held, [], False
+            for record in held:
+                self.write(self.format(record))
+        finally:
+            self.release()
+
+
+def introduce(text: str) -> None:
+    """Logs a line that matters on a terminal or in a hook only if work or a wait follows."""
+    LOGGER.info(text, extra={"can_wait": True})
+
+
+def warn_early(text: str) -> None:
+    """Logs a warning that the result repeats. A quick run on a terminal shows only the result."""
+    LOGGER.warning(text, extra={"can_wait": True} if current_style() is Style.TERMINAL else {})
+
+
+def detail(text: str) -> None:
+    """Logs a line that only the full style has."""
+    if current_style() is Style.FULL:
+        LOGGER.info(text)
+
+
+def current_style() -> Style:
+    """Returns the style with which the log was set up."""
+    styles = (output.style for output in LOGGER.handlers if isinstance(output, Output))
+    return next(styles, Style.FULL)
 
 
 def _to_stderr(line: str) -> None:
@@ -64,9 +121,9 @@ def conclude(level: int, text: str) -> None:
             output.release()
 
 
-def set_up(level: str, redactor: Redactor, *, as_json: bool) -> Output:
+def set_up(level: str, redactor: Redactor, style: Style = Style.FULL, *, as_json: bool) -> Output:
     """Configures this program's logger, not the root logger."""
-    output = Output(redactor, as_json=as_json)
+    output = Output(redactor, style, as_json=as_json)
     LOGGER.handlers = [output]
     LOGGER.setLevel(level)
     LOGGER.propagate = False

@@ -139,6 +139,7 @@ def _start_bar(output: Output) -> "rich.progress.Progress":
         redirect_stderr=False,
     )
     bar.add_task("")
+    output.stop_holding()
     bar.start()
     output.write = partial(console.print, markup=False, highlight=False, emoji=False)
     return bar

@@ -8,23 +8,56 @@ from collections.abc import Sequence
 
 from couchdiscover.output.listing import first_of
 from couchdiscover.output.report import NodeReport, Report
+from couchdiscover.output.terminal import USUAL_WIDTH, terminal_width, wrap
 
 SHOWN_STEPS = 50
 
 HEADER = ("POD", "CONNECTED", "ADDRESS", "STATE", "VERSION", "NODE NAME", "")
 
+DISPENSABLE = ("NODE NAME", "ADDRESS", "VERSION", "ZONE")
+"""The columns that a terminal loses, in this order, until the table fits."""
+
 
 def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
     """Returns a line for each node, the steps, the problems and the result. Without
     ``with_message``, the result is left to the log."""
-    lines = _node_table(report.nodes) if report.nodes else []
-    if report.steps:
-        lines.append("Planned steps:" if is_plan else "Completed steps:")
-        steps = list(dict.fromkeys(f"  {step.message}" for step in report.steps))
-        lines.append(first_of(steps, "\n", "\n  and ", shown=SHOWN_STEPS))
+    lines = align(_node_rows(report.nodes)) if report.nodes else []
+    lines += _step_lines(report, is_plan=is_plan)
     if report.conditions:
         rows = [(row.type, row.status, row.message) for row in report.conditions]
         lines += ["", *align(rows), ""]
+    return "\n".join(lines + _result_lines(report, with_message=with_message))
+
+
+def for_terminal(report: Report, *, is_plan: bool) -> str:
+    """Like ``as_text``, but it fits the terminal, and names only the conditions that are false."""
+    table = _narrow_table(report.nodes) if report.nodes else []
+    lines = [_with_pod(node.pod, node.message) for node in report.nodes if node.message]
+    lines += _step_lines(report, is_plan=is_plan)
+    shown = {node.message for node in report.nodes}
+    lines += [
+        f"Not {condition.type.lower()}: {condition.message}"
+        for condition in report.conditions
+        if condition.status == "False" and condition.message not in shown
+    ]
+    lines += _result_lines(report, with_message=True)
+    return "\n".join([*table, *map(wrap, lines)])
+
+
+def _with_pod(pod: str, message: str) -> str:
+    return message if pod in message.split() else f"{pod}: {message}"
+
+
+def _step_lines(report: Report, *, is_plan: bool) -> list[str]:
+    if not report.steps:
+        return []
+    steps = list(dict.fromkeys(f"  {step.message}" for step in report.steps))
+    title = "Planned steps:" if is_plan else "Completed steps:"
+    return [title, first_of(steps, "\n", "\n  and ", shown=SHOWN_STEPS)]
+
+
+def _result_lines(report: Report, *, with_message: bool) -> list[str]:
+    lines = list[str]()
     problems = report.problems or ()
     for problem in problems:
         lines.append(f"{problem.severity.capitalize()}: {problem.message}")
@@ -35,16 +68,27 @@ def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
         lines.append(report.message)
     if report.exit_code:
         lines.append(f"Details: {report.docs_url}")
-    return "\n".join(lines)
+    return lines
 
 
-def _node_table(nodes: Sequence[NodeReport]) -> list[str]:
+def _narrow_table(nodes: Sequence[NodeReport]) -> list[str]:
+    """It lacks the last column, since the messages are too long for it."""
+    rows: Sequence[Sequence[str]] = [row[:-1] for row in _node_rows(nodes)]
+    width = min(terminal_width(), USUAL_WIDTH)
+    for title in DISPENSABLE:
+        if title in rows[0] and max(map(len, align(rows))) > width:
+            column = rows[0].index(title)
+            rows = [[*row[:column], *row[column + 1 :]] for row in rows]
+    return align(rows)
+
+
+def _node_rows(nodes: Sequence[NodeReport]) -> Sequence[Sequence[str]]:
     """It has a column for zones only if Kubernetes knows some."""
     rows = [HEADER, *map(_node_row, nodes)]
     if any(node.zone for node in nodes):
         zones = ["ZONE", *(node.zone or "-" for node in nodes)]
         rows = [(pod, zone, *rest) for (pod, *rest), zone in zip(rows, zones, strict=True)]
-    return align(rows)
+    return rows
 
 
 def _node_row(node: NodeReport) -> Sequence[str]:

@@ -24,7 +24,7 @@ from couchdiscover.move.goals import CancelDrain, Drain, Rebalance
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import holding_lease
 from couchdiscover.output.listing import counted, join_names
-from couchdiscover.output.log import LOGGER
+from couchdiscover.output.log import LOGGER, introduce
 from couchdiscover.scale.apply import set_replicas, try_permission
 from couchdiscover.scale.managers import find_manager, manifest_warnings, refusal_for, scale_through
 from couchdiscover.scale.plan import (
@@ -48,7 +48,7 @@ from couchdiscover.scale.planners import (
 )
 from couchdiscover.scale.preview import summarize
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
-from couchdiscover.settings import ScalePhase
+from couchdiscover.settings import RELEASE_VARIABLE, ScalePhase
 
 IF_HELM_GIVES_UP = (
     "If Helm stops waiting, {state}. To continue, repeat the Helm command with a longer --timeout."
@@ -63,9 +63,6 @@ STILL_DRAINED = (
 CANCEL_SECONDS = 45.0
 """Seconds without progress after which the first hook goes on without cancelling a drain. The
 upgrade could be what the cluster lacks, and Helm waits for only five minutes by default."""
-
-RELEASE_VARIABLE = "COUCHDISCOVER_RELEASE"
-"""The chart sets it to the name of its Helm release."""
 
 
 def scale(session: Session) -> str:
@@ -119,7 +116,7 @@ class Scaler:
         version = self._settings.couchdb_version
         if version and is_rollback(self._image_of(statefulset), version):
             session.begin(self._settings)
-            LOGGER.info(inspect(session, Rollback(session, version)))
+            introduce(inspect(session, Rollback(session, version)))
         change = Change.of(statefulset, replicas)
         if change.old == 0:
             ask_kubernetes(session, partial(self._warn_of_smaller_start, change))
@@ -156,7 +153,7 @@ class Scaler:
 
     def _explain_timeout(self, state: str) -> None:
         if self._settings.environment.get(RELEASE_VARIABLE):
-            LOGGER.info(IF_HELM_GIVES_UP.format(state=state))
+            introduce(IF_HELM_GIVES_UP.format(state=state))
 
     # --- Kubernetes ---
 

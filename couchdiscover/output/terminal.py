@@ -1,0 +1,20 @@
+"""Fits text to the terminal, which would itself break lines in the middle of a word."""
+
+import shutil
+import textwrap
+
+USUAL_WIDTH = 100
+"""The columns of a terminal that does not tell its size, and the most that a table takes."""
+
+
+def terminal_width() -> int:
+    """Returns the number of columns of the terminal."""
+    return shutil.get_terminal_size((USUAL_WIDTH, 24)).columns
+
+
+def wrap(text: str) -> str:
+    """Breaks long lines at spaces only, so that names and links stay whole."""
+    wrapper = textwrap.TextWrapper(
+        terminal_width(), subsequent_indent="  ", break_long_words=False, break_on_hyphens=False
+    )
+    return "\n".join(map(wrapper.fill, text.split("\n")))

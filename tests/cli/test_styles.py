@@ -1,0 +1,97 @@
+"""What a person reads on a terminal, in the log of a pod, and in the message of Helm."""
+
+import os
+import pty
+import re
+import subprocess
+import sys
+import termios
+from contextlib import suppress
+
+import pytest
+
+from tests.support.nodes import Make
+from tests.support.processes import MAX_SECONDS, Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import with_data
+
+USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
+TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z ")
+
+
+def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100) -> list[str]:
+    """Runs the command on a pseudo-terminal, and returns the lines."""
+    screen, terminal = pty.openpty()
+    termios.tcsetwinsize(terminal, (24, columns))
+    command = [sys.executable, "-m", "couchdiscover", *words]
+    process = subprocess.Popen(command, env=sandbox.environment(), stdout=terminal, stderr=terminal)
+    os.close(terminal)
+    data = b""
+    with suppress(OSError):  # Linux reports the end of a terminal as an error
+        while chunk := os.read(screen, 4096):
+            data += chunk
+    os.close(screen)
+    process.wait(MAX_SECONDS)
+    return data.decode().splitlines()
+
+
+def as_hook(sandbox: Sandbox, *words: str) -> Result:
+    sandbox.edit_statefulset("metadata", labels={"release": "db"})
+    return run(sandbox, "scale", *words, pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
+
+
+def test_run_says_forming_only_when_it_forms(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    assert "Forming" not in run(sandbox, "--timeout=0").err
+    first = run(sandbox).err
+    assert (first.count("Forming a new cluster of 3 nodes."), "Found" in first) == (1, False)
+    idle = run(sandbox).err
+    sandbox.scale(4)
+    for log in (idle, run(sandbox).err):
+        assert "Checking StatefulSet default/couchdb (" in log
+        assert ("Found a cluster with 3 members." in log, "Forming" in log) == (True, False)
+
+
+@pytest.mark.parametrize("command", ["run", "check"])
+def test_an_idle_command_is_one_table_and_one_line(make_sandbox: Make, command: str) -> None:
+    sandbox = form_cluster(make_sandbox(3, statefulset="orders-production-couchdb"))
+    lines = on_terminal(sandbox, command, columns=200)
+    assert [line.split()[0] for line in lines[:-1]] == ["POD", *sandbox.pods]
+    assert lines[-1].startswith("The cluster is ready.")
+    assert max(map(len, lines)) <= 100
+
+
+def test_a_narrow_terminal_breaks_no_word(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(2, running=False)
+    lines = on_terminal(sandbox, "plan", columns=40)
+    assert all(len(line) <= 40 or len(line.split()) == 1 for line in lines)
+    assert run(sandbox, "plan").json["message"] in " ".join(" ".join(lines).split())
+
+
+def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox: Make) -> None:
+    text = "\n".join(on_terminal(make_sandbox(2)))
+    assert text.startswith("Checking StatefulSet default/couchdb (2 nodes).\n")
+    assert "\nAdded couchdb-1 to the cluster" in text
+    assert ("couchdb-1 at " in text, TIME.search(text)) == (False, None)
+
+
+def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
+    """The chart's CronJob has the variable of the hooks, too."""
+    ended = run(form_cluster(make_sandbox(3)), pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
+    assert all(map(TIME.match, ended.err.splitlines()))
+    assert ("couchdb-1 at " in ended.err, ended.last_line) == (True, ended.termination)
+
+
+def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
+    ended = as_hook(with_data(make_sandbox, 3), "--phase=before", "--replicas=2")
+    assert ended.last_line.startswith("Cannot move")
+    assert (ended.out, len(ended.err.splitlines())) == ("", 1), ended.err
+
+
+def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
+    ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
+    assert (ended.code, ended.out, ended.last_line) == (0, "", ended.termination)
+    assert all(map(TIME.match, ended.err.splitlines()))
+    assert re.search("(?s)with a longer --timeout.*% done.*Restarted CouchDB on", ended.err)
+    assert "couchdb-1 at " not in ended.err
