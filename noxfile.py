@@ -96,12 +96,13 @@ def _test_with_packages(session: nox.Session, packages: list[str]) -> None:
 
 @nox.session
 def package(session: nox.Session) -> None:
-    """Builds the package, installs the wheel, and starts each of its commands."""
+    """Builds the program and the sandbox, installs their wheels, and starts each command."""
     dist = Path(session.create_tmp()) / "dist"
     shutil.rmtree(dist, ignore_errors=True)
     session.install("build")
     session.run("python", "-m", "build", "--outdir", str(dist), silent=True)
-    with tarfile.open(next(dist.glob("*.tar.gz"))) as sdist:
+    session.run("python", "-m", "build", "--outdir", str(dist), "sandbox", silent=True)
+    with tarfile.open(next(dist.glob("couchdiscover-*.tar.gz"))) as sdist:
         names = {name.partition("/")[2] for name in sdist.getnames()}
     for folder in ("charts", "charts/couchdb-cluster/charts"):
         if f"{folder}/couchdiscover/Chart.yaml" not in names:
@@ -113,6 +114,7 @@ def package(session: nox.Session) -> None:
         ["kubectl-couchdiscover"],
     ):
         session.run(*command, "--version")
+    session.run("couchdiscover", "demo", "--simulated", silent=True)
 
 
 @nox.session

@@ -31,4 +31,9 @@ jobs:
       - name: Allow the network namespaces of some tests
         if: runner.os == 'Linux'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - name: All checks
+        if: matrix.python == '3.11'
+        run: .ci/run
+      - name: The short checks
+        if: matrix.python != '3.11'
+        run: .ci/run --short

@@ -30,7 +30,7 @@ jobs:
         with:
           python-version: "3.13"
       - run: .ci/run
-      - run: .venv/bin/nox --tags release
+      - run: .nox/tools/bin/nox --tags release
       - name: Build
         run: |
           python3 -m venv .build

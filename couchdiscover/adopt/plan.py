@@ -149,7 +149,7 @@ def remaining_adoption(
     if unknown:  # it could be the original of these volumes
         yield waiting_for(unknown)
         return
-    writer = min(observation.nodes, key=lambda node: node.name)
+    writer = observation.first_node
     update = _update_shard_maps(observation, notes, writer)
     sync = _equalize_copies(observation, notes, writer)
     if update or notes.begun:

@@ -61,7 +61,7 @@ within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
 SECONDS_A_SUBJECT = 5.0
 """More time for a node's steps, for each database or setting that one of them concerns."""
 
-WRITE_SECONDS = 1.0
+LAST_WRITES_SECONDS = 1.0
 """Seconds for writes to end that began before a shard map was deleted."""
 
 COPY_ROUNDS = 3
@@ -317,7 +317,7 @@ def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, clock: Clock
     if writer.holds_documents(shard_map.database):
         raise CouchFailure(f"{shard_map.database} is not empty any more")
     writer.delete_map(shard_map.database, shard_map.revision)
-    clock.sleep(WRITE_SECONDS)
+    clock.sleep(LAST_WRITES_SECONDS)
     files = [shard_map.file(range_) for range_ in shard_map.by_range]
     if any(writer.holds_documents(shard_map.database, file) for file in files):
         raise CouchFailure(f"a client has just written to {shard_map.database}, so its files stay")

@@ -315,8 +315,10 @@ def _wait_before_finishing(observation: Observation) -> Wait | None:
             )
     if waits:
         return Wait(waits)
-    if leaving := observation.topology.leaving:
-        return Wait(reason=f"These pods still run and could have a cluster: {join_names(leaving)}.")
+    if departing := observation.topology.departing_pods:
+        return Wait(
+            reason=f"These pods still run and could have a cluster: {join_names(departing)}."
+        )
     return None
 
 

@@ -9,8 +9,8 @@ from typer import Option
 
 from couchdiscover import __version__
 from couchdiscover.cli import parsers
-from couchdiscover.cli.common import Common, with_common_options
 from couchdiscover.cli.demo import demo
+from couchdiscover.cli.global_options import Common, with_common_options
 from couchdiscover.cli.help import Command, Program
 from couchdiscover.settings import (
     MAX_SIZE,

@@ -11,11 +11,11 @@ from pathlib import Path
 import typer
 from msgspec.structs import replace
 
-from couchdiscover.cli.common import Format, Outputs
+from couchdiscover.cli.global_options import Format, Outputs
 from couchdiscover.cli.report import Ending, make_report
 from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import LONGEST
 from couchdiscover.output.log import LOGGER, Style, conclude, current_style
 from couchdiscover.output.redaction import Redactor
@@ -55,7 +55,7 @@ def end(
         )
         level = logging.INFO if ending.exit_code == 0 else logging.ERROR
         if as_json:
-            for pieces in batches_of(report.as_json(), JSON_PIECES):
+            for pieces in batches(report.as_json(), JSON_PIECES):
                 typer.echo("".join(pieces), nl=False)
         elif style is not Style.HOOK:
             _print_text(report, style, level, is_plan=bool(history.planned))

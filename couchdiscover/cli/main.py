@@ -12,7 +12,7 @@ import typer.main
 from typer.core import TyperGroup
 
 from couchdiscover.cli.app import app
-from couchdiscover.cli.common import Format, LogLevel, Outputs
+from couchdiscover.cli.global_options import Format, LogLevel, Outputs
 from couchdiscover.cli.process import catch_signals, protect
 from couchdiscover.errors import Interrupted, InvalidConfig
 from couchdiscover.net.runtime import Runtime

@@ -74,10 +74,10 @@ UNHEARD = "no answer in time"
 
 class MemberSettings(Struct, frozen=True):
     """What a node's documents in ``_nodes`` say: the members' ``zones`` by node name, and the
-    members that are ``leaving``. These get no new databases (``decom``), because of a drain."""
+    members that are ``cordoned``. These get no new databases (``decom``), because of a drain."""
 
     zones: Mapping[str, str] = {}
-    leaving: NodeNames = frozenset()
+    cordoned: NodeNames = frozenset()
 
 
 class Node(Struct, frozen=True, eq=False):
@@ -126,9 +126,9 @@ class Node(Struct, frozen=True, eq=False):
     lacked_uuid: bool = False
     """Whether this run has seen it without ``[couchdb] uuid``, so that none is configured."""
 
-    def knows_as_leaving(self, name: str) -> bool:
+    def knows_as_cordoned(self, name: str) -> bool:
         """Whether this node has certainly learned that a member is being drained."""
-        return self.member_settings is not None and name in self.member_settings.leaving
+        return self.member_settings is not None and name in self.member_settings.cordoned
 
     @property
     def summary(self) -> str:

@@ -186,7 +186,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         removed. A space comes from a seed list, a dollar sign from a variable that was not
         replaced.
         """
-        drained = self.leaving - self.connected
+        drained = self.cordoned - self.connected
         former = {
             name
             for name in self.members_without_pod
@@ -195,13 +195,19 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
         return frozenset(former) - self.named.keys() - seeds
 
+    @property
+    def first_node(self) -> Node:
+        """The available node with the lowest name. Shard maps and ``_nodes`` are edited only
+        through it, as CouchDB's own resharder does: two writers would leave conflicts."""
+        return min(self.nodes, key=lambda node: node.name)
+
     @cached_property
-    def leaving(self) -> NodeNames:
+    def cordoned(self) -> NodeNames:
         """Members that get no new databases, because they are being drained, and all nodes know."""
         return frozenset(
             name
             for name in self.listed
-            if all(node.knows_as_leaving(name) for node in self.nodes if name in node.members)
+            if all(node.knows_as_cordoned(name) for node in self.nodes if name in node.members)
         )
 
     # --- clusters ---

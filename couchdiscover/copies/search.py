@@ -12,7 +12,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import Comparison, read_copy
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 
 SAMPLE = 160
 """The shard ranges in a sample: so many with two copies, and so many other ones."""
@@ -69,9 +69,9 @@ class Search(Struct):
                 return
 
     def _batches(self, observation: Observation) -> Iterator[list[ShardFile]]:
-        yield from batches_of(self._files_left(observation, whole=False), AT_ONCE)
+        yield from batches(self._files_left(observation, whole=False), AT_ONCE)
         if self.reads_all:  # the sample could have been the reason
-            yield from batches_of(self._files_left(observation, whole=True), AT_ONCE)
+            yield from batches(self._files_left(observation, whole=True), AT_ONCE)
 
     def _files_left(self, observation: Observation, *, whole: bool) -> Iterator[ShardFile]:
         for group in self._groups(observation):

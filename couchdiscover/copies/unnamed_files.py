@@ -24,13 +24,13 @@ from couchdiscover.copies.comparison import Comparison, read_copy
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, count_copies
 from couchdiscover.diagnose.volumes import could_be_lost
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 from couchdiscover.output.progress import Progress, ProgressDisplay
 
 AT_ONCE = 500
 """The number of files whose readings are in memory at once."""
 
-TINY_BYTES = 10_000
+NEGLIGIBLE_BYTES = 10_000
 """Sizes below this are not remembered: a cluster can have 100,000 such files."""
 
 
@@ -60,7 +60,7 @@ def read_unnamed_files(
     unread, sizes = CopySet(chosen) - shared, {**previous.old_sizes}
     progress = Progress("Comparing", 0, len(unread), "old shard files")
     is_long = len(unread) > AT_ONCE
-    for batch in batches_of(unread, AT_ONCE):
+    for batch in batches(unread, AT_ONCE):
         if is_long:
             display.show(progress)
         progress = progress.advanced(len(batch))
@@ -106,7 +106,9 @@ def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]
                 for other in others
             )
     infos = {copy: readings[copy].info for copy in shared if read[copy]}
-    sizes = {copy: info.size for copy, info in infos.items() if info and info.size >= TINY_BYTES}
+    sizes = {
+        copy: info.size for copy, info in infos.items() if info and info.size >= NEGLIGIBLE_BYTES
+    }
     doubtful = frozenset(named_instead.keys() - shared)
     return UnnamedFiles(unshared, doubtful, frozenset(shared), sizes)
 

@@ -224,7 +224,7 @@ class CopyWatch(Struct):
         that is being drained does not need what it has missed."""
         observation = readers.observation
         returns = self._outages.note_nodes(observation, readers.pool.runtime.clock.now())
-        for name in returns.restarted - observation.leaving:
+        for name in returns.restarted - observation.cordoned:
             self._comparison.begin_again(name)
             self._backlog.begin_again()
             self._search = Search()

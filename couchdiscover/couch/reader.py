@@ -59,7 +59,7 @@ from couchdiscover.couch.wire import SESSION, Connection, CouchAccess, Kind, Req
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.net.workers import batches, batches_of
+from couchdiscover.net.workers import batches
 from couchdiscover.settings import DEFAULT_DATABASES
 
 INDEX_KINDS = ("views", "indexes", "nouveau")
@@ -562,7 +562,7 @@ def _skip_changes(chunks: Iterable[bytes]) -> None:
 
 def _parse_files(chunks: Iterable[bytes]) -> FileSet:
     files = FileSet()
-    for paths in batches_of(names_in(chunks), PATHS_AT_ONCE):
+    for paths in batches(names_in(chunks), PATHS_AT_ONCE):
         files.update(_files_at(paths))
     return files
 

@@ -78,6 +78,10 @@ def count_copies(ranges: tuple[str, ...], wanted: str = ALL_HASHES) -> int:
     return min(sum(low <= hash_ <= high for low, high in bounds) for hash_ in hashes)
 
 
+DBS = ShardFile("_dbs", "", "")
+"""A node's own file with the shard maps."""
+
+
 def overlap(one: str, other: str) -> bool:
     """Whether two ranges have a hash in common."""
     first, second = _bounds(one), _bounds(other)

@@ -391,7 +391,7 @@ def files_left(observation: Observation) -> Subjects:
     sizes = Counter[str]()
     for copy, size in observation.copies.old_sizes.items():
         pod = observation.pods.get(copy.node, "")
-        if copy.node not in observation.leaving and copy.file in observation.unnamed.get(pod, ()):
+        if copy.node not in observation.cordoned and copy.file in observation.unnamed.get(pod, ()):
             sizes[pod] += size
     return describe_sizes(sizes) if sizes.total() >= NOTABLE_BYTES else {}
 
@@ -602,7 +602,7 @@ def nodes_empty(observation: Observation) -> Subjects:
     created."""
     if observation.maps.keys() <= SYSTEM_DATABASES:
         return {}  # there is hardly any data
-    ignored = observation.leaving.union(observation.named)
+    ignored = observation.cordoned.union(observation.named)
     return without_details(node.pod for node in _members(observation) if node.name not in ignored)
 
 
@@ -612,7 +612,7 @@ def copies_too_few(observation: Observation) -> Subjects:
     if observation.maps.keys() <= SYSTEM_DATABASES or observation.nodes[0].config.placement:
         return {}
     wanted = min(len(observation.nodes), observation.nodes[0].config.copies)
-    staying = {node.name for node in _members(observation)} - observation.leaving
+    staying = {node.name for node in _members(observation)} - observation.cordoned
     accepted = 1 if observation.policy.allow_one_copy else wanted
 
     def fewest(layout: ShardMap) -> int:

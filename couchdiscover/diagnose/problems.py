@@ -743,7 +743,7 @@ PROBLEMS = (
     Problem(
         ProblemKey.DRAIN_ACTIVE,
         lambda observation: without_details(
-            observation.pods[name] for name in observation.leaving & observation.names
+            observation.pods[name] for name in observation.cordoned & observation.names
         ),
         "Nodes are being drained and get no new databases: {}. To continue, repeat "
         "`couchdiscover drain`. To stop, run `couchdiscover drain --cancel`.",

@@ -113,7 +113,7 @@ def concentrated_databases(observation: Observation) -> dict[str, str]:
     although a move could spread them. The value names this place."""
     if observation.unavailable or len({pod.place for pod in observation.topology.expected}) < 2:
         return {}
-    domains, targets = domains_of(observation), sorted(observation.names - observation.leaving)
+    domains, targets = domains_of(observation), sorted(observation.names - observation.cordoned)
 
     def majority(owners: NodeNames) -> str:
         swaps = domains.best_swaps(owners, owners.intersection(targets), targets)

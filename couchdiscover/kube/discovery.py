@@ -99,7 +99,7 @@ class Discovery(Confidential, Struct):
             service=service.name,
             expected=tuple(self._pod(ordinal, service) for ordinal in ordinals.expected),
             excess_pods=excess_pods,
-            leaving=self._leaving(service, {*names, *excess_pods}),
+            departing_pods=self._departing_pods(service, {*names, *excess_pods}),
             unpublished=service.hides_unready,
             warnings=tuple(self._warnings),
             service_problem=obstacle or (service.problem.text if service.problem else None),
@@ -244,7 +244,7 @@ class Discovery(Confidential, Struct):
         place = service.places.get(name, Place())
         return Pod(name, ordinal, host, addresses, obscure=service.may_omit_pods, place=place)
 
-    def _leaving(self, service: _ServiceState, wanted: set[str]) -> tuple[str, ...]:
+    def _departing_pods(self, service: _ServiceState, wanted: set[str]) -> tuple[str, ...]:
         """Returns the StatefulSet's pods that still run, but are not wanted any more."""
         names = set(service.addresses or ())
         if service.may_omit_pods:  # then only their number shows the pods of a scale-down

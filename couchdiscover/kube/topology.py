@@ -55,10 +55,10 @@ class Topology(Struct, frozen=True):
     """The StatefulSet as it was last read.
 
     ``expected`` has the expected pods, ordered by ordinal; it is empty if the StatefulSet is scaled
-    to 0. ``excess_pods`` are the names of pods above ``--size``. ``leaving`` are the names of pods
-    that still have an address after a scale-down. ``unpublished`` is true if the headless Service
-    hides pods that are not ready. ``service_problem`` says why the pods cannot start or have no DNS
-    names, None if nothing is known.
+    to 0. ``excess_pods`` are the names of pods above ``--size``. ``departing_pods`` are the
+    names of pods that still have an address after a scale-down. ``unpublished`` is true if the
+    headless Service hides pods that are not ready. ``service_problem`` says why the pods cannot
+    start or have no DNS names, None if nothing is known.
 
     ``replicas`` is ``spec.replicas``. ``created_pods`` is the number of existing pods, None until
     the controller has counted them. ``ready_pods`` is the number of those that are Ready.
@@ -76,7 +76,7 @@ class Topology(Struct, frozen=True):
     service: str
     expected: tuple[Pod, ...]
     excess_pods: tuple[str, ...] = ()
-    leaving: tuple[str, ...] = ()
+    departing_pods: tuple[str, ...] = ()
     unpublished: bool = False
     warnings: tuple[str, ...] = ()
     service_problem: str | None = None

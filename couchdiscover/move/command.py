@@ -32,20 +32,19 @@ from couchdiscover.move.phases import (
     REQUEST_SECONDS,
     accept_moving_copies,
     continue_moves,
-    editor_of,
     find_sources,
     rounds_of,
     wait_for_requests,
 )
 from couchdiscover.move.placement import Rules, needed_moves
 from couchdiscover.move.plan import (
-    Leaving,
+    DrainScope,
     copy_shards,
     cordon_nodes,
     deletable_copies,
     delete_files,
     final_doubts,
-    find_leaving,
+    find_scope,
     judge_problems,
     old_copies,
     refuse_immovable,
@@ -130,8 +129,8 @@ class Mover(Planner[MoveStep]):
             or wait_until_ready(observation, problems)
         ):
             return verdict
-        cordoned, emptied = leaving = find_leaving(observation, self._goal)
-        moves = self._plan_moves(readers, leaving)  # first: nothing is written for too few nodes
+        cordoned, emptied = scope = find_scope(observation, self._goal)
+        moves = self._plan_moves(readers, scope)  # first: nothing is written for too few nodes
         sources = find_sources(observation) & cordoned
         to_restart = sources - find_restarted(readers, sources)
         age = self._age_of_moves(observation)
@@ -150,18 +149,18 @@ class Mover(Planner[MoveStep]):
                 problems,
                 final_doubts(observation, emptied, self.session.history.completed),
             )
-            or self._verify(readers, leaving, problems)
+            or self._verify(readers, scope, problems)
         )
 
-    def _plan_moves(self, readers: Readers, leaving: Leaving) -> Sequence[Move]:
+    def _plan_moves(self, readers: Readers, scope: DrainScope) -> Sequence[Move]:
         """Returns all moves that have not begun, and warns of what a drain costs."""
         session, journal, observation = self.session, self._journal, readers.observation
         read_sizes(readers, journal.sizes, session.progress)
-        rules = Rules(leaving.emptied, leaving.cordoned, blocked=journal.kept)
+        rules = Rules(scope.emptied, scope.cordoned, blocked=journal.kept)
         moves = needed_moves(observation, self._goal, journal.sizes, rules, journal.planned)
-        if leaving.emptied:
+        if scope.emptied:
             session.warn([*warn_of_drops(moves), *warn_of_narrower_spread(observation, moves)])
-            session.warn(warn_of_lost_work(readers, [observation.pods[n] for n in leaving.emptied]))
+            session.warn(warn_of_lost_work(readers, [observation.pods[n] for n in scope.emptied]))
         return moves
 
     def _delete_again(self, readers: Readers) -> Apply[MoveStep] | None:
@@ -169,9 +168,8 @@ class Mover(Planner[MoveStep]):
         observation = readers.observation
         if observation.unavailable:
             return None
-        editor = editor_of(observation)
         steps = [
-            DeleteAgain(observation.pods[editor], shard_map.database, shard_map.revision)
+            DeleteAgain(observation.first_node.pod, shard_map.database, shard_map.revision)
             for shard_map in find_undeleted(readers, self._journal)
         ]
         return Apply(steps) if steps else None
@@ -227,16 +225,16 @@ class Mover(Planner[MoveStep]):
         return Stage()
 
     def _verify(
-        self, readers: Readers, leaving: Leaving, problems: Sequence[FoundProblem]
+        self, readers: Readers, scope: DrainScope, problems: Sequence[FoundProblem]
     ) -> Verdict[MoveStep]:
         """Verifies that other nodes have everything that is on the emptied ones."""
-        observation, journal, emptied = readers.observation, self._journal, leaving.emptied
+        observation, journal, emptied = readers.observation, self._journal, scope.emptied
         self.session.warn(warnings_of(problems))
         if isinstance(self._goal, CancelDrain):
-            pods = [node.pod for node in observation.nodes if node.name not in leaving.cordoned]
+            pods = [node.pod for node in observation.nodes if node.name not in scope.cordoned]
             return Done(f"These pods get new databases: {join_names(pods)}.")
         if isinstance(self._goal, Rebalance):
-            return Done(self._describe_balance(observation, leaving.cordoned, self._goal))
+            return Done(self._describe_balance(observation, scope.cordoned, self._goal))
         if refused := refuse_immovable(observation, emptied):
             return refused
         copies = CopySet(copy for copy in old_copies(observation) if copy.node in emptied)

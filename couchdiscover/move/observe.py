@@ -12,7 +12,7 @@ from couchdiscover.copies.comparison import REVISIONS, Comparison
 from couchdiscover.couch.answers import ErrorAnswer, Revisions, plain, shard_map_of
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import PAGE, NodeReader
-from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, ShardMap, Transfer
+from couchdiscover.couch.shards import DBS, Copy, NodeNames, ShardFile, ShardMap, Transfer
 from couchdiscover.engine.session import Session
 from couchdiscover.move.journal import (
     Departure,
@@ -22,14 +22,10 @@ from couchdiscover.move.journal import (
     digest,
     map_digest,
 )
-from couchdiscover.move.phases import editor_of
 from couchdiscover.move.progress import DATABASES, in_batches
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import join_names
 from couchdiscover.output.progress import Progress, ProgressDisplay
-
-DBS = ShardFile("_dbs", "", "")
-"""A node's own file with the shard maps."""
 
 CONNECTIONS = 2
 """Requests that a node gets at once. In a drain, most go to one node. More would slow its clients
@@ -57,7 +53,7 @@ def warn_of_lost_work(readers: Readers, pods: Collection[str]) -> list[str]:
     """Warns of the replications that end with these pods, because no other node knows of them."""
     observation = readers.observation
     try:
-        jobs = readers.of_node(editor_of(observation)).transient_replications()
+        jobs = readers.of_node(observation.first_node.name).transient_replications()
     except ErrorAnswer as failure:  # a replicator that does not work must not stop a drain
         return [
             f"Cannot tell whether replications without a document run on these pods: {failure}."
@@ -97,7 +93,7 @@ def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
         moving = maps.where(
             lambda layout: any(copy.source == name for copy in (layout.moving or {}).values())
         )
-        for databases in batches_of(moving, PAGE):
+        for databases in batches(moving, PAGE):
             revisions = {database: maps[database].revision for database in databases}
             if reader.map_revisions_until(databases, note.seq) != revisions:
                 return False
@@ -116,7 +112,7 @@ def read_sizes(readers: Readers, sizes: dict[ShardFile, int], display: ProgressD
     unknown = FileSet(file for file in files if file not in sizes)
     databases = unknown.databases
     progress = Progress("Measuring", 0, len(databases), "databases")
-    for some in batches_of(databases, DATABASES):
+    for some in batches(databases, DATABASES):
         if len(databases) > DATABASES:
             display.show(progress)
         sizes |= _read_sizes(readers, [unknown.of_database(database) for database in some])
@@ -253,24 +249,23 @@ def find_undeleted(readers: Readers, journal: Journal) -> list[ShardMap]:
     """
     if not journal.replaced_maps:
         return []
-    name = editor_of(readers.observation)
-    editor = readers.of_node(name)
-    volume = next(node.uuid for node in readers.observation.nodes if node.name == name)
+    node = readers.observation.first_node
+    first_node, volume = readers.of_node(node.name), node.uuid
     while True:
-        page = editor.file_revisions(DBS, journal.deletions_checked.get(volume, 0), REVISIONS)
-        if undeleted := _undeleted_among(editor, journal, page.revisions):
+        page = first_node.file_revisions(DBS, journal.deletions_checked.get(volume, 0), REVISIONS)
+        if undeleted := _undeleted_among(first_node, journal, page.revisions):
             return undeleted
         journal.deletions_checked[volume] = page.last_seq
         if len(page.revisions) < REVISIONS:
             return []
 
 
-def _undeleted_among(editor: NodeReader, journal: Journal, leaves: Revisions) -> list[ShardMap]:
+def _undeleted_among(first_node: NodeReader, journal: Journal, leaves: Revisions) -> list[ShardMap]:
     undeleted = []
     for database in (database for database, revisions in leaves.items() if len(revisions) > 1):
-        for shard_map in map(shard_map_of, editor.map_documents([database]).values()):
+        for shard_map in map(shard_map_of, first_node.map_documents([database]).values()):
             for other in {*leaves[database]} - {shard_map.revision}:
-                deleted = editor.deleted_revision(database, other)
+                deleted = first_node.deleted_revision(database, other)
                 if deleted and map_digest(shard_map, deleted) in journal.replaced_maps:
                     undeleted.append(shard_map)
                     break
@@ -295,11 +290,11 @@ def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> C
         if node.name in names
         for file in node.files.difference(*observation.named.values())
     }
-    editor = readers.of_node(editor_of(observation))
+    first_node = readers.of_node(observation.first_node.name)
     unknown = (
         copy
         for copy in sorted(copies - journal.kept)
-        if not (is_replaced(copy) or editor.is_deleted("_dbs", copy.file.database))
+        if not (is_replaced(copy) or first_node.is_deleted("_dbs", copy.file.database))
         and not readers.of_node(copy.node).file_info(copy.file).blank
     )
     return next(unknown, None)

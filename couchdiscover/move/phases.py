@@ -51,10 +51,10 @@ class BegunMove(Struct, frozen=True):
 
 
 def find_begun_moves(
-    observation: Observation, leaving: NodeNames, seconds_since_change: float
+    observation: Observation, to_restart: NodeNames, seconds_since_change: float
 ) -> list[BegunMove]:
     """Returns the moves in the shard maps. ``seconds_since_change`` is how long these have
-    certainly been unchanged, and ``leaving`` are the nodes that are emptied."""
+    certainly been unchanged, and ``to_restart`` are the sources that must be restarted."""
     # A node counts as restarted if it started at least 30 s after the maps changed. This margin
     # covers differences between the clocks, and the age of the observation.
     restarted = {
@@ -62,7 +62,7 @@ def find_begun_moves(
         for node in observation.nodes
         if node.uptime < seconds_since_change - REQUEST_SECONDS / 2
     }
-    to_restart = (leaving & observation.names) - restarted
+    not_restarted = (to_restart & observation.names) - restarted
 
     def phase_of(note: NewCopy, owners: Collection[str]) -> Phase:
         if note.target not in owners:
@@ -71,7 +71,7 @@ def find_begun_moves(
             return Phase.FINISHING  # no copy leaves the map, so no request can miss one
         if seconds_since_change < REQUEST_SECONDS:
             return Phase.WAITING_FOR_REQUESTS
-        return Phase.RESTARTING_SOURCE if note.source in to_restart else Phase.FINISHING
+        return Phase.RESTARTING_SOURCE if note.source in not_restarted else Phase.FINISHING
 
     return [
         BegunMove(note, phase_of(note, shard_map.by_range.get(range_, ())))
@@ -81,28 +81,28 @@ def find_begun_moves(
 
 
 def continue_moves(
-    observation: Observation, leaving: NodeNames, seconds_since_change: float
+    observation: Observation, to_restart: NodeNames, seconds_since_change: float
 ) -> Iterator[Stage[MoveStep]]:
     """Yields what is left of the moves that have begun. All of them go through a phase together."""
-    moves = find_begun_moves(observation, leaving, seconds_since_change)
+    moves = find_begun_moves(observation, to_restart, seconds_since_change)
     waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
     if waiting:
         yield Stage(wait=wait_for_requests(seconds_since_change))
-    to_restart = {move.note.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
+    sources = {move.note.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
     # These are not due yet. They are listed so that a dry run shows their restart.
-    to_restart |= {move.note.source for move in waiting} & leaving
-    nodes = [node for node in observation.nodes if node.name in to_restart]
+    sources |= {move.note.source for move in waiting} & to_restart
+    nodes = [node for node in observation.nodes if node.name in sources]
     for number, node in enumerate(nodes, 1):  # one after the other
         yield Stage([RestartNode(node.pod, node.name, following=len(nodes) - number)])
     maps = observation.maps
     moving = maps.where(lambda layout: layout.moving is not None)
     with_dead = maps.where(lambda layout: _has_dead_names(observation, layout))
     if databases := tuple(sorted({*moving, *with_dead})):
-        editor = observation.pods[editor_of(observation)]
-        yield Stage([FinishMoves(editor, databases, bool(moving), bool(with_dead))])
+        pod = observation.first_node.pod
+        yield Stage([FinishMoves(pod, databases, bool(moving), bool(with_dead))])
 
 
-def rounds_of(moves: Iterable[Move], leaving: NodeNames) -> list[list[Move]]:
+def rounds_of(moves: Iterable[Move], cordoned: NodeNames) -> list[list[Move]]:
     """Divides moves into rounds, each with at most one move for each range.
 
     Copies are dropped last, and one from each range in each round. So all ranges of a database keep
@@ -112,18 +112,18 @@ def rounds_of(moves: Iterable[Move], leaving: NodeNames) -> list[list[Move]]:
     for drops in (False, True):
         left = [move for move in moves if move.drops is drops]
         while left:
-            rounds.append(_next_round(left, frozenset() if drops else leaving))
+            rounds.append(_next_round(left, frozenset() if drops else cordoned))
             begun = set(rounds[-1])
             left = [move for move in left if move not in begun]
     return rounds
 
 
-def _next_round(moves: Sequence[Move], leaving: NodeNames) -> list[Move]:
-    """A node that is ``leaving`` gives up all of its copies in the same round, or waits for a later
+def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
+    """A ``cordoned`` node gives up all of its copies in the same round, or waits for a later
     one. So it is restarted only once."""
     by_source = dict[str, list[Move]]()
     for move in moves:
-        if move.source in leaving and move.removes_source:
+        if move.source in cordoned and move.removes_source:
             by_source.setdefault(move.source, []).append(move)
     taken, postponed = FileSet(), set[str]()
     for source, own in sorted(by_source.items()):
@@ -178,12 +178,6 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
         remaining=Remaining(seconds, Unit.SECONDS),
         pause=min(seconds, 15.0),
     )
-
-
-def editor_of(observation: Observation) -> str:
-    """Returns the node through which shard maps are edited: the one that CouchDB's own resharder
-    uses. Two of them would leave conflicts."""
-    return min(observation.names)
 
 
 def without_old_copies(

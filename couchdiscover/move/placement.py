@@ -42,10 +42,10 @@ possible. Among thousands, the small ranges make up for the unevenness of the la
 class Rules(Struct, frozen=True):
     """What a plan must achieve, and what it must respect. Nodes have their node names."""
 
-    leaving: Collection[str] = ()
-    """These nodes are emptied."""
+    emptied: Collection[str] = ()
+    """These nodes give up all of their copies."""
     cordoned: Collection[str] = ()
-    """These get no copies, and keep theirs unless they are leaving."""
+    """These get no copies, and keep theirs unless they are emptied."""
     copies: int = 0
     """Each range gets at least so many copies."""
     tolerance: float | None = None
@@ -54,9 +54,9 @@ class Rules(Struct, frozen=True):
     blocked: Collection[Copy] = ()
     """The copies that a node cannot get."""
     pinned: Collection[str] = ()
-    """Copies of these databases move only off leaving nodes."""
+    """Copies of these databases move only off emptied nodes."""
     may_drop: bool = False
-    """Whether a leaving copy may go without a new one, if all nodes that stay have its range."""
+    """Whether a copy of an emptied node needs no new one if all other nodes have its range."""
     is_new: bool = False
     """Whether no client has created data yet. Then only ``NOTABLE_BYTES`` are worth a round."""
 
@@ -75,7 +75,7 @@ class _Range(Struct, frozen=True):
 
 
 class _Way(NamedTuple):
-    """Some moves of one range, and the nodes that have a copy afterwards, without leaving ones."""
+    """Some moves of one range, and the nodes that have a copy afterwards, without emptied ones."""
 
     moves: tuple[Move, ...]
     owners: NodeNames
@@ -142,7 +142,7 @@ def needed_moves(
     if joining and len({*domains.places.values()}) > 1:  # the scheduler could spread them, too
         places = {name: Place(name, name) for name in joining}
         domains = Domains({**domains.places, **places}, domains.zones, domains.placement)
-    staying = names.difference(rules.leaving, rules.cordoned)
+    staying = names.difference(rules.emptied, rules.cordoned)
     rules = replace(rules, domains=domains, pinned=pinned_databases(observation))
     if isinstance(goal, Rebalance):
         # With a placement, CouchDB ignores `[cluster] n`.
@@ -207,7 +207,7 @@ def plan_moves(
     ``sizes`` are the bytes of each range, ``names`` the names of all nodes. Moves that were
     ``planned`` before stay while they are possible, because their copies could be filled already.
     """
-    staying = sorted(set(names).difference(rules.leaving, rules.cordoned))
+    staying = sorted(set(names).difference(rules.emptied, rules.cordoned))
     rules = replace(rules, copies=min(rules.copies, len(staying)))
     ranges = {
         file: _Range(file, sizes.get(file, 0) + EMPTY_COPY, owners)
@@ -242,7 +242,7 @@ def _keep_planned(
 def _fewest_rounds(ranges: Sequence[_Range], staying: Sequence[str], rules: Rules) -> _Placement:
     """Allows one more move for each range only if that makes a notable difference."""
     loads, total = dict.fromkeys(staying, 0), 0
-    untouched = frozenset(rules.cordoned).difference(rules.leaving)
+    untouched = frozenset(rules.cordoned).difference(rules.emptied)
     for range_ in ranges:
         count = max(rules.copies, len(range_.owners)) - len(untouched.intersection(range_.owners))
         total += range_.size * count
@@ -307,9 +307,9 @@ class _Chooser:
         owners, rules = self._range.owners, self._rules
         if self._range.is_planned:
             return [_Way((), frozenset(owners))]
-        leaving = sorted(name for name in owners if name in rules.leaving)
-        ways = [_Way((), frozenset(owners).difference(leaving))]
-        for source in [*leaving, *[None] * (rules.copies - len(owners))]:
+        emptied = sorted(name for name in owners if name in rules.emptied)
+        ways = [_Way((), frozenset(owners).difference(emptied))]
+        for source in [*emptied, *[None] * (rules.copies - len(owners))]:
             ways = [longer for way in ways for longer in self._with_new_copy(way, source)]
         placed = self._spread(frozenset(owners)).placed
         ways = [best for way in ways for best in self._spread_out(way)]
@@ -320,7 +320,7 @@ class _Chooser:
         return ways
 
     def _with_new_copy(self, way: _Way, source: str | None) -> list[_Way]:
-        """Replaces the copy of a leaving ``source``. With None, the range gets one more."""
+        """Replaces the copy of an emptied ``source``. With None, the range gets one more."""
         file, size = self._range.file, self._range.size
         if source and self._rules.may_drop and way.owners.issuperset(self._staying):
             drop = Move(file, source, min(self._staying), size, drops=True)

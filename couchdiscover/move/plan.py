@@ -63,14 +63,14 @@ def judge_problems(
     return verdict if verdict.error.reason in REPORTED_LAST else wait_for_fix(verdict)
 
 
-class Leaving(NamedTuple):
+class DrainScope(NamedTuple):
     """The nodes that are to get no new copies, and those of them that this run empties."""
 
     cordoned: NodeNames
     emptied: NodeNames = frozenset()
 
 
-def find_leaving(observation: Observation, goal: Goal) -> Leaving:
+def find_scope(observation: Observation, goal: Goal) -> DrainScope:
     """Only ``drain`` empties nodes, and only the chosen ones. Others stay cordoned as they are.
 
     Raises InvalidConfig, or Incomplete if copies cannot be moved in this cluster.
@@ -78,11 +78,11 @@ def find_leaving(observation: Observation, goal: Goal) -> Leaving:
     pods = chosen_pods(observation.topology, goal)
     chosen = frozenset(node.name for node in observation.nodes if node.pod in pods)
     _refuse_other_members(observation)
-    editor = min(observation.nodes, key=lambda node: node.name)
-    cordoned = frozenset(filter(editor.knows_as_leaving, observation.names))
+    first_node = observation.first_node
+    cordoned = frozenset(filter(first_node.knows_as_cordoned, observation.names))
     if isinstance(goal, CancelDrain):
-        return Leaving(cordoned - chosen if chosen else frozenset())
-    return Leaving(cordoned | chosen, emptied=chosen)
+        return DrainScope(cordoned - chosen if chosen else frozenset())
+    return DrainScope(cordoned | chosen, emptied=chosen)
 
 
 def has_moves(observation: Observation) -> bool:
@@ -101,19 +101,19 @@ def _refuse_other_members(observation: Observation) -> None:
         raise Incomplete(sentence(text, without_details(others)), ProblemKey.MEMBERS_EXTERNAL)
 
 
-def cordon_nodes(observation: Observation, leaving: NodeNames) -> list[Stage[MoveStep]]:
+def cordon_nodes(observation: Observation, cordoned: NodeNames) -> list[Stage[MoveStep]]:
     """Keeps new databases away from nodes that are emptied, and from no others.
 
     One node is told. Then this waits until replication has told all.
     """
-    editor = min(observation.nodes, key=lambda node: node.name)
+    first_node = observation.first_node
     steps = list[MoveStep]()
     for node in sorted(observation.nodes, key=lambda node: node.name):
-        if node.name in leaving and not editor.knows_as_leaving(node.name):
+        if node.name in cordoned and not first_node.knows_as_cordoned(node.name):
             steps.append(CordonNode(node.pod, node.name))
-        elif node.name not in leaving and editor.knows_as_leaving(node.name):
+        elif node.name not in cordoned and first_node.knows_as_cordoned(node.name):
             steps.append(UncordonNode(node.pod, node.name))
-    unsettled = [observation.pods[name] for name in leaving ^ observation.leaving]
+    unsettled = [observation.pods[name] for name in cordoned ^ observation.cordoned]
     return [
         Stage(steps),
         waiting_for(dict.fromkeys(unsettled, "to have the same drain status on all nodes")),
@@ -207,7 +207,7 @@ def copy_shards(observation: Observation, moves: Iterable[Move]) -> Stage[MoveSt
 
 
 def final_doubts(
-    observation: Observation, leaving: NodeNames, completed: Iterable[Step]
+    observation: Observation, emptied: NodeNames, completed: Iterable[Step]
 ) -> list[str]:
     """Returns what a second observation must confirm.
 
@@ -215,16 +215,16 @@ def final_doubts(
     copies moved, and not all nodes know.
     """
     if have_equal_maps(observation.nodes):
-        return [*leaving]
-    return [*leaving, *(step.describe().action for step in completed)]
+        return [*emptied]
+    return [*emptied, *(step.describe().action for step in completed)]
 
 
-def refuse_immovable(observation: Observation, leaving: NodeNames) -> Refuse | None:
+def refuse_immovable(observation: Observation, emptied: NodeNames) -> Refuse | None:
     """Refuses to call a drain complete while a database is stuck on an emptied node."""
     stuck = {
         f"{database} ({reason})"
         for database, reason in immovable_databases(observation).items()
-        if observation.maps[database].names & leaving
+        if observation.maps[database].names & emptied
     }
     if not stuck:
         return None

@@ -8,7 +8,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.move.placement import EMPTY_COPY
 from couchdiscover.move.steps import Move
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import counted, describe_size
 from couchdiscover.output.progress import Bytes, Progress, ProgressDisplay
 
@@ -110,7 +110,7 @@ def show_batches(
 ) -> Iterator[list[str]]:
     """Yields the databases of ``sizes`` in batches, and shows how many are done."""
     progress = nothing_done(title, sizes)
-    for batch in batches_of(sizes, DATABASES):
+    for batch in batches(sizes, DATABASES):
         display.show(progress)
         yield batch
         progress = progress.advanced(len(batch), sum(sizes[database] for database in batch))

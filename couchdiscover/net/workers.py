@@ -55,13 +55,8 @@ def for_each(
     return [future.result() if future.done() else None for future in futures]
 
 
-def batches(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
-    """Yields the items in parts of this size."""
-    return (items[at : at + size] for at in range(0, len(items), size))
-
-
-def batches_of(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
-    """Does the same with items that are not all in memory at once."""
+def batches(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
+    """Yields the items in parts of this size. They need not all be in memory at once."""
     rest = iter(items)
     while batch := list(islice(rest, size)):
         yield batch

@@ -14,14 +14,12 @@ from couchdiscover.cluster.nodes import Node, UnavailableNode
 from couchdiscover.cluster.observation import Observation, Unaware
 from couchdiscover.couch.answers import CouchFailure, Revisions
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.shards import ShardFile, ShardMap
-from couchdiscover.net.workers import batches, batches_of
+from couchdiscover.couch.shards import DBS, ShardMap
+from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import join_names
 
 MAPS_AT_ONCE = 5000
 """The number of shard maps that are compared in one request."""
-
-DBS = ShardFile.of("_dbs")
 
 
 class _Difference(Struct, frozen=True):
@@ -99,7 +97,7 @@ def _compare(readers: Readers, node: Node, member: Node, new_databases: set[str]
 def _select(reader: NodeReader, maps: Iterable[ShardMap], *, known: bool) -> set[str]:
     """Returns the databases of those maps whose revisions a node knows, or does not know."""
     databases = set[str]()
-    for batch in batches_of(maps, MAPS_AT_ONCE):
+    for batch in batches(maps, MAPS_AT_ONCE):
         unknown = unknown_revisions(reader, batch).keys()
         databases |= {shard_map.database for shard_map in batch} - unknown if known else unknown
     return databases

@@ -85,7 +85,7 @@ def wait_for_departures(observation: Observation) -> Wait | None:
     connected = former_ordinals(
         observation, observation.members_without_pod & observation.connected
     )
-    pods = {*topology.leaving, *(f"{topology.statefulset}-{n}" for n in connected.values())}
+    pods = {*topology.departing_pods, *(f"{topology.statefulset}-{n}" for n in connected.values())}
     left = max(len(pods), (topology.created_pods or 0) - (topology.replicas or 0))
     if not left:
         return None

@@ -72,8 +72,8 @@ def _read_cordoned(session: Session, observation: Observation) -> tuple[str, ...
     if not observation.nodes:
         return ()
     reader = session.readers(observation).of_pod(observation.nodes[0].pod)
-    leaving = read_member_settings(reader).leaving
-    return tuple(pod for name, pod in observation.pods.items() if name in leaving)
+    cordoned = read_member_settings(reader).cordoned
+    return tuple(pod for name, pod in observation.pods.items() if name in cordoned)
 
 
 class _Resize(Planner[ScaleStep]):

@@ -54,7 +54,7 @@ def may_go(observation: Observation, pod: str, evidence: Evidence) -> Reason | N
         return Reason.NO_VOLUME if _has_no_volume(observation, pod, evidence.claims) else None
     if _is_in_use(observation, node):
         return None
-    if node.uuid in evidence.drained and node.name in observation.leaving:
+    if node.uuid in evidence.drained and node.name in observation.cordoned:
         return Reason.DRAINED
     has_data = any(file.database not in node.blank for file in node.files)
     return None if has_data else Reason.EMPTY
@@ -176,9 +176,9 @@ def _members_among(observation: Observation, pods: Collection[str]) -> dict[str,
 
 def _cordon(observation: Observation, pods: Mapping[str, str]) -> Verdict[MoveStep] | None:
     """Keeps new databases off these members, which need not run. ``pods`` is by node name."""
-    editor = min(observation.nodes, key=lambda node: node.name)
-    if names := sorted(name for name in pods if not editor.knows_as_leaving(name)):
+    first_node = observation.first_node
+    if names := sorted(name for name in pods if not first_node.knows_as_cordoned(name)):
         return Apply([CordonNode(pods[name], name) for name in names])
-    if unsettled := [pod for name, pod in pods.items() if name not in observation.leaving]:
+    if unsettled := [pod for name, pod in pods.items() if name not in observation.cordoned]:
         return Wait(dict.fromkeys(unsettled, "to have the same drain status on all nodes"))
     return None

@@ -401,7 +401,7 @@ def test_more_unequal_copies_than_fit_in_memory(
     sandbox = start_with_an_older_volume(make_sandbox)
     sandbox.pause_replication("couchdb-0")
     stuck = run(sandbox, "adopt", *QUICK)
-    assert stuck.code != 0
+    assert stuck.code == 4
     assert "Verifying: 2 of 10 databases done, 8 left" in stuck.err
     assert all(send_request(sandbox, "couchdb-1", f"/{name}/new").ok for name in BEHIND)
 

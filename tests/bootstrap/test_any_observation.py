@@ -244,7 +244,7 @@ LOOK = facts(
     cluster_state=[ClusterState.EXISTING],
     sync_settings=[False],
     sync_settings_from=["couchdb-0", "couchdb-1"],
-    leaving=[("couchdb-4",)],
+    departing_pods=[("couchdb-4",)],
     age=[1e9],
     absent=[(1, 2)],
 )

@@ -61,7 +61,7 @@ def short(stage: Stage[Step]) -> str:
         ),
         (observation(node(0, state=SINGLE), size=1), "enable_single_node 0"),
         # which others may have
-        (observation(node(0), size=1, leaving=("couchdb-7",)), "finish_cluster 0, wait -"),
+        (observation(node(0), size=1, departing_pods=("couchdb-7",)), "finish_cluster 0, wait -"),
         (observation(node(0, connected=names(0, 7)), size=1), "finish_cluster 0, wait 0"),
         (observation(node(0, uptime=9.0), size=1, age=1e6), "finish_cluster 0, wait 0"),
         # an existing one

@@ -79,7 +79,7 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         "starts, warns",
     ),
     "an empty pod is left after a scale-down, and the others still run": (
-        observation(node(0), size=1, own_pod=0, leaving=("couchdb-1",)),
+        observation(node(0), size=1, own_pod=0, departing_pods=("couchdb-1",)),
         "waits",
         "waits",
     ),

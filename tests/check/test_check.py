@@ -78,7 +78,7 @@ def test_a_copy_that_lacks_an_edit_is_not_taken_for_whole(make_sandbox: Make) ->
     put(sandbox, "couchdb-0", "/orders/a", {"_rev": ask(sandbox, "couchdb-0", "/orders/a")["_rev"]})
     sandbox.start("couchdb-1")
     sandbox.network.skip(60)
-    assert run(sandbox, "check").code != 0
+    assert run(sandbox, "check").code == 3
 
 
 def without_a_range(sandbox: Sandbox) -> None:

@@ -12,7 +12,7 @@ import typer
 from msgspec.structs import replace
 
 from couchdiscover.cli import command, parsers
-from couchdiscover.cli.common import Format
+from couchdiscover.cli.global_options import Format
 from couchdiscover.cli.main import exit_code, read_outputs
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.settings import Scheme, Settings

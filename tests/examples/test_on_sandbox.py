@@ -50,7 +50,7 @@ def test_examples_that_need_a_cluster(make_sandbox: Make, folder: str) -> None:
 def test_the_cron_job_forms_no_cluster(make_sandbox: Make) -> None:
     """After the loss of all volumes, an empty new cluster would hide the loss."""
     ended = play(make_sandbox(3), "cronjob")
-    assert ended.code != 0
+    assert ended.code == 6
     assert ended.written == set()
 
 

@@ -119,7 +119,7 @@ def init(*command: str) -> Object:
         ({"size": 2}, {"first": "couchdb-0", "excess_pods": ("couchdb-2",)}),
         ({"env": literals(COUCHDB_CLUSTER_SIZE="2")}, {"excess_pods": ("couchdb-2",)}),
         ({"env": literals(COUCHDB_CLUSTER_SIZE="${N}")}, "Invalid value of COUCHDB_CLUSTER_SIZE"),
-        ({"spec": {"replicas": 2, "ordinals": {"start": 1}}}, {"leaving": ("couchdb-0",)}),
+        ({"spec": {"replicas": 2, "ordinals": {"start": 1}}}, {"departing_pods": ("couchdb-0",)}),
         ({"spec": {"replicas": -1}}, "has -1 replicas"),
         ({"spec": {"replicas": "three"}}, "invalid StatefulSet"),
         ({"spec": {"serviceName": "../x"}}, "spec.serviceName"),
@@ -238,7 +238,7 @@ def test_a_pod_that_endpoints_omit_may_run(
 def test_endpoints_omit_the_pod_of_a_scale_down(kubernetes: Environment) -> None:
     only_endpoints(kubernetes, "endpoints-nopublish-5-all-ready")
     kubernetes.api.put(recorded("statefulset-9-scaling-down"))
-    assert kubernetes.discover().topology().leaving == ("couchdb-3",)
+    assert kubernetes.discover().topology().departing_pods == ("couchdb-3",)
 
 
 def test_endpoints_list_a_published_terminating_pod(kubernetes: Environment) -> None:

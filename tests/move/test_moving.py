@@ -122,7 +122,7 @@ def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox: Make, lo
     sandbox.network.skip(60)
     for command in ("run", "check", "rebalance"):
         ended = run(sandbox, command, COUCHDISCOVER_TIMEOUT="3s")
-        assert ended.code != 0
+        assert ended.code == 3
         assert "drain" in ended.last_line
     sandbox.scale(4, running=False)
     if not lost:
@@ -207,8 +207,8 @@ def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(
     path = copied_by_hand(sandbox, "couchdb-3", uuid)
     ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "10s")
     named = sandbox.node("couchdb-0").volume.shards[path]
-    assert ended.code == 4 or named.get("own") is not None
-    assert ended.code == 0 or path in ended.last_line
+    assert (ended.code, named.get("own")) == (4, None)
+    assert path in ended.last_line
 
 
 def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox: Make) -> None:

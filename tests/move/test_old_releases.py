@@ -121,7 +121,7 @@ def test_a_repeated_run_redirects_the_placeholders_of_a_killed_fill(make_sandbox
         return Wire(reset=True) if pushes_to_placeholders(sandbox) else None
 
     intercept(sandbox, lose_answers)
-    assert run(sandbox, "rebalance", "--timeout=3s").code != 0
+    assert run(sandbox, "rebalance", "--timeout=3s").code == 4
     assert set(pushes_to_placeholders(sandbox).values()) == {False}
     pushes = watch_pushes(sandbox, edits_map)
     assert run(sandbox, "rebalance").code == 0

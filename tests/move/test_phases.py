@@ -12,7 +12,7 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
 
 
 @pytest.mark.parametrize(
-    ("note", "leaving", "seconds", "uptime", "phase", "stages"),
+    ("note", "to_restart", "seconds", "uptime", "phase", "stages"),
     [
         (replace(MOVING, target=f"fill1{GHOST}"), names(0), 0, 999, Phase.FILLING, "finish_move"),
         (MOVING, names(0), 59.9, 999, Phase.WAITING_FOR_REQUESTS, "wait restart_node finish_move"),
@@ -32,12 +32,17 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
     ],
 )
 def test_what_comes_next(
-    note: NewCopy, leaving: frozenset[str], seconds: float, uptime: float, phase: Phase, stages: str
+    note: NewCopy,
+    to_restart: frozenset[str],
+    seconds: float,
+    uptime: float,
+    phase: Phase,
+    stages: str,
 ) -> None:
     shard_map = replace(database("orders", 0, 1), moving={RANGE: note})
     seen = observation(*cluster(0, 1, 2, maps=[shard_map], uptime=uptime))
-    assert [move.phase for move in find_begun_moves(seen, leaving, seconds)] == [phase]
-    left = continue_moves(seen, leaving, seconds)
+    assert [move.phase for move in find_begun_moves(seen, to_restart, seconds)] == [phase]
+    left = continue_moves(seen, to_restart, seconds)
     assert " ".join("wait" if stage.wait else stage.steps[0].key for stage in left) == stages
 
 

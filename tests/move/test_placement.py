@@ -67,16 +67,16 @@ def least(maps: Maps, sizes: Sizes, staying: list[str], tolerance: float) -> tup
 def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
     """Databases with up to two ranges, their sizes, and the nodes that stay and leave."""
     names = [f"n{at}" for at in range(draw(st.integers(2, 4)))]
-    leaving = names[: draw(st.integers(0, len(names) - 1))]
+    emptied = names[: draw(st.integers(0, len(names) - 1))]
     maps, sizes = Maps(), Sizes()
     for at in range(draw(st.integers(0, 4))):
-        count = draw(st.integers(1, len(names) - len(leaving)))
+        count = draw(st.integers(1, len(names) - len(emptied)))
         ranges = "ab"[: draw(st.integers(1, 2))]
         order = st.permutations(names)
         maps.append(ShardMap(f"d{at}", {each: tuple(draw(order)[:count]) for each in ranges}))
         size = 10**12 * (draw(st.sampled_from([0, 10, 30, 100])) + draw(st.integers(1, 10)))
         sizes |= {maps[at].file(each): size // len(ranges) for each in ranges}
-    return maps, sizes, names[len(leaving) :], leaving
+    return maps, sizes, names[len(emptied) :], emptied
 
 
 @settings(deadline=None)
@@ -84,12 +84,12 @@ def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
 def test_few_bytes_are_moved_and_then_none(
     cluster: tuple[Maps, Sizes, list[str], list[str]], tolerance: float
 ) -> None:
-    maps, sizes, staying, leaving = cluster
-    nodes = [*staying, *leaving]
-    found = plan_moves(maps, sizes, nodes, Rules(leaving, tolerance=tolerance))
+    maps, sizes, staying, emptied = cluster
+    nodes = [*staying, *emptied]
+    found = plan_moves(maps, sizes, nodes, Rules(emptied, tolerance=tolerance))
     after = placed(maps, found)
-    assert not any(each.names & set(leaving) for each in after)
-    assert plan_moves(after, sizes, nodes, Rules(leaving, tolerance=tolerance)) == []
+    assert not any(each.names & set(emptied) for each in after)
+    assert plan_moves(after, sizes, nodes, Rules(emptied, tolerance=tolerance)) == []
     loads = dict.fromkeys(staying, 0.0)
     for each in after:
         for range_, holders in each.by_range.items():

@@ -83,7 +83,7 @@ def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
     for own_pod in (*sandbox.pods, None):
         ended = run(sandbox, "--timeout=6s", pod=own_pod)
         assert ended.code in (0, 4, 6), ended.err
-    assert ended.code != 0
+    assert ended.code in (4, 6)  # a Job never calls this ready
     assert guard.harmful == []
     for pod in sandbox.pods[:2]:
         assert ask(sandbox, pod, f"/orders/of-{pod}"), f"the document of {pod} is hidden"

@@ -79,7 +79,7 @@ def writing_client(sandbox: Sandbox, database: str) -> Iterator[None]:
     finally:
         over.set()
         client.join()
-    print(f"{len(acknowledged)} acknowledged writes")  # noqa: T201 - for docs/moving-data.md
+    print(f"{len(acknowledged)} acknowledged writes")  # noqa: T201 - for docs/scaling-reference.md
     assert len(acknowledged) > 100
     for pod in sandbox.pods:
         rows = ask(sandbox, pod, f"/{database}/_all_docs")["rows"]

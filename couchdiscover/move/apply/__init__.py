@@ -26,7 +26,6 @@ from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.move.observe import move_readers
-from couchdiscover.move.phases import editor_of
 from couchdiscover.move.steps import (
     CopyLateWrites,
     CopyShard,
@@ -81,10 +80,10 @@ def _apply_one(
 ) -> None:
     match step:
         case CordonNode() | UncordonNode():
-            document = work.editor.node_documents().get(step.name, {})
+            document = work.first_node.node_documents().get(step.name, {})
             cordoned = isinstance(step, CordonNode)
-            with work.watching({editor_of(work.observation): None}):
-                work.editor.put_member(step.name, {**document, "decom": cordoned})
+            with work.watching({work.observation.first_node.name: None}):
+                work.first_node.put_member(step.name, {**document, "decom": cordoned})
         case RestartNode():
             _restart(work, step.name)
             work.waiter.note(Remaining(step.following, Unit.NODES))
@@ -95,7 +94,7 @@ def _apply_one(
             copy_documents(work, step.transfer, step.since)
             work.journal.late_writes_copied.add(step)
         case DeleteAgain():
-            work.editor.delete_map(step.database, step.revision)
+            work.first_node.delete_map(step.database, step.revision)
             work.clock.sleep(SPREAD_SECONDS)
         case _:
             assert_never(step)

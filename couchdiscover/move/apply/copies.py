@@ -33,7 +33,7 @@ from couchdiscover.move.observe import read_states
 from couchdiscover.move.phases import rounds_of
 from couchdiscover.move.progress import DATABASES, Activity, group_by_database
 from couchdiscover.move.steps import CopyShard
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 from couchdiscover.output.progress import Bytes, Progress
 
 LAST_BATCHES = 3
@@ -67,7 +67,7 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
     """Fills all new copies, and has the shard maps name at most one of each range. Yields the steps
     that are done."""
     journal, tally = work.journal, _Tally(steps)
-    first, *later = map(set, rounds_of((step.move for step in steps), work.observation.leaving))
+    first, *later = map(set, rounds_of((step.move for step in steps), work.observation.cordoned))
     waiting = {move.file for moves in later for move in moves}
     journal.planned = [step.move for step in steps if step.move.file in waiting]
     to_fill = deque(_batches(steps))
@@ -93,7 +93,7 @@ def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
     """Keeps the steps of a database together. Replicator databases come last: their replications
     pause."""
     by_database = group_by_database(steps, lambda step: step.move.file)
-    for databases in batches_of(sorted(by_database, key=is_replicator), DATABASES):
+    for databases in batches(sorted(by_database, key=is_replicator), DATABASES):
         yield [step for database in databases for step in by_database[database]]
 
 
@@ -218,7 +218,7 @@ def _wait_for_replicators(work: Workplace, steps: Iterable[CopyShard]) -> None:
 def _without_deleted(work: Workplace, steps: Sequence[CopyShard]) -> list[CopyShard]:
     """Leaves out databases that were deleted since the plan, which can be hours old. Otherwise each
     would end the round, and cause another restart."""
-    documents = work.editor.map_documents(_databases_of(steps)) if steps else {}
+    documents = work.first_node.map_documents(_databases_of(steps)) if steps else {}
     suffixes = {database: shard_map_of(document).suffix for database, document in documents.items()}
     return [
         step for step in steps if suffixes.get(step.move.file.database) == step.move.file.suffix

@@ -15,7 +15,7 @@ from couchdiscover.move.apply.room import noticing_full_volume
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import TransferState
 from couchdiscover.move.observe import FEW, read_states
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 
 SHORT_PUSH_SECONDS = 10.0
 """Seconds that the last push before a copy is named may take."""
@@ -98,7 +98,7 @@ def _bring_documents(
 ) -> None:
     """Raises CouchFailure if a target could have missed purges since the ``first_states``."""
     tiny = [transfer for transfer, state in states.items() if state.source.is_tiny]
-    done = {transfer for some in batches_of(tiny, TINY_FILES) for transfer in _copy(work, some)}
+    done = {transfer for some in batches(tiny, TINY_FILES) for transfer in _copy(work, some)}
     large = {transfer: state for transfer, state in states.items() if transfer not in done}
     _push_until_short(work, large)
     for transfer in large:

@@ -94,25 +94,25 @@ def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, 
 
     redirect_placeholders(work, databases)
     put_move_notes()  # if the edit is interrupted, an older note would allow deleting the old files
-    dead, cordoned = work.observation.dead_names, work.observation.leaving
+    dead, cordoned = work.observation.dead_names, work.observation.cordoned
     edit_maps(work, databases, partial(without_old_copies, dead_names=dead, cordoned=cordoned))
     work.journal.note_finished(databases, work.clock.now())
     work.clock.sleep(TELLING_SECONDS)
     put_move_notes()
     for transfer, note in notes.items():
         if note.purge_limit != PURGE_LIMIT:
-            work.editor.set_purge_limit(transfer.file.database, note.purge_limit)
+            work.first_node.set_purge_limit(transfer.file.database, note.purge_limit)
 
 
 def _read_named_copies(work: Workplace, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
     """Returns the new copies that the shard maps name now, each with a source and its note."""
     running, notes = work.observation.names, dict[Transfer, NewCopy]()
-    for shard_map in map(shard_map_of, work.editor.map_documents(databases).values()):
+    for shard_map in map(shard_map_of, work.first_node.map_documents(databases).values()):
         for range_, note in (shard_map.moving or {}).items():
             owners = running.intersection(shard_map.by_range.get(range_, ()))
             if note.target not in owners:
                 continue  # somebody has edited the map since, or the new copy is gone
-            if note.drops and note.source not in work.observation.leaving:
+            if note.drops and note.source not in work.observation.cordoned:
                 continue  # the drain was cancelled
             # If the source is gone, the new copy needs what the other copies have.
             sources = {note.source} if note.source in running else owners - {note.target}

@@ -19,7 +19,7 @@ from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import INDEX_SECONDS
 from couchdiscover.move.journal import Digest, digest
 from couchdiscover.move.progress import group_by_database
-from couchdiscover.net.workers import batches_of
+from couchdiscover.net.workers import batches
 
 LONG_SECONDS = 5
 """Seconds after which an index task counts as a full build, not as a small update."""
@@ -52,7 +52,7 @@ def index_now(work: Workplace, copies: Iterable[Copy], prepared: Mapping[Copy, D
     ``prepared`` copies were indexed before, each for the design documents with this digest.
     """
     by_database = group_by_database(copies, lambda copy: copy.file)
-    for databases in batches_of(by_database, ASKED_AT_ONCE):
+    for databases in batches(by_database, ASKED_AT_ONCE):
         designs = read_designs(work, databases)
         unindexed = [
             copy
@@ -105,7 +105,7 @@ class IndexWatch:
     def look(self) -> None:
         """Reads which builds are running. Call it every few seconds."""
         was_busy = bool(self._builds)
-        tasks = self._work.editor.active_tasks() if self._copies else []
+        tasks = self._work.first_node.active_tasks() if self._copies else []
         self._builds = [task for task in tasks if self._is_long_build(task)]
         if was_busy or self._builds:
             self._busy_at = self._work.clock.now()

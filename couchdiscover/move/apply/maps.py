@@ -9,7 +9,6 @@ from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.journal import map_digest
 from couchdiscover.move.observe import find_undeleted
-from couchdiscover.move.phases import editor_of
 
 LEARN = "to use the new shard maps"
 
@@ -26,7 +25,7 @@ def edit_maps(
     *others, last = documents
     try:
         if others:
-            work.editor.put_maps(others)
+            work.first_node.put_maps(others)
             _wait_until_replicated(work, [document["_id"] for document in others])
         _put_and_wait_until_used(work, last)
     finally:  # also if an answer is lost, or if a member does not answer
@@ -39,17 +38,17 @@ def edit_maps_without_waiting(
     """Only for the end of a run: a member with a full volume cannot store the new maps."""
     work.lease.confirm_if_due()
     if databases and (documents := _changed_documents(work, databases, change)):
-        work.editor.put_maps(documents)
+        work.first_node.put_maps(documents)
 
 
 def _changed_documents(
     work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
     for shard_map in find_undeleted(work.readers, work.journal):
-        work.editor.delete_map(shard_map.database, shard_map.revision)
+        work.first_node.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
     documents = list[Document]()
-    for document in work.editor.map_documents(databases).values():
+    for document in work.first_node.map_documents(databases).values():
         shard_map = shard_map_of(document)
         work.journal.replaced_maps.add(map_digest(shard_map))
         changed = change(shard_map)
@@ -63,7 +62,7 @@ def _wait_until_replicated(work: Workplace, databases: Sequence[str]) -> None:
         versions = work.readers.ask_nodes(
             work.observation.names, lambda reader: reader.map_versions(databases)
         ).complete()
-        written = versions[editor_of(work.observation)]
+        written = versions[work.observation.first_node.name]
         behind = [name for name in versions if versions[name] != written]
         return work.pending(behind, LEARN, len(behind))
 
@@ -84,5 +83,5 @@ def _put_and_wait_until_used(work: Workplace, document: Document) -> None:
         return work.pending(behind, LEARN, len(behind))
 
     used_maps()  # so that each node answers from its cache, which follows the order of the changes
-    work.editor.put_maps([document])
+    work.first_node.put_maps([document])
     work.wait(poll)

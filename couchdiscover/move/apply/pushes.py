@@ -115,7 +115,7 @@ class _Push:
 
 def _refuse_deleted(work: Workplace, transfers: Collection[Transfer]) -> None:
     """Raises CouchFailure if a database was deleted: its pushes would never end."""
-    documents = work.editor.map_documents([transfer.file.database for transfer in transfers])
+    documents = work.first_node.map_documents([transfer.file.database for transfer in transfers])
     suffixes = {database: shard_map_of(document).suffix for database, document in documents.items()}
     for transfer in transfers:
         if suffixes.get(transfer.file.database) != transfer.file.suffix:

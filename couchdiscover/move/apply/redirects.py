@@ -23,7 +23,7 @@ def redirect_placeholders(work: Workplace, databases: Sequence[str]) -> None:
     it also before placeholders leave the maps, because others can have sent ``_sync_shards``.
     """
     redirects = dict[Copy, Redirect]()
-    for document in work.editor.map_documents(databases).values():
+    for document in work.first_node.map_documents(databases).values():
         redirects |= redirects_of(shard_map_of(document), work.observation.names)
     _set_redirects(work, redirects)
 

@@ -17,7 +17,6 @@ from couchdiscover.engine.planner import Pending, Waiter
 from couchdiscover.move.apply.room import Probes, VolumeFull, probe_volumes
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
-from couchdiscover.move.phases import editor_of
 from couchdiscover.net.deadline import Clock
 from couchdiscover.output.progress import Progress, ProgressDisplay
 
@@ -62,9 +61,9 @@ class Workplace(Struct):
         return self.readers.pool.runtime.clock
 
     @property
-    def editor(self) -> NodeWriter:
+    def first_node(self) -> NodeWriter:
         """The node through which shard maps are edited."""
-        return self.writer(editor_of(self.observation))
+        return self.writer(self.observation.first_node.name)
 
     def writer(self, name: str) -> NodeWriter:
         """Returns the writer for the node with this name."""
@@ -100,7 +99,7 @@ class Workplace(Struct):
         """Renews the lease if it is time. Raises CouchFailure if it is lost, or if CouchDB is
         splitting one of the databases."""
         if self.clock.now() - self._checked_at >= KEEP_SECONDS:
-            if splitting := self.editor.split_jobs().keys() & self.databases:
+            if splitting := self.first_node.split_jobs().keys() & self.databases:
                 raise CouchFailure(f"CouchDB is splitting the shards of {min(splitting)}")
             self._checked_at = self.clock.now()
             if self.meanwhile is not None:
