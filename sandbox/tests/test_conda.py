@@ -152,7 +152,7 @@ def test_what_the_machine_lacks_is_named(monkeypatch: pytest.MonkeyPatch) -> Non
         install(TOOL, print)
     conda.cache_folder().parent.unlink()
     monkeypatch.setitem(sys.modules, "rattler", None)
-    with pytest.raises(UnavailableError, match=r"\.\[demo\]"):
+    with pytest.raises(UnavailableError, match=r"pip install \./sandbox"):
         install(TOOL, print)
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     with pytest.raises(NoBuildError):
