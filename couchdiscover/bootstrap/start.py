@@ -216,8 +216,8 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
 def _after_timeout(
     observation: Observation, wait: Wait, problems: Sequence[FoundProblem]
 ) -> Done[Never] | Wait:
-    """Lets a member start, and the first pod if it sees no cluster. Otherwise it returns ``wait``,
-    and the run times out."""
+    """Lets a member start, and the first pod if no node that answers has members or data.
+    Otherwise it returns ``wait``, and the run times out."""
     node = observation.node(observation.own_pod)
     if node is None:
         return wait

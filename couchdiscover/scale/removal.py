@@ -65,7 +65,8 @@ def plan_removal(
 ) -> Verdict[MoveStep] | None:
     """Returns Done if all pods in ``reasons`` may go now, and None if a drain must come first.
 
-    The pods that stay must answer, too: their shard maps could name the pods that go.
+    A pod whose reason is None may not go yet. The pods that stay must answer, too: their shard maps
+    could name the pods that go.
     """
     silent = {
         pod: node.message for pod, node in observation.unavailable.items() if not reasons.get(pod)

@@ -91,7 +91,7 @@ def test_a_scale_down_from_6_to_3_without_a_drain(make_sandbox: Make) -> None:
 
 def test_a_drain_says_how_many_nodes_must_remain(make_sandbox: Make) -> None:
     ended = run(form_cluster(make_sandbox(4)), "drain", "--replicas=1", "--dry-run")
-    assert (ended.code, ended.last_line.endswith("Keep at least 3 nodes.")) == (6, True)
+    assert (ended.code, "Keep at least 3 nodes." in ended.last_line) == (6, True)
 
 
 @pytest.mark.parametrize("in_pod", [False, True])

@@ -132,10 +132,10 @@ def test_the_log_says_every_30_seconds_what_is_left(
     sandbox, times = indexed(make_sandbox), list[float]()
     log = LOGGER.info
 
-    def note(text: str) -> None:
+    def note(text: str, extra: dict[str, object] | None = None) -> None:
         if "% done" in text:
             times.append(sandbox.network.now())
-        log(text)
+        log(text, extra=extra)
 
     def slow_down(_: str, request: Request) -> None:
         if "/shards/" in request.path:

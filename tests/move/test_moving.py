@@ -226,10 +226,12 @@ def test_old_files_stay_until_their_node_was_restarted(
 ) -> None:
     """Until then a request could still write to them. Only large ones are worth a sentence."""
     sandbox = grown(make_sandbox)
-    assert run(sandbox, "rebalance").last_line == "The data is balanced."
-    monkeypatch.setattr("couchdiscover.move.plan.NOTABLE_BYTES", 1)
     ended = run(sandbox, "rebalance")
-    assert (ended.code, "restart these pods" in ended.last_line) == (0, True)
+    assert (ended.code, "Old files" in ended.err) == (0, False)
+    monkeypatch.setattr("couchdiscover.move.results.NOTABLE_BYTES", 1)
+    ended = run(sandbox, "rebalance")
+    assert (ended.code, "Old files still take" in ended.last_line) == (0, True)
+    assert "restart these pods" in ended.json["warnings"][0]
     files = {pod: set(sandbox.node(pod).volume.shards) for pod in sandbox.pods}
     assert "delete_unused_copies" not in run(sandbox, "rebalance").step_kinds
     for pod in THREE:

@@ -276,7 +276,7 @@ def test_only_a_drain_of_a_pod_empties_it(make_sandbox: Make) -> None:
     sandbox.network.skip(60)
     for words, said in (
         ("drain --replicas=5", "Nothing to drain"),
-        ("rebalance", "except on pods that are being drained: couchdb-0."),
+        ("rebalance", "These pods are being drained: couchdb-0."),
         ("drain --pod=couchdb-4", "It is safe to scale StatefulSet couchdb to 4."),
     ):
         ended = run(sandbox, *words.split())
