@@ -149,3 +149,17 @@ def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbo
     ended = run(sandbox, "rebalance", "--timeout=20s")
     assert (ended.code, "to choose its replications" in ended.last_line) == (4, True)
     assert "couchdb-1" not in str(ask(sandbox, "couchdb-0", "/_replicator/_shards"))
+
+
+def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox = grown(make_sandbox, 3, "q=4")
+    monkeypatch.setattr(sandbox.node("couchdb-2").dbs, "absorb", lambda *_: set())
+    monkeypatch.setattr(sandbox.network.replication, "ring", lambda _: None)
+    ended = run(sandbox, "rebalance")
+    assert ended.code == 0, ended.last_line
+    path = "/_node/_local/_dbs/orders?conflicts=true"
+    first, *others = (ask(sandbox, pod, path) for pod in sandbox.pods)
+    assert (len(first["by_node"]), "_conflicts" in first) == (5, False)
+    assert all(other == first for other in others)

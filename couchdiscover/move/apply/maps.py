@@ -1,9 +1,9 @@
 """Edits shard maps."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
-from couchdiscover.couch.shards import ShardMap
+from couchdiscover.couch.shards import DBS, ShardMap
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import MapChange
@@ -11,6 +11,11 @@ from couchdiscover.move.journal import map_digest
 from couchdiscover.move.observe import find_undeleted
 
 LEARN = "to use the new shard maps"
+
+RING_SECONDS = 20.0
+"""Seconds after which members that lack a shard map get it directly. CouchDB passes ``_dbs`` from
+each node to the next, so one stuck push keeps a map from all later nodes: once for over five
+minutes, with CouchDB 3.3.1."""
 
 
 def edit_maps(
@@ -58,15 +63,14 @@ def _changed_documents(
 
 
 def _wait_until_replicated(work: Workplace, databases: Sequence[str]) -> None:
-    def poll() -> Pending | None:
+    def find_behind() -> list[str]:
         versions = work.readers.ask_nodes(
             work.observation.names, lambda reader: reader.map_versions(databases)
         ).complete()
         written = versions[work.observation.first_node.name]
-        behind = [name for name in versions if versions[name] != written]
-        return work.pending(behind, LEARN, len(behind))
+        return [name for name in versions if versions[name] != written]
 
-    work.wait(poll)
+    _wait_for_maps(work, databases, find_behind)
 
 
 def _put_and_wait_until_used(work: Workplace, document: Document) -> None:
@@ -78,10 +82,37 @@ def _put_and_wait_until_used(work: Workplace, document: Document) -> None:
             behind, lambda reader: reader.shards(document["_id"])
         ).complete()
 
-    def poll() -> Pending | None:
+    def find_behind() -> list[str]:
         behind[:] = [name for name, used in used_maps().items() if used != wanted]
-        return work.pending(behind, LEARN, len(behind))
+        return behind
 
     used_maps()  # so that each node answers from its cache, which follows the order of the changes
     work.first_node.put_maps([document])
+    _wait_for_maps(work, [document["_id"]], find_behind)
+
+
+def _wait_for_maps(
+    work: Workplace, databases: Sequence[str], find_behind: Callable[[], Collection[str]]
+) -> None:
+    """Waits until ``find_behind`` returns no node names."""
+    copy_at = work.clock.now() + RING_SECONDS
+
+    def poll() -> Pending | None:
+        nonlocal copy_at
+        behind = find_behind()
+        if behind and work.clock.now() >= copy_at:
+            _copy_maps(work, databases, behind)
+            copy_at = work.clock.now() + RING_SECONDS
+        return work.pending(behind, LEARN, len(behind))
+
     work.wait(poll)
+
+
+def _copy_maps(work: Workplace, databases: Sequence[str], names: Collection[str]) -> None:
+    """Writes the first node's revisions to these nodes, as replication would. So this is no edit,
+    and leaves no conflict."""
+    versions = work.first_node.map_versions(databases)
+    revisions = {database: [revision] for database, revision in versions.items() if revision}
+    for writer in map(work.writer, names):
+        missing = writer.file_lacks(DBS, revisions)
+        writer.put_revisions(DBS, work.first_node.file_documents_at(DBS, missing))

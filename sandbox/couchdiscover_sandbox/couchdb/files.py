@@ -122,7 +122,9 @@ def _bulk_docs(request: Request, network: Network, node: Member, path: str) -> l
     content = body_object(request)
     if content.get("new_edits") is False:
         for document in content["docs"]:
-            _replicate(node.volume.shards[path], document)
+            _replicate(node.dbs if path == "_dbs" else node.volume.shards[path], document)
+        if path == "_dbs":
+            network.spread(node, dbs=[document["_id"] for document in content["docs"]])
         return rows
     for document in content["docs"]:
         if document["_id"].startswith("_local/") and (file := node.volume.file(path)):
