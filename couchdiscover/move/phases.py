@@ -27,6 +27,10 @@ from couchdiscover.move.steps import FinishMoves, Move, MoveStep, RestartNode
 REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
 
+RESTART_SECONDS = 40.0
+"""Seconds of that wait after which drained sources restart, so that they are back when it ends. A
+request that the restart ends has no acknowledgement from the source, so it cannot rely on it."""
+
 
 class Phase(IntEnum):
     """The phases of a move, in their order."""
@@ -37,7 +41,8 @@ class Phase(IntEnum):
     WAITING_FOR_REQUESTS = auto()
     """The map names both copies. Requests that began before write to the old copies only."""
     RESTARTING_SOURCE = auto()
-    """Only for a node that is emptied: its restart ends requests that are still running."""
+    """Only for a node that is emptied: its restart ends requests that are still running. Then the
+    move waits for the rest of ``REQUEST_SECONDS``."""
     FINISHING = auto()
     """When the new copy has everything, the old one leaves the map, and the move is done. Its file
     stays: CouchDB itself brings late writes from there to the new copy."""
@@ -69,9 +74,11 @@ def find_begun_moves(
             return Phase.FILLING
         if not note.removes_source:
             return Phase.FINISHING  # no copy leaves the map, so no request can miss one
+        if note.source in not_restarted and seconds_since_change >= RESTART_SECONDS:
+            return Phase.RESTARTING_SOURCE
         if seconds_since_change < REQUEST_SECONDS:
             return Phase.WAITING_FOR_REQUESTS
-        return Phase.RESTARTING_SOURCE if note.source in not_restarted else Phase.FINISHING
+        return Phase.FINISHING
 
     return [
         BegunMove(note, phase_of(note, shard_map.by_range.get(range_, ())))
@@ -86,11 +93,11 @@ def continue_moves(
     """Yields what is left of the moves that have begun. All of them go through a phase together."""
     moves = find_begun_moves(observation, to_restart, seconds_since_change)
     waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
-    if waiting:
-        yield Stage(wait=wait_for_requests(seconds_since_change))
     sources = {move.note.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
-    # These are not due yet. They are listed so that a dry run shows their restart.
-    sources |= {move.note.source for move in waiting} & to_restart
+    if waiting and not sources:
+        yield Stage(wait=wait_for_requests(seconds_since_change))
+        # These are not due yet. They are listed so that a dry run shows their restart.
+        sources = {move.note.source for move in waiting} & to_restart
     nodes = [node for node in observation.nodes if node.name in sources]
     for number, node in enumerate(nodes, 1):  # one after the other
         yield Stage([RestartNode(node.pod, node.name, following=len(nodes) - number)])
@@ -140,9 +147,12 @@ def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
 
 def find_sources(observation: Observation) -> NodeNames:
     """Returns the running nodes whose copies will leave shard maps that name the new copies."""
-    moves = find_begun_moves(observation, frozenset(), 0.0)
-    waiting = (move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS)
-    return observation.names.intersection(move.note.source for move in waiting)
+    return observation.names.intersection(
+        note.source
+        for shard_map in observation.maps.values()
+        for range_, note in (shard_map.moving or {}).items()
+        if note.removes_source and note.target in shard_map.by_range.get(range_, ())
+    )
 
 
 def accept_moving_copies(observation: Observation) -> Observation:
@@ -176,7 +186,7 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
     return Wait(
         reason=f"Requests that use old shard maps could still run for {math.ceil(seconds)} s.",
         remaining=Remaining(seconds, Unit.SECONDS),
-        pause=min(seconds, 15.0),
+        pause=min(seconds, 10.0),
     )
 
 

@@ -15,7 +15,10 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
     ("note", "to_restart", "seconds", "uptime", "phase", "stages"),
     [
         (replace(MOVING, target=f"fill1{GHOST}"), names(0), 0, 999, Phase.FILLING, "finish_move"),
-        (MOVING, names(0), 59.9, 999, Phase.WAITING_FOR_REQUESTS, "wait restart_node finish_move"),
+        (MOVING, names(0), 39.9, 999, Phase.WAITING_FOR_REQUESTS, "wait restart_node finish_move"),
+        (MOVING, names(0), 40, 999, Phase.RESTARTING_SOURCE, "restart_node finish_move"),
+        (MOVING, names(0), 59.9, 5, Phase.WAITING_FOR_REQUESTS, "wait restart_node finish_move"),
+        (MOVING, names(), 59.9, 5, Phase.WAITING_FOR_REQUESTS, "wait finish_move"),
         (MOVING, names(), 0, 999, Phase.WAITING_FOR_REQUESTS, "wait finish_move"),
         (MOVING, names(0), 60, 999, Phase.RESTARTING_SOURCE, "restart_node finish_move"),
         (

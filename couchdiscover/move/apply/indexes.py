@@ -14,6 +14,7 @@ from couchdiscover.couch.answers import ActiveTask, Document
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
+from couchdiscover.engine.loop import LONGEST_POLL
 from couchdiscover.engine.planner import Pending
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import INDEX_SECONDS
@@ -132,6 +133,10 @@ class IndexWatch:
         def poll() -> Pending | None:
             self.look()
             seconds = self.seconds_left(filled_at)
+            if not self._builds and 0 < seconds < LONGEST_POLL:  # the next poll would come too late
+                self._work.clock.sleep(seconds)
+                self.look()
+                seconds = self.seconds_left(filled_at)
             if self._builds or seconds <= 0:
                 return None
             return self._work.pending(nodes, BUILD, seconds)
