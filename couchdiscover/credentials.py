@@ -18,7 +18,7 @@ from msgspec import Struct
 from couchdiscover.cli.process import catch_signals
 from couchdiscover.engine.history import History
 from couchdiscover.engine.loop import ask_kubernetes
-from couchdiscover.engine.session import Session
+from couchdiscover.engine.session import Run, Session
 from couchdiscover.errors import CouchdiscoverError, Interrupted, InvalidConfig, Unsafe
 from couchdiscover.kube.client import Kube, Missing
 from couchdiscover.kube.objects import Claim, DataKind, Metadata
@@ -120,7 +120,7 @@ def main(environment: Mapping[str, str], runtime: Runtime) -> int:
     redactor = Redactor()
     set_up("INFO", redactor, as_json=False)
     settings = Settings(kubeconfig=environment.get("KUBECONFIG"), environment=environment)
-    session = Session(settings, runtime, History(None), redactor)
+    session = Session(Run(settings, runtime, History(None), redactor), settings)
     try:
         wanted = msgspec.convert(dict(environment), Wanted)
         if not (wanted.secret_name or wanted.uuid_config_map):

@@ -29,9 +29,8 @@ from couchdiscover.diagnose.volumes import (
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
-from couchdiscover.engine.verdicts import Remaining, Unit
 from couchdiscover.net.workers import batches
-from couchdiscover.output.progress import Progress
+from couchdiscover.progress import Progress, Work, report_batches
 
 MAPS = 100
 """The number of shard maps that are written together, right after their copies were read."""
@@ -45,7 +44,7 @@ def apply_adoption(
     waiter: Waiter,
 ) -> Iterator[Outcome]:
     """Applies the steps of one stage, and updates the notes. Raises CouchFailure."""
-    adopter = _Adopter(session, session.readers(observation), notes, waiter)
+    adopter = _Adopter(session, session.readers(observation), notes)
     is_end = all(isinstance(step, MarkChecksums | MarkVolume) for step in steps)
     if not is_end:
         adopter.mark_volumes()
@@ -77,7 +76,6 @@ class _Adopter(Struct, frozen=True):
     session: Session
     readers: Readers
     notes: AdoptionNotes
-    waiter: Waiter
 
     def mark_volumes(self) -> None:
         """Notes on each volume whose it was, before anything else is written.
@@ -105,10 +103,7 @@ class _Adopter(Struct, frozen=True):
             failed = self._update_some(writer, databases)
             problems += failed.values()
             left -= len(databases) - len(failed)
-            self.waiter.note(Remaining(left, Unit.SHARD_MAPS))
-            self.session.progress.show(
-                Progress("Updating", total - left, total, "databases"), repeats=False
-            )
+            self.session.watchdog.report(Progress(Work.UPDATING, left, total))
         if problems:
             raise CouchFailure(min(problems))
 
@@ -160,24 +155,19 @@ class _Adopter(Struct, frozen=True):
         unread = [
             name for name in step.databases if name in maps and name not in self.notes.documents
         ]
-        for number, databases in enumerate(batches(unread, MAPS)):
-            self._show("Reading", number * MAPS, len(unread))
+        report = self.session.watchdog.report
+        for databases in report_batches(report, Work.PREPARING, unread, MAPS):
             copies = self._read_copies([maps[name] for name in databases])
             if copies.unread:
                 raise CouchFailure(min(copies.unread.values()))
             for name in databases:
                 self._expect_equal(maps[name], copies.readings)
         writer = NodeWriter(self.readers.of_pod(step.pod))
+        count = len(step.databases)
         for done, name in enumerate(step.databases, 1):
             writer.sync_shards(name)
             self.notes.synced.add(name)
-            self.waiter.note(Remaining(len(step.databases) - done, Unit.DATABASES))
-            self._show("Synchronizing", done, len(step.databases))
-
-    def _show(self, title: str, done: int, total: int) -> None:
-        """Shows the progress of work on many databases. A few need no line in the log."""
-        if total > MAPS:
-            self.session.progress.show(Progress(title, done, total, "databases"), repeats=False)
+            report(Progress(Work.SYNCHRONIZING, count - done, count))
 
     def _read_copies(self, maps: Iterable[ShardMap]) -> _ReadCopies:
         """Reads all copies of databases on the available nodes, without older files that no shard

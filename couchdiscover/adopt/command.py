@@ -15,10 +15,7 @@ from couchdiscover.adopt.plan import (
     replicators_to_open,
 )
 from couchdiscover.adopt.steps import AdoptStep
-from couchdiscover.asking import Readers
-from couchdiscover.cluster.copy_states import Copies
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.search import SAMPLE
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import Role, find_problems
 from couchdiscover.diagnose.volumes import new_names
@@ -28,7 +25,6 @@ from couchdiscover.engine.session import Session
 from couchdiscover.engine.verdicts import Refuse, Verdict, Wait, refusal
 from couchdiscover.errors import InvalidConfig, Unsafe
 from couchdiscover.output.listing import counted, join_names
-from couchdiscover.output.progress import Progress
 from couchdiscover.settings import ReplicationChoice
 
 
@@ -53,9 +49,6 @@ class Adoption(Planner[AdoptStep]):
         return f"Looking for volumes to adopt on {nodes} of {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[AdoptStep]:
-        if observation.topology.expected:
-            # The loop gives the observation in the history to ``apply``.
-            observation = self.session.history.observation = self._read_more(observation)
         if not self.notes.begun and (error := find_wrong_former_name(observation)):
             return Refuse(InvalidConfig(error, ProblemKey.VOLUME_UNIDENTIFIED))
         problems = find_problems(observation, Role.ADOPT)
@@ -87,28 +80,20 @@ class Adoption(Planner[AdoptStep]):
             )
         )
 
-    def _read_more(self, observation: Observation) -> Observation:
+    def read_more(self, observation: Observation) -> Observation:
         """Adds which shard maps differ between the volumes. If no volume has a new name, it also
         reads all copies once: some could be older than their peers remember."""
+        if not observation.topology.expected:
+            return observation
         self.notes.begun |= any(node.adopting for node in observation.nodes)
         readers = self.session.readers(observation)
         has_other_work = self.notes.begun or new_names(observation) or observation.unavailable
         if not has_other_work and not self._has_read_all_copies:
-            observation = replace(observation, copies=self._read_all_copies(readers))
+            observation = replace(
+                observation, copies=self.session.observer.copies.read_all(readers)
+            )
             self._has_read_all_copies = True
         return replace(observation, join_conflicts=find_conflicts(readers))
-
-    def _read_all_copies(self, readers: Readers) -> Copies:
-        databases, total = set[str](), len(readers.observation.maps)
-
-        def report(database: str) -> None:
-            databases.add(database)
-            if total > SAMPLE:
-                self.session.progress.show(
-                    Progress("Reading", len(databases), total, "databases"), repeats=False
-                )
-
-        return self.session.observer.copies.read_all(readers, report)
 
     def _hold_replications(self, observation: Observation) -> Refuse | None:
         """Keeps replicator databases closed whose replications would start, unless the user wants

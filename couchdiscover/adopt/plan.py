@@ -39,9 +39,7 @@ from couchdiscover.diagnose.volumes import (
 from couchdiscover.engine.verdicts import (
     Done,
     Refuse,
-    Remaining,
     Stage,
-    Unit,
     Verdict,
     Wait,
     final_check,
@@ -50,6 +48,7 @@ from couchdiscover.engine.verdicts import (
 )
 from couchdiscover.errors import Incomplete
 from couchdiscover.output.listing import join_names
+from couchdiscover.progress import Progress, Work
 from couchdiscover.settings import Policy
 
 
@@ -172,7 +171,7 @@ def remaining_adoption(
     yield from complete_copies(observation, coordinator)
     if (work := observation.copies.equalizing) and work.postponed:
         reason = f"Not all shard copies are compared yet ({work.postponed:,} left)."
-        yield Stage(wait=Wait(reason=reason, remaining=Remaining(work.postponed, Unit.COPIES)))
+        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, work.postponed)))
 
 
 def _revisions(node: Node) -> dict[str, str]:

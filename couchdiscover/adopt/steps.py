@@ -14,7 +14,7 @@ class UpdateShardMaps(Step, frozen=True):
     """Makes the shard maps of databases name the nodes that have their files."""
 
     key = "update_shard_maps"
-    is_progress = True
+    completes_work = True
 
     databases: tuple[str, ...]
 
@@ -34,7 +34,7 @@ class EqualizeCopies(Step, frozen=True):
     """Has CouchDB make the copies of databases equal, also their purges."""
 
     key = "sync_shards"
-    is_progress = True
+    completes_work = True
 
     databases: tuple[str, ...]
 

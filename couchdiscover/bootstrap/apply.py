@@ -377,7 +377,8 @@ def _let_settle(steps: Sequence[BootstrapStep], readers: Readers) -> None:
     is_join = all(isinstance(step, AddNode | IntroduceMember) for step in steps)
     if not is_join and not all(isinstance(step, FinishCluster) for step in steps):
         return
+    has_settled = knows_all if is_join else is_finished
     for pause in SETTLING:
         readers.pool.deadline.sleep(pause)
-        if all(readers.ask_nodes(names, knows_all if is_join else is_finished).values.values()):
+        if all(readers.ask_nodes(names, has_settled).values.values()):
             return

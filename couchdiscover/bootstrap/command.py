@@ -31,6 +31,7 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.observer import finds_rollback
 from couchdiscover.output.listing import counted
 from couchdiscover.output.log import LOGGER, introduce
+from couchdiscover.settings import Settings
 
 OWN_NODE_SECONDS = 10.0
 """Seconds for asking this pod's node if the Kubernetes API did not answer until the deadline."""
@@ -96,15 +97,12 @@ class Bootstrap(Planner[BootstrapStep]):
         verdict = may_start(seen, timed_out=wait) if seen else None
         return verdict if isinstance(verdict, Done | Refuse) else None
 
-    def try_to_skip(self, step: Step) -> bool:
-        """Turns ``--sync-settings`` off in a pod, which may start without the shared settings."""
-        session = self.session
-        if session.discovery.own_pod is None or not isinstance(
-            step, SyncSettings | SetSessionSecret | RestoreUuid
-        ):
-            return False
-        session.settings = replace(session.settings, sync_settings=False)
-        return True
+    def settings_without(self, step: Step) -> Settings | None:
+        """A pod may start without the shared settings."""
+        is_in_pod = self.session.discovery.own_pod is not None
+        if is_in_pod and isinstance(step, SyncSettings | SetSessionSecret | RestoreUuid):
+            return replace(self.session.settings, sync_settings=False)
+        return None
 
     def _ask_own_node(self) -> OwnNode | None:
         """Asks this pod's node without the Kubernetes API. None if that is not possible, for

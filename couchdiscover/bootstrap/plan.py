@@ -51,9 +51,7 @@ from couchdiscover.diagnose.spread import parse_placement
 from couchdiscover.diagnose.volumes import former_names_of, lost_volumes, unmapped_databases
 from couchdiscover.engine.verdicts import (
     Done,
-    Remaining,
     Stage,
-    Unit,
     Verdict,
     Wait,
     final_check,
@@ -62,6 +60,7 @@ from couchdiscover.engine.verdicts import (
     waiting_for,
 )
 from couchdiscover.output.listing import join_names
+from couchdiscover.progress import Progress, Work
 from couchdiscover.settings import DEFAULT_DATABASES
 
 RECONNECT_SECONDS = 50.0
@@ -448,7 +447,7 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Set
     if copies.is_searching:
         unread = copies.tally.unread
         reason = f"Not all shard copies are read yet ({unread:,} left)."
-        yield Stage(wait=Wait(reason=reason, remaining=Remaining(unread, Unit.UNREAD_COPIES)))
+        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.SEARCHING, unread)))
     if policy.wait_for_copies:
         yield waiting_for({node.pod: _refill_task(observation, node) for node in incomplete})
 

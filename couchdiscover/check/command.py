@@ -44,9 +44,8 @@ class Check(Planner[Never]):
 
     def plan(self, observation: Observation) -> Verdict[Never]:
         may_wait = self.session.settings.wait
-        problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
-        self.session.history.problems = problems
-        return plan_check(observation, problems, may_wait=may_wait)
+        self.problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
+        return plan_check(observation, self.problems, may_wait=may_wait)
 
 
 class Serving(Check):
@@ -56,7 +55,7 @@ class Serving(Check):
 
     def plan(self, observation: Observation) -> Verdict[Never]:
         problems = find_problems(observation, Role.WAIT)
-        self.session.history.problems = [*map(for_serving, problems)]
+        self.problems = [*map(for_serving, problems)]
         return plan_serving(observation, problems, self._open_databases(observation))
 
     def _open_databases(self, observation: Observation) -> dict[str, str]:

@@ -27,15 +27,14 @@ def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime
     redactor = _start_log(history, outputs, is_hook=_is_hook(settings))
     started = runtime.clock.now()
     try:
-        from couchdiscover.engine.session import Session
+        from couchdiscover.engine.session import Run, Session
 
         command = _load(name)
         stop_if_interrupted()  # an import could have hidden the signal
         gc.freeze()  # see __main__; from here on the run can take long and leave garbage
         gc.enable()
-        session = Session(settings, runtime, history, redactor, stop_if_interrupted)
-        with closing(session):
-            ending = Ending.of_success(command(session), history)
+        with closing(Run(settings, runtime, history, redactor, stop_if_interrupted)) as run:
+            ending = Ending.of_success(command(Session(run, settings)), history)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too
         ending = Ending.of_failure(error)
     return end(history, ending, runtime.clock.now() - started, outputs, redactor)

@@ -16,7 +16,7 @@ NAMING_RULE = (
 )
 
 _IS_SHORT = "couchdiscover.is_short_help"
-"""A key in the context's ``meta``. click does not tell by which name an option was given."""
+"""A key in the context's ``meta``. click does not say whether ``-h`` or ``--help`` was used."""
 
 
 class Command(TyperCommand):

@@ -6,7 +6,7 @@ source says up to which update sequence it was pushed to the target (src/mem3/sr
 
 import base64
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 from functools import cached_property
@@ -18,6 +18,7 @@ from msgspec import Struct
 from couchdiscover.couch.answers import CHANGES_CHECKPOINT, PURGES_CHECKPOINT
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Checkpoint, Copy, FileInfo, ShardFile, Transfer
+from couchdiscover.progress import Progress
 
 Item = TypeVar("Item")
 
@@ -103,11 +104,11 @@ class Copies(Struct, frozen=True, dict=True):
     """Whether the search has found copies that were behind, and had no time for all other ones."""
     is_recent: bool = False
     """Whether the incomplete copies were found so recently that writes could be on their way."""
-    progress: int = 0
-    """A number that grows whenever a copy in doubt gets nearer to being verified."""
+    progress: Sequence[Progress] = ()
+    """How much is left until all copies are read and complete."""
     stalls: int = 0
-    """How often CouchDB has needed a reminder: ``progress`` had not grown for a while, or a long
-    search had found more copies."""
+    """How often CouchDB has needed a reminder: no copy had advanced for a while, or a long search
+    had found more copies."""
     equalizing: Equalizing | None = None
 
     def _in_state(self, state: CopyState) -> CopySet:

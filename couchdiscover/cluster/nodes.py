@@ -21,7 +21,7 @@ SYSTEM_DATABASES = {"_users", "_replicator", "_global_changes"}
 DATA_FOLDER = "/opt/couchdb/data"
 """The folder of CouchDB's data in the official image."""
 
-LOOPBACK = {"127.0.0.1", "localhost", "::1", "nohost"}
+LOCAL_HOSTS = {"127.0.0.1", "localhost", "::1", "nohost"}
 """Hosts in node names by which other nodes cannot reach a node."""
 
 SECRET = "chttpd_auth/secret"  # noqa: S105 - the name of a setting

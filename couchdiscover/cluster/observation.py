@@ -7,7 +7,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from couchdiscover.cluster.copy_states import Copies
-from couchdiscover.cluster.nodes import LOOPBACK, Node, UnavailableNode, host_of, is_address
+from couchdiscover.cluster.nodes import LOCAL_HOSTS, Node, UnavailableNode, host_of, is_address
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, overlap
@@ -53,8 +53,8 @@ class Cluster(Struct, frozen=True):
 
 
 class Memory(Struct, frozen=True):
-    """What this run has done so far, as far as decisions depend on it. The next run does not need
-    it. Steps change it (``Step.remember``), and the loop changes ``doubts``."""
+    """What the steps of ``run`` have done so far, as far as decisions depend on it
+    (``Step.remember``). The next run does not need it."""
 
     added: frozenset[str] = frozenset()
     """The pods that this run has added, and those to which it has added them."""
@@ -62,8 +62,6 @@ class Memory(Struct, frozen=True):
     synced_after_stalls: int | None = None
     """``Copies.stalls`` when CouchDB was last told to refill copies, None if it never was."""
     has_copied_settings: bool = False
-    doubts: tuple[str, ...] = ()
-    """What the previous observation has shown, and this one must confirm."""
 
 
 class Unaware(NamedTuple):
@@ -97,6 +95,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     copies: Copies = Copies()
 
     # --- what earlier observations of this run have shown ---
+    earlier_doubts: tuple[str, ...] = ()
+    """What the previous observation has shown, and this one must confirm."""
     prior: NodeNames = frozenset()
     """The members of a finished cluster before this run. Only they vote on shared settings."""
     peruser: frozenset[str] = frozenset()
@@ -190,7 +190,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         former = {
             name
             for name in self.members_without_pod
-            if host_of(name) in LOOPBACK or name in drained or " " in name or "$" in name
+            if host_of(name) in LOCAL_HOSTS or name in drained or " " in name or "$" in name
         }
         seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
         return frozenset(former) - self.named.keys() - seeds

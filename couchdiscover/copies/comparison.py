@@ -58,14 +58,14 @@ class Comparison(Struct):
     _reached: Seqs = field(default_factory=dict)
     """How far the checkpoints have come."""
     _compared: dict[Transfer, "_Compared"] = field(default_factory=dict)
-    _dropped_progress: int = 0
-    """The part of ``progress`` from transfers that have lost their goals."""
+    _received_before: int = 0
+    """The part of ``received`` from transfers that have lost their goals."""
 
     @property
-    def progress(self) -> int:
+    def received(self) -> int:
         """A number that grows whenever a target is known to have more of its source's changes."""
         compared = sum(position.seq for position in self._compared.values())
-        return sum(self._reached.values()) + compared + self._dropped_progress
+        return sum(self._reached.values()) + compared + self._received_before
 
     def was_behind(self, transfer: Transfer) -> bool:
         """Whether a reading has shown that the target could lack changes, and still could."""
@@ -111,9 +111,9 @@ class Comparison(Struct):
 
     def _drop_goal(self, transfer: Transfer) -> None:
         self._update_goals.pop(transfer, None)
-        self._dropped_progress += self._reached.pop(transfer, 0)
+        self._received_before += self._reached.pop(transfer, 0)
         if compared := self._compared.pop(transfer, None):
-            self._dropped_progress += compared.seq
+            self._received_before += compared.seq
 
     def is_verified(self, transfer: Transfer) -> bool:
         """Whether a comparison has shown that the target has everything."""

@@ -44,7 +44,7 @@ class Source(Struct, frozen=True, kw_only=True):
 
 
 class Facts(Struct, frozen=True, kw_only=True):
-    """All that a verdict on a copy may depend on. It does not say to which database it belongs."""
+    """All that a verdict on a copy may depend on. The database's name is not part of it."""
 
     range: str
     sources: tuple[Source, ...]

@@ -17,7 +17,7 @@ from couchdiscover.net.workers import batches
 SAMPLE = 160
 """The shard ranges in a sample: so many with two copies, and so many other ones."""
 
-AT_ONCE = 80
+RANGES_AT_ONCE = 80
 """The shard ranges whose readings are in memory at once."""
 
 
@@ -69,9 +69,9 @@ class Search(Struct):
                 return
 
     def _batches(self, observation: Observation) -> Iterator[list[ShardFile]]:
-        yield from batches(self._files_left(observation, whole=False), AT_ONCE)
+        yield from batches(self._files_left(observation, whole=False), RANGES_AT_ONCE)
         if self.reads_all:  # the sample could have been the reason
-            yield from batches(self._files_left(observation, whole=True), AT_ONCE)
+            yield from batches(self._files_left(observation, whole=True), RANGES_AT_ONCE)
 
     def _files_left(self, observation: Observation, *, whole: bool) -> Iterator[ShardFile]:
         for group in self._groups(observation):

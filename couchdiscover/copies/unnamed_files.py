@@ -24,10 +24,9 @@ from couchdiscover.copies.comparison import Comparison, read_copy
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, count_copies
 from couchdiscover.diagnose.volumes import could_be_lost
-from couchdiscover.net.workers import batches
-from couchdiscover.output.progress import Progress, ProgressDisplay
+from couchdiscover.progress import Report, Work, report_batches
 
-AT_ONCE = 500
+FILES_AT_ONCE = 500
 """The number of files whose readings are in memory at once."""
 
 NEGLIGIBLE_BYTES = 10_000
@@ -49,7 +48,7 @@ def read_unnamed_files(
     comparison: Comparison,
     previous: UnnamedFiles,
     sample: int | None,
-    display: ProgressDisplay,
+    report: Report,
 ) -> UnnamedFiles:
     """Reads and judges the files that no shard map names: at most ``sample``, or all."""
     nodes = readers.observation.nodes
@@ -58,19 +57,12 @@ def read_unnamed_files(
     chosen = spread_sample(copies, sum(map(len, candidates.values())), sample)
     unshared, doubtful, shared = dict[ShardFile, bool](), CopySet(), CopySet(previous.shared)
     unread, sizes = CopySet(chosen) - shared, {**previous.old_sizes}
-    progress = Progress("Comparing", 0, len(unread), "old shard files")
-    is_long = len(unread) > AT_ONCE
-    for batch in batches(unread, AT_ONCE):
-        if is_long:
-            display.show(progress)
-        progress = progress.advanced(len(batch))
+    for batch in report_batches(report, Work.COMPARING, unread, FILES_AT_ONCE, "old shard files"):
         found = _read_some(readers, comparison, batch)
         unshared |= found.unshared
         doubtful.update(found.doubtful)
         shared.update(found.shared)
         sizes |= found.old_sizes
-    if is_long:
-        display.finish(progress)
     return UnnamedFiles(unshared, doubtful, shared, sizes)
 
 

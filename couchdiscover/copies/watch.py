@@ -1,7 +1,7 @@
 """Watches shard copies that could be incomplete, until they are verified."""
 
 import math
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
 
@@ -23,6 +23,7 @@ from couchdiscover.copies.comparison import Comparison
 from couchdiscover.copies.facts import Evidence, judge, judge_caught_up
 from couchdiscover.copies.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.copies.outages import GRACE_SECONDS, Outages
+from couchdiscover.copies.refills import Refills
 from couchdiscover.copies.search import Findings, Search
 from couchdiscover.copies.unnamed_files import UnnamedFiles, read_unnamed_files
 from couchdiscover.couch.file_sets import CopySet
@@ -30,7 +31,7 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, overlap
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
-from couchdiscover.output.progress import ProgressDisplay
+from couchdiscover.progress import Progress, Report, Work
 
 WATCHED = 250
 """The highest number of copies that one observation compares with their sources."""
@@ -52,10 +53,6 @@ SHORTEST_SEARCH = 1.0
 WRITE_SECONDS = 1.5
 """Seconds in which a write reaches all copies. CouchDB confirms it when most have it."""
 
-STALL_SECONDS = 15.0
-"""Seconds without progress after which a push counts as lost. CouchDB does not repeat it: a
-restarted node once got nothing for 170 s (src/mem3/src/mem3_sync_event.erl, ``wait_for_rexi``)."""
-
 
 class Depth(Enum):
     """How much a command reads beyond the questions that every node gets. Each depth includes the
@@ -71,27 +68,10 @@ class Depth(Enum):
     drains and shard splits."""
 
 
-class _Stalls(Struct):
-    """Counts how often the incomplete copies have stopped to advance."""
-
-    count: int = 0
-    _progress: int | None = None
-    _since: float = math.inf
-
-    def note(self, progress: int, now: float) -> bool:
-        """Returns whether this is a stall."""
-        if progress != self._progress:
-            self._progress, self._since = progress, now
-        elif now - self._since >= STALL_SECONDS:
-            self.count, self._since = self.count + 1, now
-            return True
-        return False
-
-
 class CopyWatch(Struct):
     """What a run knows about copies that could be incomplete, from all its observations."""
 
-    display: ProgressDisplay
+    report: Report
     _search: Search = field(default_factory=Search)
     _comparison: Comparison = field(default_factory=Comparison)
     _suspects: CopySet = field(default_factory=CopySet)
@@ -105,7 +85,7 @@ class CopyWatch(Struct):
     _older: set[str] = field(default_factory=set)
     _unequal_security: set[str] = field(default_factory=set)
     _unnamed: UnnamedFiles = UnnamedFiles()
-    _stalls: _Stalls = field(default_factory=_Stalls)
+    _refills: Refills = field(default_factory=Refills)
     _maps: ShardMaps = field(default_factory=ShardMaps)
     _has_found_lag: bool = False
     """Whether the search has found a copy that is behind, on a volume that was not lost."""
@@ -131,21 +111,23 @@ class CopyWatch(Struct):
         copies = self._verify(readers, None if depth is Depth.THOROUGH else UNNAMED_SAMPLE)
         self._extend_search(depth)
         has_more = self._search.has_more(observation)
-        return replace(
-            copies,
-            is_searching=has_more and not is_cut_short,
-            could_lag=has_more and is_cut_short and self._has_found_lag,
-        )
+        is_searching = has_more and not is_cut_short
+        could_lag = has_more and is_cut_short and self._has_found_lag
+        progress = [*copies.progress]
+        if is_searching or could_lag:  # what a long search finds at its end gets a whole timeout
+            progress.append(Progress(Work.SEARCHING, copies.tally.unread))
+        return replace(copies, is_searching=is_searching, could_lag=could_lag, progress=progress)
 
-    def read_all(self, readers: Readers, report: Callable[[str], None]) -> Copies:
-        """Like ``read``, but searches all copies of all nodes, and all unnamed files. It calls
-        ``report`` with the database of each range that it has read."""
+    def read_all(self, readers: Readers) -> Copies:
+        """Like ``read``, but searches all copies of all nodes, and all unnamed files."""
+        databases, total = set[str](), len(readers.observation.maps)
         names = self._reachable = readers.names
         self._search = Search(names, names, reads_all=True)
         for findings in self._search.advance(readers, math.inf):
             self._suspect(readers, findings)
-            for file in findings.files:
-                report(file.database)
+            databases.update(file.database for file in findings.files)
+            self.report(Progress(Work.READING, total - len(databases), total))
+        self.report(Progress(Work.READING, 0, total))
         return self._verify(readers, None)
 
     def expect_equal(
@@ -202,7 +184,7 @@ class CopyWatch(Struct):
             self._suspect_if_behind(readers, findings)
             self._extend_search(depth)
         if search.reads_all and suspects < len(self._suspects):
-            self._stalls.count += 1  # CouchDB has not been told to refill the new ones
+            self._refills.stalls += 1  # CouchDB has not been told to refill the new ones
         return clock.now() >= end
 
     def _extend_search(self, depth: Depth) -> None:
@@ -278,7 +260,7 @@ class CopyWatch(Struct):
         """Reads the unnamed files, and compares the suspects with their sources."""
         observation, comparison = readers.observation, self._comparison
         self._unnamed = read_unnamed_files(
-            readers, comparison, self._unnamed, unnamed_sample, self.display
+            readers, comparison, self._unnamed, unnamed_sample, self.report
         )
         suspects = self._named_suspects(observation)
         watched = self._take_turn(observation, self._incomplete(observation, suspects))
@@ -294,9 +276,9 @@ class CopyWatch(Struct):
         self._advance_backlog(observation)
         suspects = self._named_suspects(observation)
         left = self._incomplete(observation, suspects)
-        progress = comparison.progress + len(self._settled) + len(self._backlog.verified)
+        received = comparison.received + len(self._settled) + len(self._backlog.verified)
         now = readers.pool.runtime.clock.now()
-        is_stall = self._stalls.note(progress - len(left), now)
+        is_stall = self._refills.note(received, len(left), now)
         self._behind_since = min(self._behind_since, now) if left else math.inf
         # A file that cannot be read could be the cause of a stall.
         is_stuck = is_stall or not self._outages.grace
@@ -306,6 +288,7 @@ class CopyWatch(Struct):
         self._suspects.update(self._outages.failing)
         suspects = self._named_suspects(observation)
         states = self._evidence(observation).judge_all(suspects, judge)
+        equalizing = self._count_backlog(left)
         return Copies(
             states,
             older=frozenset(self._older),
@@ -317,9 +300,9 @@ class CopyWatch(Struct):
             unequal_security=frozenset(self._unequal_security),
             tally=self._count(observation, states),
             is_recent=now - self._behind_since < WRITE_SECONDS and self._refilled.isdisjoint(left),
-            progress=progress,
-            stalls=self._stalls.count,
-            equalizing=self._count_backlog(left),
+            progress=self._refills.progress(equalizing),
+            stalls=self._refills.stalls,
+            equalizing=equalizing,
         )
 
     def _named_suspects(self, observation: Observation) -> CopySet:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import (
     DATA_FOLDER,
-    LOOPBACK,
+    LOCAL_HOSTS,
     SYSTEM_DATABASES,
     Node,
     Unavailability,
@@ -88,7 +88,7 @@ def node_name_unsuitable(observation: Observation) -> Subjects:
 
     def unsuitable_name(node: Node) -> str:
         host, pod = host_of(node.name), observation.topology.pod(node.pod)
-        if host in LOOPBACK:
+        if host in LOCAL_HOSTS:
             return node.name
         if len(node.connected) > 1:
             return ""  # the name resolves, or is a short name (-sname)
@@ -104,7 +104,7 @@ def node_name_unsuitable(observation: Observation) -> Subjects:
 def name_without_host(node: Node) -> str:
     """Returns a node's name if it contains an IP address or a loopback host, otherwise ""."""
     host = host_of(node.name)
-    return node.name if is_address(host) or host in LOOPBACK else ""
+    return node.name if is_address(host) or host in LOCAL_HOSTS else ""
 
 
 def single_node_configured(observation: Observation) -> Subjects:
@@ -114,7 +114,7 @@ def single_node_configured(observation: Observation) -> Subjects:
 
 
 def node_name_duplicated(observation: Observation) -> Subjects:
-    names = [node.name for node in observation.nodes if host_of(node.name) not in LOOPBACK]
+    names = [node.name for node in observation.nodes if host_of(node.name) not in LOCAL_HOSTS]
     return _pods_where(observation, lambda node: names.count(node.name) > 1 and node.name)
 
 

@@ -74,7 +74,8 @@ class Domains(Struct, frozen=True, eq=False):
         self, owners: NodeNames, sources: Iterable[str], targets: Iterable[str]
     ) -> list[Swap]:
         """Returns the swaps that improve the spread most, in the order of the arguments."""
-        swaps = (Swap(*pair) for pair in product(sources, targets) if pair[1] not in owners)
+        free = [name for name in targets if name not in owners]
+        swaps = (Swap(source, target) for source, target in product(sources, free))
         spreads = {swap: self.spread(swap.applied_to(owners)) for swap in swaps}
         present = self.spread(owners)
         best = max(spreads.values(), default=present)

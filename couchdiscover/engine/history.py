@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from msgspec import Struct
 
 from couchdiscover.cluster.nodes import host_of
-from couchdiscover.cluster.observation import Memory, Observation
+from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.coverage import not_checked
 from couchdiscover.diagnose.problems import FoundProblem
 from couchdiscover.engine.steps import Step
@@ -34,7 +34,6 @@ class History(Struct):
     topology: Topology | None = None
     observation: Observation | None = None
     """The last complete one."""
-    memory: Memory = Memory()
     problems: Sequence[FoundProblem] = ()
     """What ``check`` has found."""
     planned: Sequence[Step] = ()

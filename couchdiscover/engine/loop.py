@@ -3,8 +3,8 @@
 Both observe, ask the planner for a verdict, and repeat. A run can be stopped at any time: the next
 one continues from what it observes.
 
-**When a command gives up.** Only this module changes the deadline. ``converge`` gives up after
-``--timeout`` without progress (``_Patience``), and on a step that has no effect ``TRIES`` times.
+**When a command gives up.** ``converge`` gives up after ``--timeout`` without progress (see
+``watchdog.py``), and on a step that has no effect ``TRIES`` times.
 ``inspect`` does not wait: it gives up as soon as two observations show the same reason to wait.
 After a signal, neither begins another observation or step.
 """
@@ -17,10 +17,10 @@ from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
-from couchdiscover.cluster.copy_states import Copies
+from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, Failure
 from couchdiscover.engine.history import Attempts
-from couchdiscover.engine.planner import Applier, OwnStep, Pending, Planner
+from couchdiscover.engine.planner import Applier, OwnStep, Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import (
@@ -28,8 +28,6 @@ from couchdiscover.engine.verdicts import (
     Confirm,
     Done,
     Refuse,
-    Remaining,
-    Unit,
     Verdict,
     Wait,
     unconfirmed,
@@ -38,7 +36,7 @@ from couchdiscover.errors import ApiUnavailable, Incomplete, NotReadyYet, TimedO
 from couchdiscover.kube.client import DeniedForNow
 from couchdiscover.output.listing import LONGEST, counted, first_of
 from couchdiscover.output.log import LOGGER, introduce
-from couchdiscover.output.progress import Progress
+from couchdiscover.progress import Work
 from couchdiscover.settings import CommandName
 
 Answer = TypeVar("Answer")
@@ -105,11 +103,12 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
 
     Raises the errors in ``errors``.
     """
+    session.watchdog.start(session.settings.timeout, planner.summarize)
     patience = _Patience(session)
     steps = _StepRunner(session, planner, applier, patience)
     while True:
         verdict = _ask_planner(session, planner)
-        patience.note_search()
+        patience.note_copies()
         steps.take_precautions()
         if isinstance(verdict, Apply):
             verdict = steps.reason_to_wait(verdict.steps) or verdict
@@ -136,6 +135,7 @@ def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
 
     Raises TimedOut, and the other errors of the question.
     """
+    session.watchdog.start(session.settings.timeout)
     patience = _Patience(session)
     while True:
         session.stop_if_interrupted()
@@ -174,11 +174,9 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
     try:
         if session.history.topology is None:
             _announce(session, planner)
-        observation = session.observe(planner.depth)
-        if session.lock.take(observation):  # only an observation under the lock counts
-            observation = session.observe(planner.depth)
-            session.lock.confirm()
+        observation = _observe(session, planner)
         verdict = planner.plan(observation)
+        session.history.problems = planner.problems
         if isinstance(verdict, Apply | Done):
             session.lock.confirm()
         if isinstance(verdict, Apply) and session.pods_changed(observation):
@@ -191,6 +189,16 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
     except CouchFailure as failure:
         return Wait(reason=str(failure), pause=RETRY_SECONDS)
     return verdict
+
+
+def _observe(session: Session, planner: Planner[OwnStep]) -> Observation:
+    session.ignore_pods(planner.ignored_pods)
+    observation = session.observe(planner.depth)
+    if session.lock.take(observation):  # only an observation under the lock counts
+        observation = session.observe(planner.depth)
+        session.lock.confirm()
+    observation = session.history.observation = planner.read_more(observation)
+    return observation
 
 
 def _announce(session: Session, planner: Planner[OwnStep]) -> None:
@@ -210,7 +218,7 @@ def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
 def _confirm(session: Session, verdict: Confirm) -> None:
     """Notes the doubts, and pauses."""
     session.failures.take()
-    session.history.memory = replace(session.history.memory, doubts=verdict.doubts)
+    session.doubts = verdict.doubts
     session.deadline.sleep(SPREAD_SECONDS)
 
 
@@ -231,6 +239,13 @@ def _has_looked_too_long(session: Session) -> bool:
 
 def _is_same(wait: Wait, other: Wait | None) -> bool:
     return other is not None and (wait.pods, wait.reason) == (other.pods, other.reason)
+
+
+def _counts_down(wait: Wait, earlier: Wait | None) -> bool:
+    """Whether two waits differ only in how much is left."""
+    if earlier is None or earlier.progress is None or wait.progress is None:
+        return False
+    return (earlier.progress.work, earlier.pods) == (wait.progress.work, wait.pods)
 
 
 def _known_cause(session: Session) -> str | None:
@@ -277,69 +292,40 @@ def _report_plan(session: Session, plan: Apply[Step]) -> None:
 
 
 class _Patience:
-    """Waits, and owns the deadline. The deadline starts again with each progress:
-
-    * a step succeeds whose class has ``is_progress``,
-    * an amount that remains (``Remaining``) reaches a new minimum since the last such step,
-    * work whose ``Progress`` is shown comes further than ever since the last such step,
-    * an incomplete shard copy advances (``Copies.progress``),
-    * ``Pending.amount`` falls while an applier waits. Nested waits and waits after a failed step do
-      not count, so that endless retries time out.
-    """
+    """Waits, tells the watchdog which work is new, and says why a command has timed out."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._lowest = dict[Unit, float]()
-        self._furthest = Counter[str]()
-        session.progress.listener = self._note_work
+        self._watchdog = session.watchdog
         self._has_failed = False
+        """Whether a step has failed since the last one that has completed work."""
         self._is_waiting = False
         self._last_wait: Wait | None = None
         self._failed: Outcome | None = None
         self._logged_at = -math.inf
-        self._most_copies = 0
-        self._refill_progress = 0
-        self._restart_deadline()
 
-    def _restart_deadline(self) -> None:
-        self._session.deadline.restart(self._session.settings.timeout)
-
-    # progress
-
-    def note(self, remaining: Remaining) -> None:
-        if remaining.amount < self._lowest.get(remaining.unit, math.inf):
-            self._lowest[remaining.unit] = remaining.amount
-            self._restart_deadline()
-
-    def note_search(self) -> None:
-        """Copies that a long search finds behind at its end get the whole timeout, too."""
-        observation = self._session.history.observation
-        if observation and (observation.copies.is_searching or observation.copies.could_lag):
-            self.note(Remaining(observation.copies.tally.unread, Unit.UNREAD_COPIES))
-
-    def _note_work(self, progress: Progress) -> None:
-        if progress.amount.done > self._furthest[progress.title]:
-            self._furthest[progress.title] = progress.amount.done
-            self._restart_deadline()
+    def note_copies(self) -> None:
+        """Every command waits for as long as incomplete shard copies advance."""
+        if (observation := self._session.history.observation) is not None:
+            for progress in observation.copies.progress:
+                self._watchdog.report(progress)
 
     def note_outcome(self, outcome: Outcome) -> None:
         self._note_cause(outcome)
         if outcome.failure:
-            if not self._has_failed:  # for the first retry, a countdown may begin again
-                self._lowest.pop(Unit.SECONDS, None)
+            if not self._has_failed:  # the first retry may need another wait for old requests
+                self._watchdog.forget(Work.OLD_REQUESTS)
             self._has_failed = True
-        elif outcome.step.is_progress:
+        elif outcome.step.completes_work:
             self._has_failed = False
-            self._lowest.clear()
-            self._furthest.clear()
-            self._restart_deadline()
+            self._watchdog.complete_all()
 
     def _note_cause(self, outcome: Outcome) -> None:
-        """Remembers the last failed step until it succeeds, or another step makes progress."""
+        """Remembers the last failed step until it succeeds, or another step completes work."""
         step, last = outcome.step, self._failed
         if not outcome.failure:
             self._last_wait = None
-            if last is not None and (last.step == step or step.is_progress):
+            if last is not None and (last.step == step or step.completes_work):
                 self._failed = None
         elif not self._session.deadline.cuts_short:  # otherwise the step had too little time
             self._session.failures.take()  # the step's own failure says more
@@ -350,30 +336,12 @@ class _Patience:
                 self._log(wait)
             self._last_wait = wait
 
-    def _note_refill(self) -> None:
-        """Every command waits for as long as CouchDB brings more changes to shard copies."""
-        observation = self._session.history.observation
-        copies = observation.copies if observation else Copies()
-        left = len(copies.incomplete)
-        self._most_copies = total = max(self._most_copies, left)
-        if left:
-            if copies.progress > self._refill_progress:
-                self._restart_deadline()
-            self._refill_progress = copies.progress
-            self.note(Remaining(left, Unit.COPIES))
-            progress = Progress("Refilling", total - left, total, "shard copies")
-            if (work := copies.equalizing) and work.left:
-                done = work.databases - work.left
-                progress = Progress("Verifying", done, work.databases, "databases")
-            self._session.progress.show(progress, repeats=False)
-
     # waiting between two observations
 
     def is_over(self, wait: Wait) -> bool:
-        """Notes the progress that a wait shows, and returns whether the deadline has passed."""
-        self._note_refill()
-        if wait.remaining is not None:
-            self.note(wait.remaining)
+        """Reports the progress that a wait shows, and returns whether the deadline has passed."""
+        if wait.progress is not None:
+            self._watchdog.report(wait.progress)
         return self._session.deadline.passed
 
     def wait(self, wait: Wait) -> None:
@@ -405,48 +373,44 @@ class _Patience:
     def _log(self, wait: Wait) -> None:
         """Logs a new wait. One that only counts down is repeated once a minute."""
         last, now = self._last_wait, self._session.runtime.clock.now()
-        counts_down = (
-            last
-            and last.remaining
-            and wait.remaining
-            and last.remaining.unit is wait.remaining.unit
-            and last.pods.keys() == wait.pods.keys()
-        )
-        if not (counts_down or _is_same(wait, last)) or now - self._logged_at >= REPEAT_SECONDS:
+        is_new = not (_is_same(wait, last) or _counts_down(wait, last))
+        if is_new or now - self._logged_at >= REPEAT_SECONDS:
             LOGGER.info(wait.describe("Waiting for", "Waiting:"))
             self._logged_at = now
         self._last_wait = wait
 
     # waiting within a step
 
-    def until_done(self, poll: Callable[[], Pending | None]) -> None:
+    def until_done(self, poll: Callable[[], Wait | None]) -> None:
+        """A wait is new work, unless it is part of another wait, or of a retry."""
         is_inner, self._is_waiting = self._is_waiting, True
+        is_new = not (is_inner or self._has_failed)
         try:
-            self._poll(poll, counts_as_progress=not is_inner and not self._has_failed)
+            if is_new:
+                self._watchdog.forget(Work.WAITING_IN_STEP)
+            for wait in self._polls(poll):
+                if is_new and wait.progress is not None:
+                    self._watchdog.report(wait.progress)
+            if is_new:
+                self._watchdog.complete(Work.WAITING_IN_STEP)
         finally:
             self._is_waiting = is_inner
 
-    def _poll(self, poll: Callable[[], Pending | None], *, counts_as_progress: bool) -> None:
+    def _polls(self, poll: Callable[[], Wait | None]) -> Iterator[Wait]:
+        """Yields what ``poll`` returns, with pauses, until that is None. Raises TimedOut."""
         clock, deadline = self._session.runtime.clock, self._session.deadline
-        started, lowest = clock.now(), math.inf
-        wait: Wait | None = None
-        while True:
-            if deadline.passed and wait is not None:
-                raise self._timed_out(self._with_failure(wait))
-            pending = poll()
-            amount = -math.inf if pending is None else pending.amount
-            if counts_as_progress and amount < lowest:
-                lowest = amount
-                self._restart_deadline()
-            if pending is None:
-                return
-            failure = self._session.failures.take()
-            if failure is None and wait is not None and deadline.cuts_short:
-                failure = wait.failure  # this poll had too little time to see it again
-            wait, waited = Wait(pending.pods, failure=failure), clock.now() - started
+        started = clock.now()
+        failure: Failure | None = None
+        while (wait := poll()) is not None:
+            yield wait
+            earlier = failure if deadline.cuts_short else None  # too little time to see it again
+            failure = self._session.failures.take() or earlier
+            wait, waited = replace(wait, failure=failure), clock.now() - started
             if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
                 self._log(wait)
-            clock.sleep(min(LONGEST_POLL, max(SHORTEST_POLL, waited / 20)))
+            clock.sleep(min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL, wait.pause or math.inf))
+            if deadline.passed:
+                raise self._timed_out(self._with_failure(wait))
 
 
 class _StepRunner(Generic[OwnStep]):
@@ -498,7 +462,8 @@ class _StepRunner(Generic[OwnStep]):
         """After ``TRIES`` tries: skips the step if the planner allows it, and raises Incomplete if
         it had no effect. Otherwise the step has failed, and is tried until the deadline."""
         reason = failure or f"{step.pod} accepted it {TRIES} times, but nothing changed"
-        if self._planner.try_to_skip(step):
+        if (settings := self._planner.settings_without(step)) is not None:
+            self._session.settings = settings
             self._session.warn([_failed(step, reason)])
         elif not failure:
             raise Incomplete(f"{_failed(step, reason)} Read the log of CouchDB.")
@@ -548,7 +513,7 @@ class _StepRunner(Generic[OwnStep]):
             yield from (Outcome(step, failure) for step in steps if step not in ended)
 
     def _record(self, outcome: Outcome) -> None:
-        step, failure, history = outcome.step, outcome.failure, self._session.history
+        step, failure = outcome.step, outcome.failure
         previous = self._attempts.pop(step, Attempts())  # so that the last step is at the end
         changed = previous.changed or (outcome.changed and not failure)
         now = self._session.runtime.clock.now()
@@ -557,7 +522,7 @@ class _StepRunner(Generic[OwnStep]):
         if outcome.final:
             raise Incomplete(_failed(step, failure))
         if not failure:
-            history.memory = step.remember(history.memory)
+            self._session.memory = step.remember(self._session.memory)
         if outcome.changed and not failure:
             self._log_lines[step.key] += 1
             if self._log_lines[step.key] <= STEP_LINES:

@@ -1,24 +1,32 @@
 """What a command gives to the loop: a planner that decides, and an applier that writes."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Generic, Protocol, TypeVar
-
-from msgspec import Struct
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.watch import Depth
+from couchdiscover.diagnose.problems import FoundProblem
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
-from couchdiscover.engine.verdicts import Done, Refuse, Remaining, Verdict, Wait
+from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
+from couchdiscover.progress import Overall, Progress
+from couchdiscover.settings import Settings
 
 OwnStep = TypeVar("OwnStep", bound=Step)
 
 
 class Planner(ABC, Generic[OwnStep]):
-    """Decides what a command does next. It may read more from the nodes, but it cannot write."""
+    """Decides what a command does next. It may read more from the nodes, and it may warn. But it
+    writes nothing, and changes nothing in the session: it returns what it wants to the loop."""
 
     depth: ClassVar[Depth] = Depth.QUICK
+
+    ignored_pods = frozenset[str]()
+    """The pods that the next observation neither asks nor waits for."""
+
+    problems: Sequence[FoundProblem] = ()
+    """The problems that the report lists."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -26,6 +34,10 @@ class Planner(ABC, Generic[OwnStep]):
     @abstractmethod
     def announce(self, nodes: str, statefulset: str) -> str:
         """Returns the first line of the log, from "3 nodes" and "StatefulSet default/couchdb"."""
+
+    def read_more(self, observation: Observation) -> Observation:
+        """Returns the observation with what only this command needs. May raise CouchFailure."""
+        return observation
 
     @abstractmethod
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
@@ -40,28 +52,21 @@ class Planner(ABC, Generic[OwnStep]):
         """Returns another end than the usual timeout, if the command has one."""
         return None
 
-    def try_to_skip(self, step: Step) -> bool:
-        """Stops planning a step that keeps failing or has no effect, if the command can do without
-        it. Returns whether it can."""
-        return False
+    def settings_without(self, step: Step) -> Settings | None:
+        """Returns settings with which a step is not planned, if the command can do without it. The
+        loop asks when the step keeps failing, or has no effect."""
+        return None
+
+    def summarize(self, progress: Progress) -> Overall | None:
+        """Returns how far the whole command is, if the user should see that instead of a part."""
+        return None
 
 
 class Waiter(Protocol):
-    """Lets an applier wait. The loop provides it, because only the loop owns the deadline."""
+    """Lets an applier wait. The loop provides it, because only the loop owns time."""
 
-    def until_done(self, poll: Callable[[], "Pending | None"]) -> None:
+    def until_done(self, poll: Callable[[], Wait | None]) -> None:
         """Calls ``poll`` until it returns None. Raises TimedOut if it makes no progress."""
-
-    def note(self, remaining: Remaining) -> None:
-        """Tells the loop how much of a long step is left."""
-
-
-class Pending(Struct, frozen=True):
-    """What an applier waits for: ``pods`` as in ``Wait``, and an ``amount`` in any unit that gets
-    smaller with progress."""
-
-    pods: Mapping[str, str]
-    amount: float
 
 
 Applier = Callable[[Sequence[OwnStep], Observation, Waiter], Iterable[Outcome]]

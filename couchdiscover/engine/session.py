@@ -16,6 +16,7 @@ from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.engine.connect import choose_route
 from couchdiscover.engine.history import History
 from couchdiscover.engine.lock import KEEP_SECONDS, Lock
+from couchdiscover.engine.watchdog import Watchdog
 from couchdiscover.errors import NotReadyYet
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.discovery import Discovery
@@ -25,8 +26,8 @@ from couchdiscover.net.address import Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.observe.observer import Observer
+from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.log import detail, warn_early
-from couchdiscover.output.progress import ProgressDisplay
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.settings import Settings
 
@@ -34,11 +35,8 @@ TOPOLOGY_SECONDS = 1.0
 """The lowest number of seconds between two reads of the StatefulSet and its endpoints."""
 
 
-class Session:
-    """Reads Kubernetes and the nodes for a command. It cannot write to them.
-
-    Its methods raise the errors in ``errors``, and CouchFailure.
-    """
+class Run:
+    """What all parts of a command share: the deadline, the connections, and the ``history``."""
 
     def __init__(
         self,
@@ -48,47 +46,76 @@ class Session:
         redactor: Redactor,
         stop_if_interrupted: Callable[[], None] = lambda: None,
     ) -> None:
-        self.stop_if_interrupted = stop_if_interrupted
-        """Raises Interrupted once a signal has come, also if its first exception was lost."""
         self.settings = settings
         self.runtime = runtime
         self.history = history
+        self.redactor = redactor
+        self.stop_if_interrupted = stop_if_interrupted
+        self.started_at = runtime.clock.now()
         self.deadline = Deadline(0, runtime.clock)
         self.failures = FailureLog(self.deadline)
-        self.lock = Lock()
-        self.progress = ProgressDisplay(runtime.clock.now)
+        self.display = ProgressDisplay(runtime.clock.now)
+        self.watchdog = Watchdog(self.deadline, self.display)
         self._route: Route | None = None
-        self._ignored_pods = frozenset[str]()
-        self._redactor = redactor
-        self._started = runtime.clock.now()
-        self._topology_read_at = -math.inf
-        self._refused_logins = 0
-        self._most_verified = 0
-        self.copies_verified_at = 0.0
-        """``elapsed`` when more shard copies were verified than ever before."""
+
+    @cached_property
+    def discovery(self) -> Discovery:
+        """Reads the Kubernetes API."""
+        kube = Kube(self.deadline, self.settings, self.runtime)
+        target = find_target(self.settings, kube)
+        self.history.namespace, self.history.statefulset = target.namespace, target.statefulset
+        return Discovery(kube, self.settings, target)
 
     @property
-    def elapsed(self) -> float:
-        """Seconds since the start of the run."""
-        return self.runtime.clock.now() - self._started
-
-    def begin(self, settings: Settings) -> None:
-        """Begins the next part of a command that combines several. Like a run of its own, this part
-        relies on nothing that was observed before. Steps and warnings stay for the report."""
-        self.settings = settings
-        self.history.topology = self.history.observation = None
-        self.history.memory = Memory()
-        self._ignored_pods = frozenset()
-        self._most_verified, self.copies_verified_at = 0, self.elapsed
-        vars(self).pop("observer", None)
-        self.progress.frame = None
-        self.progress.close()
+    def route(self) -> Route:
+        """The way to the nodes."""
+        if self._route is None:
+            context, namespace = self.discovery.kube.context, self.discovery.target.namespace
+            self._route = choose_route(self.settings, context, namespace)
+        return self._route
 
     def close(self) -> None:
         """Ends the progress display and all child processes."""
         if self._route is not None:
             self._route.close()
-        self.progress.close()
+        self.display.close()
+
+
+class Session:
+    """Reads Kubernetes and the nodes for a command, or for one part of it. It cannot write to them.
+
+    Its methods raise the errors in ``errors``, and CouchFailure.
+    """
+
+    def __init__(self, run: Run, settings: Settings) -> None:
+        self._run = run
+        self.settings = settings
+        self.runtime, self.history = run.runtime, run.history
+        self.deadline, self.watchdog, self.failures = run.deadline, run.watchdog, run.failures
+        self.stop_if_interrupted = run.stop_if_interrupted
+        """Raises Interrupted once a signal has come, also if its first exception was lost."""
+        self.lock = Lock()
+        self.memory = Memory()
+        self.doubts: tuple[str, ...] = ()
+        """What the next observation must confirm."""
+        self.copies_verified_at = self.elapsed
+        """``elapsed`` when more shard copies were verified than ever before."""
+        self._ignored_pods = frozenset[str]()
+        self._topology_read_at = -math.inf
+        self._refused_logins = 0
+        self._most_verified = 0
+
+    @property
+    def elapsed(self) -> float:
+        """Seconds since the start of the run."""
+        return self.runtime.clock.now() - self._run.started_at
+
+    def next_part(self, settings: Settings) -> "Session":
+        """Returns a session for the next part of a command that combines several. Like a run of its
+        own, it relies on nothing that was observed before. The report keeps steps and warnings."""
+        self.history.topology = self.history.observation = None
+        self.watchdog.begin_part()
+        return Session(self._run, settings)
 
     def warn(self, warnings: Iterable[str]) -> None:
         """Logs and reports warnings, each once."""
@@ -107,13 +134,10 @@ class Session:
 
     # --- Kubernetes ---
 
-    @cached_property
+    @property
     def discovery(self) -> Discovery:
         """Reads the Kubernetes API."""
-        kube = Kube(self.deadline, self.settings, self.runtime)
-        target = find_target(self.settings, kube)
-        self.history.namespace, self.history.statefulset = target.namespace, target.statefulset
-        return Discovery(kube, self.settings, target)
+        return self._run.discovery
 
     def topology(self) -> Topology:
         """Returns the StatefulSet as it was at most a second ago."""
@@ -126,10 +150,11 @@ class Session:
         """Whether the StatefulSet has other pods now than at the time of the observation."""
         return self._read_topology().pod_names != observation.topology.pod_names
 
-    def ignore_pods(self, pods: Iterable[str]) -> None:
+    def ignore_pods(self, pods: frozenset[str]) -> None:
         """From now on, it neither asks exactly these pods, nor waits for them."""
-        self._ignored_pods = frozenset(pods)
-        self.forget_topology()
+        if pods != self._ignored_pods:
+            self._ignored_pods = pods
+            self.forget_topology()
 
     def forget_topology(self) -> None:
         """Has the next observation read the StatefulSet again."""
@@ -146,7 +171,7 @@ class Session:
     @cached_property
     def observer(self) -> Observer:
         """Asks the nodes."""
-        return Observer(self._connect(), CopyWatch(self.progress))
+        return Observer(self._connect(), CopyWatch(self.watchdog.report))
 
     def readers(self, observation: Observation) -> Readers:
         """Returns the readers of the nodes that have answered."""
@@ -173,7 +198,8 @@ class Session:
             {},
             own_pod=self.discovery.own_pod,
             policy=self.settings,
-            memory=self.history.memory,
+            memory=self.memory,
+            earlier_doubts=self.doubts,
         )
         if not blank.topology.expected:
             return replace(blank, own_pod=None)
@@ -185,19 +211,17 @@ class Session:
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
         for login in credentials.logins:
-            self._redactor.hide(login.password, f"{login.user}:{login.password}")
-        settings, discovery = self.settings, self.discovery
-        if self._route is None:
-            self._route = choose_route(settings, discovery.kube.context, discovery.target.namespace)
+            self._run.redactor.hide(login.password, f"{login.user}:{login.password}")
+        settings, route = self.settings, self._run.route
         access = CouchAccess(
-            credentials, settings.scheme, settings.verify, settings.request_timeout, self._route
+            credentials, settings.scheme, settings.verify, settings.request_timeout, route
         )
         return ReaderPool(access, self.deadline, self.runtime, self.failures, self._stay_alive)
 
     def _stay_alive(self) -> None:
         """Shows other runs and the user that this run is still working."""
         self.lock.keep()
-        self.progress.repeat()
+        self._run.display.repeat()
 
 
 def _log_changes(observation: Observation, previous: Observation | None) -> None:

@@ -59,8 +59,9 @@ class Step(Struct, frozen=True):
 
     key: ClassVar[str]
     """The name in the JSON output (docs/output.md)."""
-    is_progress: ClassVar[bool] = False
-    """Whether its success extends the deadline. A move can have any number of steps."""
+    completes_work: ClassVar[bool] = False
+    """Whether the work after its success is new work (``watchdog.py``). So a move can have any
+    number of steps."""
     is_irreversible: ClassVar[bool] = False
     """Whether warnings are logged before it, and not only at the end."""
 

@@ -6,7 +6,6 @@ A plan is a chain of these blocks. Each returns a verdict, or None if the next o
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from enum import Enum, auto
 from typing import Generic, Never, TypeVar
 
 from msgspec import Struct
@@ -18,6 +17,7 @@ from couchdiscover.diagnose.problems import FoundProblem, warnings_of
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError
 from couchdiscover.output.listing import LONGEST, clip, join_names, shorten
+from couchdiscover.progress import Progress
 
 AnyStep = TypeVar("AnyStep", bound=Step, covariant=True)  # noqa: PLC0105
 
@@ -25,24 +25,6 @@ TRY_AGAIN = "Run the command again to continue."
 
 FAILURE_LENGTH = 180
 """The characters of a message that the last failure may take from the other words."""
-
-
-class Unit(Enum):
-    """What is counted while a command waits or works."""
-
-    SECONDS = auto()
-    COPIES = auto()
-    UNREAD_COPIES = auto()
-    SHARD_MAPS = auto()
-    DATABASES = auto()
-    NODES = auto()
-
-
-class Remaining(Struct, frozen=True):
-    """How much is left. It is progress if the amount is lower than ever before."""
-
-    amount: float
-    unit: Unit
 
 
 class Apply(Struct, Generic[AnyStep], frozen=True):
@@ -60,7 +42,8 @@ class Wait(Struct, frozen=True):
     """By pod, what it must do, as in "waiting for POD to answer"."""
     reason: str = ""
     """A sentence that is not about single pods."""
-    remaining: Remaining | None = None
+    progress: Progress | None = None
+    """How much is left of what it waits for, if that can be counted."""
     pause: float | None = None
     """The seconds until the next observation, None for the usual short pause."""
     advice: str = TRY_AGAIN
@@ -168,7 +151,7 @@ def next_stage(
 def unconfirmed(observation: Observation, doubts: Iterable[str]) -> Confirm | None:
     """Asks for another observation, unless the previous one has shown the same doubts."""
     verdict = Confirm(tuple(sorted(doubts)))
-    return None if verdict.doubts == observation.memory.doubts else verdict
+    return None if verdict.doubts == observation.earlier_doubts else verdict
 
 
 def refusal(observation: Observation, problems: Sequence[FoundProblem]) -> Confirm | Refuse | None:

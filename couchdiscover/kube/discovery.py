@@ -18,10 +18,11 @@ from couchdiscover.kube.credentials import (
     placeholder_message,
 )
 from couchdiscover.kube.environment import ContainerEnvironment, Value
+from couchdiscover.kube.images import cookie_warning, lacks_cookie
 from couchdiscover.kube.names import is_subdomain, parse_pod_name
 from couchdiscover.kube.objects import Container, DataKind, Port, Reference
 from couchdiscover.kube.service import ServiceProblem, check_service
-from couchdiscover.kube.statefulset import StatefulSet, cookie_warning, lacks_cookie
+from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.kube.target import Target, suggest
 from couchdiscover.kube.topology import Place, Pod, Topology
 from couchdiscover.net.address import Address, Credentials

@@ -24,7 +24,7 @@ LOOPBACK = "127.0.0.1"
 START_SECONDS = 20.0
 """The longest time until kubectl listens, in seconds. It may have to run a credential plugin."""
 
-RESTART_SECONDS = 1.0
+RETRY_FORWARD_SECONDS = 1.0
 """The shortest time between two starts for one pod, in seconds. A start takes processor time, and
 several requests to the API server."""
 
@@ -152,7 +152,7 @@ class PortForwards(Route):
     @staticmethod
     def _needs_restart(forward: _Forward, address: Address) -> bool:
         """A pod with another address was replaced, and kubectl still forwards to the old one."""
-        is_due = time.monotonic() - forward.started_at >= RESTART_SECONDS
+        is_due = time.monotonic() - forward.started_at >= RETRY_FORWARD_SECONDS
         return is_due and (forward.is_broken or forward.address != address)
 
     def _start(self, pod: str, address: Address) -> _Forward:

@@ -25,7 +25,8 @@ def check_service(
     """
     template = statefulset.spec.template
     pod = template.spec
-    if pod.dns_policy == ("ClusterFirst" if pod.host_network else "Default"):
+    policy_of_host = "ClusterFirst" if pod.host_network else "Default"
+    if pod.dns_policy == policy_of_host:
         policy = "ClusterFirstWithHostNet" if pod.host_network else "ClusterFirst"
         return ServiceProblem(
             "The pods use the DNS of their host, so nodes cannot resolve each other's names. "

@@ -4,53 +4,15 @@ Source of the meaning of the status: Kubernetes' pkg/controller/statefulset/stat
 """
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 
-from msgspec import Struct
-
 from couchdiscover.errors import InvalidConfig
-from couchdiscover.kube.objects import Container, Json, Metadata, Object, Spec, Status
-from couchdiscover.kube.topology import Volume, volume_at
-
-_COUCHDB_IMAGE = re.compile(r"(.*/)?([a-z0-9._-]*-)?couchdb(:[^/]*|@.*)?")
-"""An image of CouchDB by any vendor, but not one of an exporter for CouchDB."""
-
-_SEARCH_IMAGE = re.compile(r"(.*/)?couchdb:([^/@]*-)?nouveau(@.*)?")
-"""Nouveau, CouchDB's search server. It has the name of CouchDB's image, but contains no CouchDB."""
-
-_OFFICIAL_IMAGE = re.compile(
-    r"([^/]*[.:][^/]*/)?"
-    r"((.*/)?(library|apache|[^/]*(docker|hub|mirror|proxy|cache)[^/]*)/)?couchdb([:@].*)?"
-)
-"""The official image of CouchDB, also from a mirror."""
+from couchdiscover.kube import images
+from couchdiscover.kube.objects import Container, Metadata, Object, Spec, Status
+from couchdiscover.kube.topology import Volume
 
 COUCHDB_PORT = 5984
-
-IMAGE_USER = 5984
-"""The user ID of ``couchdb``, which owns the files in the official image."""
-
-
-class _WrittenFile(Struct, frozen=True):
-    """A file that the official image's entry point writes if ``variable`` is set."""
-
-    path: str
-    variable: str
-
-
-_SETTINGS_FOLDER = "/opt/couchdb/etc/local.d"
-"""The official image's entry point always writes to this folder, and any user may do so
-(github.com/apache/couchdb-docker, docker-entrypoint.sh)."""
-
-_WRITTEN_FILES = (
-    _WrittenFile("/opt/couchdb/etc/vm.args", "NODENAME"),
-    _WrittenFile("/opt/couchdb/.erlang.cookie", "COUCHDB_ERLANG_COOKIE"),
-)
-
-_USE_IMAGE_USER = (
-    f"Set runAsUser: {IMAGE_USER} and readOnlyRootFilesystem: false. On OpenShift, let the "
-    "service account use nonroot-v2"
-)
 
 _READ_ONLY = {"configMap", "secret", "projected", "downwardAPI", "image"}
 """The kinds of volumes that are always read-only."""
@@ -58,82 +20,8 @@ _READ_ONLY = {"configMap", "secret", "projected", "downwardAPI", "image"}
 _OF_ONE_POD = {"emptyDir", "ephemeral", "csi"}
 """The kinds of volumes that Kubernetes creates and deletes together with a pod."""
 
-_COOKIE_VARIABLE = "COUCHDB_ERLANG_COOKIE"
-
-_FORMER_COOKIE_VARIABLE = "ERLANG_COOKIE"
-"""The variable of couchdiscover 0.2.4. The official image does not read it."""
-
-_COOKIE_SOURCE = re.compile(
-    rf"{_COOKIE_VARIABLE}|\$[({{]?{_FORMER_COOKIE_VARIABLE}|-setcookie|args_file|vm\.args"
-    r"|erlang\.cookie|bitnami|couchdb/etc/+( |$)"
-)
-"""A variable, reference, flag, file, image or mounted folder that may set the Erlang cookie."""
-
 LONGEST_NAME = 52
 """The maximum length of a StatefulSet's name: Kubernetes adds a hash to it for a label."""
-
-_COUCHDISCOVER_IMAGE = re.compile(r"(.*/)?couchdiscover([:@].*)?")
-
-_RUN_COMMAND = re.compile(
-    r"(^|[;&|\n]|exec|until|then|-m)\s*(\S*/)?couchdiscover(?=\s*($|[;&|\n]|run\b|-(?!-(version|help))))"
-)
-"""A command line with ``couchdiscover run``, or with ``couchdiscover`` alone, which does the
-same."""
-
-
-def lacks_cookie(container: Container) -> bool:
-    """Whether a container certainly starts CouchDB without an Erlang cookie.
-
-    False if the cookie may come from an object, a file or an image that couchdiscover does not
-    read.
-    """
-    names = [variable.name for variable in container.env]
-    paths = [f"{mount.mount_path}/" for mount in container.volume_mounts]
-    texts = " ".join([container.image, *container.texts, *names, *paths])
-    if texts.count("-setcookie") > 1 and _COOKIE_VARIABLE not in texts:
-        return True  # Erlang ignores the flag if it is given twice
-    has_unread_flags = any(
-        variable.name.endswith("FLAGS") and variable.value_from for variable in container.env
-    )
-    return not (container.env_from or has_unread_flags or _COOKIE_SOURCE.search(texts))
-
-
-def cookie_warning(container: Container) -> str:
-    """Returns the warning for a container that lacks a cookie."""
-    if any(variable.name == _FORMER_COOKIE_VARIABLE for variable in container.env):
-        return (
-            f"The pod template sets {_FORMER_COOKIE_VARIABLE}, which the official image does not "
-            "read. Nodes cannot connect, at the latest after a restart. Set "
-            f"{_COOKIE_VARIABLE} instead."
-        )
-    return (
-        "The pod template sets no Erlang cookie, or sets -setcookie twice. Nodes cannot connect, "
-        f"at the latest after a restart. Set {_COOKIE_VARIABLE} for all pods, from one Secret."
-    )
-
-
-def _forbids_root(context: Json) -> bool:
-    """Whether a security context starts a container as root, but without the rights of root."""
-    capabilities = context.get("capabilities", {})
-    no_capabilities = "ALL" in capabilities.get("drop", ()) and not capabilities.get("add")
-    return not context.get("runAsUser") and bool(context.get("runAsNonRoot") or no_capabilities)
-
-
-def _write_obstacle(
-    context: Json, volumes: Mapping[str, Volume], sets: Callable[[str], object]
-) -> str:
-    """Returns which path the official image cannot write, and the fix. "" if there is none."""
-    is_read_only = context.get("readOnlyRootFilesystem", False)
-    volume = volume_at(volumes, _SETTINGS_FOLDER)
-    if volume is not None and volume.read_only:
-        return f"cannot write {_SETTINGS_FOLDER}. Mount only single files there (subPath)"
-    if volume is None and is_read_only:
-        return f"cannot write {_SETTINGS_FOLDER}. {_USE_IMAGE_USER}"
-    if is_read_only or context.get("runAsUser", 0) not in (0, IMAGE_USER):
-        for file in _WRITTEN_FILES:
-            if volume_at(volumes, file.path) is None and sets(file.variable):
-                return f"cannot write {file.path}. {_USE_IMAGE_USER}"
-    return ""
 
 
 class StatefulSet(Object):
@@ -213,10 +101,10 @@ class StatefulSet(Object):
         """Whether a container has the name, an image or the port of CouchDB."""
         return any(
             container.name == "couchdb"
-            or _COUCHDB_IMAGE.fullmatch(container.image)
+            or images.is_couchdb(container)
             or any(port.container_port == COUCHDB_PORT for port in container.ports)
             for container in self.spec.template.spec.long_running
-            if not _SEARCH_IMAGE.fullmatch(container.image)
+            if not images.is_search_server(container)
         )
 
     def container(self, wanted: str | None) -> Container:
@@ -229,9 +117,7 @@ class StatefulSet(Object):
         if not wanted:
             containers = self._without_search_servers(containers)
         by_name = [container for container in containers if container.name == (wanted or "couchdb")]
-        by_image = [
-            container for container in containers if _COUCHDB_IMAGE.fullmatch(container.image)
-        ]
+        by_image = [container for container in containers if images.is_couchdb(container)]
         for candidates in [by_name] if wanted else [by_name, by_image, containers]:
             if len(candidates) == 1:
                 return candidates[0]
@@ -243,7 +129,7 @@ class StatefulSet(Object):
 
     def _without_search_servers(self, containers: list[Container]) -> list[Container]:
         """Raises InvalidConfig if the pod has nothing else."""
-        others = [other for other in containers if not _SEARCH_IMAGE.fullmatch(other.image)]
+        others = [other for other in containers if not images.is_search_server(other)]
         if containers and not others:
             raise InvalidConfig(
                 f"StatefulSet {self.metadata.name} runs Nouveau, a search server, and no CouchDB. "
@@ -259,10 +145,7 @@ class StatefulSet(Object):
         for init in self.spec.template.spec.init_containers:
             if init is container:
                 return None
-            words = [*init.command, *init.args]
-            if not init.command and _COUCHDISCOVER_IMAGE.fullmatch(init.image):
-                words.insert(0, "couchdiscover")
-            if init.restart_policy != "Always" and _RUN_COMMAND.search(" ".join(words)):
+            if init.restart_policy != "Always" and images.runs_couchdiscover(init):
                 return init.name
         return None
 
@@ -279,16 +162,8 @@ class StatefulSet(Object):
                 f"Kubernetes cannot create pods: the StatefulSet's name has {len(name)} "
                 f"characters. Use a name of at most {LONGEST_NAME} characters"
             )
-        if container.command or not _OFFICIAL_IMAGE.fullmatch(container.image):
-            return ""
         context = self.spec.template.spec.security_context | container.security_context
-        if _forbids_root(context):
-            reason = f"starts as root, which securityContext prevents. {_USE_IMAGE_USER}"
-        else:
-            reason = _write_obstacle(context, self.volumes(container), sets)
-        if not reason:
-            return ""
-        return f"Container {container.name} cannot start: the official image {reason}"
+        return images.start_obstacle(container, context, self.volumes(container), sets)
 
     def volumes(self, container: Container) -> dict[str, Volume]:
         """Returns the volumes of a container by mount path.

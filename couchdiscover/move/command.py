@@ -29,7 +29,6 @@ from couchdiscover.move.observe import (
     warn_of_lost_work,
 )
 from couchdiscover.move.phases import (
-    REQUEST_SECONDS,
     accept_moving_copies,
     continue_moves,
     find_sources,
@@ -53,7 +52,7 @@ from couchdiscover.move.plan import (
     save_late_writes,
     wait_until_ready,
 )
-from couchdiscover.move.progress import Activity, Course
+from couchdiscover.move.progress import Course
 from couchdiscover.move.results import (
     describe_balance,
     describe_drain,
@@ -64,7 +63,7 @@ from couchdiscover.move.results import (
 )
 from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
 from couchdiscover.output.listing import counted, describe_size, join_names
-from couchdiscover.output.progress import Progress
+from couchdiscover.progress import Overall, Progress
 
 
 def rebalance(session: Session) -> str:
@@ -105,8 +104,9 @@ class Mover(Planner[MoveStep]):
         self._journal = journal
         self._moves_seen_at = session.runtime.clock.now()
         self._course = Course()
-        if not session.settings.dry_run:
-            session.progress.frame = self._course.frame
+
+    def summarize(self, progress: Progress) -> Overall | None:
+        return self._course.summarize(progress)
 
     def announce(self, nodes: str, statefulset: str) -> str:
         match self._goal:
@@ -133,9 +133,8 @@ class Mover(Planner[MoveStep]):
         moves = self._plan_moves(readers, scope)  # first: nothing is written for too few nodes
         sources = find_sources(observation) & cordoned
         to_restart = sources - find_restarted(readers, sources)
-        age = self._age_of_moves(observation)
-        begun = continue_moves(observation, to_restart, age)
-        self._show_course(moves, cordoned, age)
+        begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
+        self._note_course(moves, cordoned)
         cordon = cordon_nodes(observation, cordoned)
         stages = [*cordon, *begun]
         if observation.policy.dry_run and any(stages):  # it also shows what would move afterwards
@@ -155,7 +154,7 @@ class Mover(Planner[MoveStep]):
     def _plan_moves(self, readers: Readers, scope: DrainScope) -> Sequence[Move]:
         """Returns all moves that have not begun, and warns of what a drain costs."""
         session, journal, observation = self.session, self._journal, readers.observation
-        read_sizes(readers, journal.sizes, session.progress)
+        read_sizes(readers, journal.sizes, session.watchdog.report)
         rules = Rules(scope.emptied, scope.cordoned, blocked=journal.kept)
         moves = needed_moves(observation, self._goal, journal.sizes, rules, journal.planned)
         if scope.emptied:
@@ -191,16 +190,9 @@ class Mover(Planner[MoveStep]):
         journal.seen_moves = moving
         return now - self._moves_seen_at
 
-    def _show_course(self, moves: Sequence[Move], cordoned: NodeNames, age: float) -> None:
-        """Shows how far the run is while it waits for old requests and restarts."""
-        has_begun = bool(self._journal.seen_moves)
-        rounds = rounds_of(moves, cordoned)
-        self._course.note_plan(self._journal.finished_rounds, rounds, has_begun=has_begun)
-        if has_begun and not self.session.settings.dry_run:
-            seconds = int(min(age, REQUEST_SECONDS))
-            self.session.progress.show(
-                Progress(Activity.WAITING, seconds, int(REQUEST_SECONDS), "s")
-            )
+    def _note_course(self, moves: Sequence[Move], cordoned: NodeNames) -> None:
+        journal, rounds = self._journal, rounds_of(moves, cordoned)
+        self._course.note_plan(journal.finished_rounds, rounds, has_begun=bool(journal.seen_moves))
 
     def _seconds_since_change(self) -> float:
         """Returns how long no run has changed any shard map."""
@@ -218,10 +210,7 @@ class Mover(Planner[MoveStep]):
             return stage
         is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
         if is_in_use and not observation.policy.dry_run:
-            wait = wait_for_requests(self._seconds_since_change())
-            if wait and self._course.has_rounds:
-                self.session.progress.show(Progress(Activity.WAITING, 0, 1, "s"))
-            return Stage(wait=wait)
+            return Stage(wait=wait_for_requests(self._seconds_since_change()))
         return Stage()
 
     def _verify(
@@ -238,7 +227,7 @@ class Mover(Planner[MoveStep]):
         if refused := refuse_immovable(observation, emptied):
             return refused
         copies = CopySet(copy for copy in old_copies(observation) if copy.node in emptied)
-        unsaved = find_late_writes(readers, journal, copies, self.session.progress)
+        unsaved = find_late_writes(readers, journal, copies, self.session.watchdog.report)
         return (
             next_stage([save_late_writes(observation, journal, unsaved)], problems)
             or refuse_unknown_file(observation, find_unknown_file(readers, journal, emptied))

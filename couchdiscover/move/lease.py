@@ -75,7 +75,7 @@ class _Busy(NotReadyYet):
 @contextlib.contextmanager
 def holding_lease(session: Session, goal: Goal) -> Iterator["Lease"]:
     """Has ``converge`` take the lease at its first observation. The run keeps it to the end of this
-    block, also through further calls of ``converge``, and releases it however the block ends."""
+    block, and releases it however the block ends."""
     lease = session.lock = Lease(session, goal)
     try:
         yield lease

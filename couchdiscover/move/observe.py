@@ -25,7 +25,7 @@ from couchdiscover.move.journal import (
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import join_names
-from couchdiscover.output.progress import Progress, ProgressDisplay
+from couchdiscover.progress import Report, Work, report_batches
 
 CONNECTIONS = 2
 """Requests that a node gets at once. In a drain, most go to one node. More would slow its clients
@@ -105,20 +105,13 @@ def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
     return frozenset(name for name in answers if answers[name])
 
 
-def read_sizes(readers: Readers, sizes: dict[ShardFile, int], display: ProgressDisplay) -> None:
+def read_sizes(readers: Readers, sizes: dict[ShardFile, int], report: Report) -> None:
     """Adds to ``sizes`` the bytes of each range that available nodes have, unless it is known."""
     observation = readers.observation
     files = FileSet().union(*map(observation.named_on, observation.names))
     unknown = FileSet(file for file in files if file not in sizes)
-    databases = unknown.databases
-    progress = Progress("Measuring", 0, len(databases), "databases")
-    for some in batches(databases, DATABASES):
-        if len(databases) > DATABASES:
-            display.show(progress)
+    for some in report_batches(report, Work.MEASURING, unknown.databases, DATABASES):
         sizes |= _read_sizes(readers, [unknown.of_database(database) for database in some])
-        progress = progress.advanced(len(some))
-    if len(databases) > DATABASES:
-        display.finish(progress)
 
 
 def _read_sizes(readers: Readers, databases: Sequence[Sequence[ShardFile]]) -> dict[ShardFile, int]:
@@ -206,7 +199,7 @@ def find_unsaved(readers: Readers, old_copies: Iterable[Copy]) -> Seqs:
 
 
 def find_unchanged_files(
-    readers: Readers, journal: Journal, old_copies: Collection[Copy], display: ProgressDisplay
+    readers: Readers, journal: Journal, old_copies: Collection[Copy], report: Report
 ) -> CopySet:
     """Returns those old files that are unchanged since this run has copied them.
 
@@ -215,7 +208,7 @@ def find_unchanged_files(
     """
     copied = (transfer for transfer in journal.copied if transfer.source in old_copies)
     unchanged = CopySet()
-    for transfers in in_batches(display, "Verifying", copied, _file_of, journal.sizes):
+    for transfers in in_batches(report, Work.VERIFYING_OLD_FILES, copied, _file_of):
         copies = (transfer.source for transfer in transfers)
         answers = readers.ask_copies(copies, _read_source_if_present).complete()
         sources = {copy: state for copy, state in answers.items() if state is not None}
@@ -230,12 +223,12 @@ def _file_of(item: Copy | Transfer) -> ShardFile:
 
 
 def find_late_writes(
-    readers: Readers, journal: Journal, old_copies: CopySet, display: ProgressDisplay
+    readers: Readers, journal: Journal, old_copies: CopySet, report: Report
 ) -> Seqs:
     """Like ``find_unsaved``, without files that are unchanged since this run has copied them."""
-    others = old_copies - find_unchanged_files(readers, journal, old_copies, display)
+    others = old_copies - find_unchanged_files(readers, journal, old_copies, report)
     unsaved = Seqs()
-    for copies in in_batches(display, "Comparing old files", others, _file_of, journal.sizes):
+    for copies in in_batches(report, Work.COMPARING_OLD_FILES, others, _file_of):
         unsaved |= find_unsaved(readers, copies)
     return unsaved
 

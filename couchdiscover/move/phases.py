@@ -20,9 +20,10 @@ from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
-from couchdiscover.engine.verdicts import Remaining, Stage, Unit, Wait
+from couchdiscover.engine.verdicts import Stage, Wait
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.steps import FinishMoves, Move, MoveStep, RestartNode
+from couchdiscover.progress import Progress, Work
 
 REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
@@ -185,7 +186,7 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
         return None
     return Wait(
         reason=f"Requests that use old shard maps could still run for {math.ceil(seconds)} s.",
-        remaining=Remaining(seconds, Unit.SECONDS),
+        progress=Progress(Work.OLD_REQUESTS, seconds, int(REQUEST_SECONDS), "s"),
         pause=min(seconds, 10.0),
     )
 

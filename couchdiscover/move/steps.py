@@ -31,7 +31,7 @@ class CordonNode(Step, frozen=True):
     """Keeps new databases away from the node with this ``name``."""
 
     key = "cordon_node"
-    is_progress = True
+    completes_work = True
 
     name: str
 
@@ -47,7 +47,7 @@ class UncordonNode(Step, frozen=True):
     """Reverses ``CordonNode``."""
 
     key = "uncordon_node"
-    is_progress = True
+    completes_work = True
 
     name: str
 
@@ -65,7 +65,7 @@ class CopyShard(Step, frozen=True):
     """Fills a new copy from that of the pod ``source``, and names it in the shard map."""
 
     key = "copy_shards"
-    is_progress = True
+    completes_work = True
 
     source: str
     move: Move
@@ -87,7 +87,7 @@ class DropCopy(Step, frozen=True):
     """Notes in the shard map that the copy on this pod goes, without a new one in its place."""
 
     key = "drop_copy"
-    is_progress = True
+    completes_work = True
 
     move: Move
 
@@ -128,7 +128,7 @@ class FinishMoves(Step, frozen=True):
     """Takes old copies and dead nodes out of shard maps, once the new copies have everything."""
 
     key = "finish_move"
-    is_progress = True
+    completes_work = True
 
     databases: tuple[str, ...]
     has_moves: bool = True
@@ -150,7 +150,7 @@ class DeleteFile(Step, frozen=True):
     """Deletes a file that no request can use any more, unless it has documents of its own."""
 
     key = "delete_unused_copies"
-    is_progress = True
+    completes_work = True
 
     copy: Copy
     size: int
@@ -171,7 +171,7 @@ class CopyLateWrites(Step, frozen=True):
     """Copies what an old file got after the sequence ``since``, right before its node restarted."""
 
     key = "copy_late_writes"
-    is_progress = True
+    completes_work = True
 
     source: str
     transfer: Transfer
@@ -197,7 +197,7 @@ class DeleteAgain(Step, frozen=True):
     """Deletes a database again whose deletion has lost against an edit of its shard map."""
 
     key = "delete_database_again"
-    is_progress = True
+    completes_work = True
 
     database: str
     revision: str

@@ -34,7 +34,7 @@ class Clock:
 
 
 class Deadline:
-    """The time at which a run gives up. Only ``engine/loop.py`` changes it.
+    """The time at which a run gives up. Only ``engine/watchdog.py`` changes it.
 
     A deadline of 0 ``seconds`` allows no waiting: it has passed from the start, and requests have
     only their own timeout.

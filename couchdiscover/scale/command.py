@@ -115,8 +115,8 @@ class Scaler:
             return ask_kubernetes(session, partial(self._allow_creation, replicas))
         version = self._settings.couchdb_version
         if version and is_rollback(self._image_of(statefulset), version):
-            session.begin(self._settings)
-            introduce(inspect(session, Rollback(session, version)))
+            part = session.next_part(self._settings)
+            introduce(inspect(part, Rollback(part, version)))
         change = Change.of(statefulset, replicas)
         if change.old == 0:
             ask_kubernetes(session, partial(self._warn_of_smaller_start, change))
@@ -131,8 +131,8 @@ class Scaler:
         if replicas > change.old and ask_kubernetes(
             session, partial(read_old_claims, session, change)
         ):
-            session.begin(self._settings)
-            converge(session, OldClaims(session, change), lambda *_: ())
+            part = session.next_part(self._settings)
+            converge(part, OldClaims(part, change), lambda *_: ())
         self._try_to_cancel_drains(change)
         if replicas >= change.old:
             session.history.observation = None  # the result claims nothing about the nodes
@@ -232,11 +232,11 @@ class Scaler:
 
     def _try_to_cancel_drains(self, change: Change) -> None:
         """Takes back a scale-down that has failed halfway, for the pods that stay now."""
-        session, planner = self._session, EarlierDrains(self._session)
         if self._settings.keep_drains or self._settings.dry_run:
             return
+        session = self._session.next_part(self._for_moves)
+        planner = EarlierDrains(session)
         try:
-            session.begin(self._for_moves)
             inspect(session, planner)
             if staying := tuple(pod for pod in planner.cordoned if pod not in change.pods):
                 self._cancel_drains(staying, min(self._settings.timeout, CANCEL_SECONDS))
@@ -244,14 +244,13 @@ class Scaler:
             session.warn([f"Earlier drains, if any, were not cancelled. {error}"])
 
     def _cancel_drains(self, pods: tuple[str, ...], timeout: float) -> None:
-        self._session.begin(replace(self._for_moves, timeout=timeout))
-        LOGGER.info(move_data(self._session, CancelDrain(pods, None)))
+        session = self._session.next_part(replace(self._for_moves, timeout=timeout))
+        LOGGER.info(move_data(session, CancelDrain(pods, None)))
         names = join_names(pods)
-        self._session.warn([f"Cancelled the drain of {names}. Drain again before you remove pods."])
+        session.warn([f"Cancelled the drain of {names}. Drain again before you remove pods."])
 
     def _grow(self, change: Change) -> None:
-        session = self._session
-        session.begin(self._settings)
+        session = self._session.next_part(self._settings)
         if self._settings.dry_run:
             inspect(session, Grow(session, change))
             return
@@ -259,8 +258,7 @@ class Scaler:
         converge(session, Grow(session, change), lambda *_: [set_replicas(session, step)])
 
     def _shrink(self, change: Change) -> str:
-        session, goal = self._session, Drain((), change.new)
-        session.begin(self._for_moves)
+        session, goal = self._session.next_part(self._for_moves), Drain((), change.new)
         journal = Journal(maps_changed_at=session.runtime.clock.now())
         planner = Shrink(session, change, Mover(session, goal, journal))
         if self._settings.dry_run:
@@ -304,9 +302,8 @@ class Scaler:
             session.warn([STILL_DRAINED.format(pods=join_names(join.cordoned))])
         is_scale_down = self._has_removed_pods(observation) and not cordoned
         if rebalance and (lacks_copies(observation) or not is_scale_down):
-            session.begin(self._for_moves)
             goal = Rebalance(self._settings.tolerance, self._settings.extra_databases)
-            self._balance = f" {move_data(session, goal)}"
+            self._balance = f" {move_data(session.next_part(self._for_moves), goal)}"
         if cordoned or rebalance:  # also for the warnings that the first one has left out
             self._join(before_rebalance=False)
 
@@ -317,8 +314,7 @@ class Scaler:
         return bool(former_ordinals(observation, names))
 
     def _join(self, *, before_rebalance: bool) -> Join:
-        session = self._session
-        session.begin(self._settings)
+        session = self._session.next_part(self._settings)
         planner = Join(session, before_rebalance=before_rebalance)
         if self._settings.dry_run:
             inspect(session, planner)

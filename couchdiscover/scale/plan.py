@@ -14,8 +14,6 @@ from couchdiscover.engine.verdicts import (
     Confirm,
     Done,
     Refuse,
-    Remaining,
-    Unit,
     Verdict,
     Wait,
     refusal,
@@ -26,6 +24,7 @@ from couchdiscover.kube.objects import Claim
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.kube.topology import Topology, Volume, volume_at
 from couchdiscover.output.listing import join_names
+from couchdiscover.progress import Progress, Work
 from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
 
@@ -92,7 +91,7 @@ def wait_for_departures(observation: Observation) -> Wait | None:
     return Wait(
         dict.fromkeys(sorted(pods), "to be deleted"),
         reason="Kubernetes has not deleted all pods of the scale-down yet.",
-        remaining=Remaining(left, Unit.NODES),
+        progress=Progress(Work.DEPARTURES, left),
     )
 
 

@@ -23,6 +23,7 @@ from couchdiscover.move.observe import move_readers, read_sizes, warn_of_lost_wo
 from couchdiscover.move.steps import MoveStep
 from couchdiscover.observe.observer import read_member_settings
 from couchdiscover.output.listing import join_names
+from couchdiscover.progress import Overall, Progress
 from couchdiscover.scale import preview
 from couchdiscover.scale.plan import (
     ABSENT_MEMBERS,
@@ -40,13 +41,13 @@ from couchdiscover.scale.plan import (
 from couchdiscover.scale.removal import (
     Evidence,
     Reason,
-    absent_members,
     connected_members,
     data_claim,
     may_go,
     outside_of_drain,
     plan_removal,
     removal_warnings,
+    unavailable_members,
     with_advice,
     without_members,
 )
@@ -120,7 +121,7 @@ class Grow(_Resize):
         if observation.unavailable or has_zones or observation.nodes[0].config.placement:
             session.warn(["Cannot predict all moves with unavailable nodes, or with zones."])
         sizes = dict[ShardFile, int]()
-        read_sizes(move_readers(session, observation), sizes, session.progress)
+        read_sizes(move_readers(session, observation), sizes, session.watchdog.report)
         goal = Rebalance(session.settings.tolerance)
         return [*steps, *preview.moves_to_new_pods(observation, self._change, goal, sizes)]
 
@@ -141,7 +142,6 @@ class Shrink(_Resize):
         self._drained = frozenset[str]()
         self._verified: Sequence[str] = ()
         self._unread = frozenset(change.pods).intersection(session.settings.remove_unread)
-        self._ignored = frozenset[str]()
         self.unused_claims: Sequence[str] = ()
         """After success, the claims whose volumes were read, and have nothing of their own."""
 
@@ -157,14 +157,17 @@ class Shrink(_Resize):
             return preview.with_scale_down(verdict, observation, self._change)
         return verdict
 
+    def summarize(self, progress: Progress) -> Overall | None:
+        return self._mover.summarize(progress)
+
     def for_moves(self, observation: Observation) -> Observation:
         """Returns the observation with which the drain is planned and applied."""
-        return without_members(observation, absent_members(observation, self._ignored))
+        return without_members(observation, unavailable_members(observation, self.ignored_pods))
 
     def _plan_removal(self, observation: Observation) -> Verdict[MoveStep]:
         connected = connected_members(observation, self._change.pods)
         self._unread -= connected  # a member that runs is always drained
-        if not self._ignored.isdisjoint(connected):
+        if not self.ignored_pods.isdisjoint(connected):
             self._is_draining = False
         if not self._is_draining and (verdict := self._judge(observation)):
             return verdict
@@ -212,10 +215,9 @@ class Shrink(_Resize):
 
     def _observe_without(self, pods: Collection[str]) -> Wait | None:
         """Asks for an observation of all pods but these, unless the last one was such."""
-        if self._ignored == frozenset(pods):
+        if self.ignored_pods == frozenset(pods):
             return None
-        self._ignored = frozenset(pods)
-        self.session.ignore_pods(pods)
+        self.ignored_pods = frozenset(pods)
         which = f"without {join_names(pods)}" if pods else "with all pods"
         return Wait(reason=f"The cluster must be observed {which}.", pause=0)
 

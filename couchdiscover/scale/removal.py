@@ -74,7 +74,7 @@ def plan_removal(
     if silent:
         return with_advice(observation, Wait(silent), reasons)
     members = _members_among(observation, reasons)
-    absent = absent_members(observation, reasons)
+    absent = unavailable_members(observation, reasons)
     if None in reasons.values() or absent.keys() & observation.named.keys():
         # The drain cordons the other members, after it has checked that enough nodes remain.
         return None if observation.policy.dry_run else _cordon(observation, absent)
@@ -95,7 +95,7 @@ def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | No
             f"These pods are removed unread: {join_names(unread)}. They could have documents that "
             "no other pod has. Keep their claims."
         )
-    absent = absent_members(observation, [pod for pod in reasons if reasons[pod]])
+    absent = unavailable_members(observation, [pod for pod in reasons if reasons[pod]])
     if named := [pod for name, pod in absent.items() if name in observation.named]:
         warnings.append(
             f"Databases lose their copies on these pods: {join_names(named)}. Run `couchdiscover "
@@ -122,7 +122,7 @@ def connected_members(observation: Observation, going: Collection[str]) -> set[s
     return {pod for name, pod in observation.pods.items() if name in names}
 
 
-def absent_members(observation: Observation, pods: Collection[str]) -> dict[str, str]:
+def unavailable_members(observation: Observation, pods: Collection[str]) -> dict[str, str]:
     """Returns those of these pods that are members and have not answered, by node name. A seed
     list makes members even of pods that never start."""
     members = _members_among(observation, pods)

@@ -38,7 +38,7 @@ class SetReplicas(Step, frozen=True):
     """Scales the StatefulSet. ``pod`` is the first pod that is added or removed."""
 
     key = "set_replicas"
-    is_progress = True
+    completes_work = True
 
     change: Change
 

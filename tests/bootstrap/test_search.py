@@ -18,7 +18,7 @@ POD, SAMPLE = "couchdb-2", 6
 @pytest.fixture
 def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
     monkeypatch.setattr(search, "SAMPLE", SAMPLE)
-    monkeypatch.setattr(search, "AT_ONCE", 2)
+    monkeypatch.setattr(search, "RANGES_AT_ONCE", 2)
     sandbox = form_cluster(make_sandbox(3))
     for database in DATABASES:
         sandbox.ask("couchdb-0", "PUT", f"/{database}?q=1")

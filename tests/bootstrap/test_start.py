@@ -42,7 +42,7 @@ def short(verdict: Verdict[Step]) -> str:
 def confirmed(seen: Observation | OwnNode, timed_out: Wait | None) -> Verdict[Step]:
     verdict = may_start(seen, timed_out)
     if isinstance(verdict, Confirm) and isinstance(seen, Observation):
-        seen = replace(seen, memory=replace(seen.memory, doubts=verdict.doubts))
+        seen = replace(seen, earlier_doubts=verdict.doubts)
     return may_start(seen, timed_out)
 
 

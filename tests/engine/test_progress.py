@@ -5,9 +5,12 @@ import sys
 
 import pytest
 
+from couchdiscover.engine.watchdog import Watchdog
+from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
-from couchdiscover.output.progress import Bytes, Progress, ProgressDisplay
+from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.redaction import Redactor
+from couchdiscover.progress import Overall, Progress, Work
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
 from tests.support.runs import form_cluster, run
@@ -29,17 +32,49 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
     seconds = 0.0
     display = ProgressDisplay(lambda: seconds)
     for seconds in range(61):
-        size = Bytes(int(seconds * 1e6), 80_000_000)
-        display.show(Progress("Copying", int(seconds), 80, "databases", size))
+        display.show(Progress(Work.COPYING, 80 - seconds, 80))
     log.LOGGER.info("A line [with] brackets")
     display.close()
     text = output.getvalue()
-    assert "Copying: 60 of 80 databases (60.0 MB of 80.0 MB) done, 20 (20.0 MB) left" in text
+    assert f"Copying: {60 if stream is Terminal else 47} of 80 databases done" in text
     assert "A line [with] brackets" in text
     if stream is Terminal:
         assert "━" in text
     else:
-        assert text.count("Copying") == 5  # every 15 s
+        assert text.count("Copying") == 4  # after 2 s, then every 15 s
+
+
+class Time:
+    seconds = 0.0
+
+    def monotonic(self) -> float:
+        return self.seconds
+
+    def sleep(self, seconds: float) -> None:
+        self.seconds += seconds
+
+
+def test_only_less_work_than_ever_moves_the_deadline() -> None:
+    clock = Clock(Time())
+    deadline, display = Deadline(0, clock), ProgressDisplay(clock.now)
+    watchdog = Watchdog(deadline, display)
+
+    def seconds_left_after(work: Work, left: int) -> float:
+        clock.sleep(1)
+        watchdog.report(Progress(work, left))
+        return deadline.seconds_left
+
+    assert seconds_left_after(Work.COPYING, 9) == -1  # a command without a deadline gets none
+    watchdog.start(10)
+    assert [seconds_left_after(Work.COPYING, left) for left in (5, 4, 4, 6, 5, 3)] == [
+        *(10, 10, 9, 8, 7, 10)
+    ]
+    assert [seconds_left_after(Work.FINISHING, left) for left in (8, 8)] == [10, 9]
+    display.show(Progress(Work.COPYING, 1, 5))
+    display.show(Overall("Moving", 0.9))
+    assert deadline.seconds_left == 9  # drawing is not progress
+    watchdog.complete_all()
+    assert [seconds_left_after(Work.COPYING, left) for left in (5, 5)] == [10, 9]
 
 
 @pytest.mark.proof

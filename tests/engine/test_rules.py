@@ -25,7 +25,7 @@ def modules_with(is_wanted: Callable[[ast.AST], bool]) -> set[str]:
     }
 
 
-def test_only_the_loop_changes_the_deadline() -> None:
+def test_only_the_watchdog_changes_the_deadline() -> None:
     def is_restart(node: ast.AST) -> bool:  # the restart of a CouchDB node has no argument
         return (
             isinstance(node, ast.Call)
@@ -33,7 +33,7 @@ def test_only_the_loop_changes_the_deadline() -> None:
             and bool(node.args)
         )
 
-    assert modules_with(is_restart) == {"net/deadline.py", "engine/loop.py"}
+    assert modules_with(is_restart) == {"net/deadline.py", "engine/watchdog.py"}
 
 
 def test_only_reader_and_writer_use_a_connection() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from couchdiscover.errors import CouchdiscoverError, InvalidConfig
-from couchdiscover.kube import statefulset, target
+from couchdiscover.kube import images, statefulset, target
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.discovery import REHEARSAL_VARIABLE, Discovery
 from couchdiscover.kube.names import PodIdentity
@@ -448,7 +448,7 @@ def test_the_cookie_variable_of_the_predecessor(kubernetes: Environment) -> None
 )
 def test_the_erlang_cookie(changes: Object, lacks_cookie: bool) -> None:
     container = parse({"name": "couchdb", "image": "couchdb", **changes}, Container)
-    assert statefulset.lacks_cookie(container) is lacks_cookie
+    assert images.lacks_cookie(container) is lacks_cookie
 
 
 @pytest.mark.parametrize(

@@ -106,7 +106,7 @@ def test_no_child_outlives_the_command(make_sandbox: Make, laptop: Laptop, numbe
 def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(
     laptop: Laptop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forward, "RESTART_SECONDS", 0)
+    monkeypatch.setattr(forward, "RETRY_FORWARD_SECONDS", 0)
     (laptop.folder / "pods.json").write_text('{"a": ["127.0.0.1", 1]}')
     route = forward.PortForwards("db", None, None, os.environ | laptop.environment)
     old, new = Address("10.0.0.1", 5984), Address("10.0.0.2", 5984)

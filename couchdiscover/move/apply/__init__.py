@@ -16,7 +16,6 @@ from couchdiscover.engine.loop import SPREAD_SECONDS
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
-from couchdiscover.engine.verdicts import Remaining, Unit
 from couchdiscover.move.apply.copies import create_copies
 from couchdiscover.move.apply.files import delete_unused, give_up_copies
 from couchdiscover.move.apply.finish import drop_copies, finish_moves
@@ -38,6 +37,7 @@ from couchdiscover.move.steps import (
     RestartNode,
     UncordonNode,
 )
+from couchdiscover.progress import Progress, Work
 
 
 def apply_moves(
@@ -57,7 +57,7 @@ def apply_moves(
     databases |= {step.copy.file.database for step in deletions}
     databases.update(observation.maps.where(lambda layout: layout.moving))
     readers, watch = move_readers(session, observation), session.observer.copies
-    work = Workplace(readers, journal, lease, waiter, session.progress, watch, databases)
+    work = Workplace(readers, journal, lease, waiter, session.watchdog.report, watch, databases)
     work.renew_lease()
     try:
         if copies:
@@ -86,7 +86,7 @@ def _apply_one(
                 work.first_node.put_member(step.name, {**document, "decom": cordoned})
         case RestartNode():
             _restart(work, step.name)
-            work.waiter.note(Remaining(step.following, Unit.NODES))
+            work.report(Progress(Work.RESTARTING, step.following))
         case FinishMoves():
             finish_moves(work, step.databases)
             work.journal.finished_rounds += 1

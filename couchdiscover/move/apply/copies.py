@@ -15,7 +15,7 @@ from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NewCopy, Transfer, is_replicator
 from couchdiscover.diagnose.spread import REPLICATIONS_FOLLOW_MAPS
-from couchdiscover.engine.planner import Pending
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import (
     Fill,
@@ -31,10 +31,10 @@ from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.journal import Digest, Prepared
 from couchdiscover.move.observe import read_states
 from couchdiscover.move.phases import rounds_of
-from couchdiscover.move.progress import DATABASES, Activity, group_by_database
+from couchdiscover.move.progress import DATABASES, group_by_database
 from couchdiscover.move.steps import CopyShard
 from couchdiscover.net.workers import batches
-from couchdiscover.output.progress import Bytes, Progress
+from couchdiscover.progress import Progress, Work
 
 LAST_BATCHES = 3
 """So many batches at the end are filled early. Then they wait while the others are named."""
@@ -59,8 +59,8 @@ class _Tally:
     def __init__(self, steps: Sequence[CopyShard]) -> None:
         self.done, self._total = 0, 2 * _size_of(steps)
 
-    def progress(self, activity: Activity) -> Progress:
-        return Progress(activity, 0, 1, "round", Bytes(self.done, self._total))
+    def progress(self, work: Work) -> Progress:
+        return Progress(work, self._total - self.done, self._total, "bytes")
 
 
 def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyShard]:
@@ -75,15 +75,15 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
     work.meanwhile = indexes.look
     while to_fill or filled:
         if to_fill and (not filled or _fills_first(filled[0], len(to_fill), indexes)):
-            work.show(tally.progress(Activity.COPYING))
+            work.count_from(tally.progress(Work.COPYING))
             batch = to_fill.popleft()
             rounds = [[step for step in batch if step.move in moves] for moves in (first, *later)]
             filled.append(_fill_batch(work, rounds, indexes))
             tally.done += filled[-1].size
         else:
             oldest = filled.popleft()
-            work.show(
-                tally.progress(Activity.INDEXING if oldest.waits_for_indexes else Activity.COPYING)
+            work.count_from(
+                tally.progress(Work.INDEXING if oldest.waits_for_indexes else Work.COPYING)
             )
             yield from _name_batch(work, oldest, indexes)
             tally.done += oldest.size
@@ -207,7 +207,7 @@ def _wait_for_replicators(work: Workplace, steps: Iterable[CopyShard]) -> None:
         return
     old = [node.name for node in work.observation.nodes if node.release < REPLICATIONS_FOLLOW_MAPS]
 
-    def poll() -> Pending | None:
+    def poll() -> Wait | None:
         is_stable = work.readers.ask_nodes(old, NodeReader.is_replicator_stable).complete()
         unstable = [name for name in old if not is_stable[name]]
         return work.pending(unstable, "to choose its replications", len(unstable))

@@ -9,7 +9,7 @@ from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.engine.planner import Pending
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Digest, digest
 
@@ -32,7 +32,7 @@ def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
     clients change both copies. So only a difference that lasts is corrected."""
     left, previous = transfers, dict[Transfer, _Difference]()
 
-    def poll() -> Pending | None:
+    def poll() -> Wait | None:
         nonlocal left, previous
         found = _differences(left, _read_settings(work, left))
         _correct(

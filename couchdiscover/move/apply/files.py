@@ -17,6 +17,7 @@ from couchdiscover.move.plan import is_deleted
 from couchdiscover.move.progress import in_batches
 from couchdiscover.move.steps import DeleteFile
 from couchdiscover.output.listing import counted
+from couchdiscover.progress import Work
 
 PUSH_SECONDS = 5.0
 """Seconds in which a push that is still running creates a deleted file again."""
@@ -28,8 +29,7 @@ LOOKS = 6
 def delete_unused(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
     """Deletes files that no request can use any more, and yields these steps. If a file could have
     documents of its own, it stays, and the journal says so."""
-    title, sizes = "Deleting old files", work.journal.sizes
-    for some in in_batches(work.display, title, steps, lambda step: step.copy.file, sizes):
+    for some in in_batches(work.report, Work.DELETING, steps, lambda step: step.copy.file):
         yield from _delete_some(work, some)
 
 

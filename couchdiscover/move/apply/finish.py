@@ -17,8 +17,9 @@ from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.observe import find_changed, find_unchanged_files
 from couchdiscover.move.phases import rounds_of, without_old_copies
-from couchdiscover.move.progress import Activity, in_batches, moving_sizes, show_batches
+from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.move.steps import DropCopy
+from couchdiscover.progress import Work, report_batches
 
 PURGE_LIMIT = 1000
 """The purges that a new copy remembers: CouchDB's default for ``_purged_infos_limit``."""
@@ -48,7 +49,7 @@ def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy
     like any other: the copy leaves the shard map when those that stay have everything."""
     first = set(rounds_of((step.move for step in steps), frozenset())[0])
     due = (step for step in steps if step.move in first)
-    for batch in in_batches(work.display, Activity.COPYING, due, lambda step: step.move.file, {}):
+    for batch in in_batches(work.report, Work.COPYING, due, lambda step: step.move.file):
         keep_settings(work, [step.move.transfer for step in batch])
         notes = {
             move.file: NewCopy(move.source, move.target, True, PURGE_LIMIT, drops=True)
@@ -62,9 +63,8 @@ def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy
 def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
     """Finishes the moves of these databases. Then it reads the old files once more, which spares
     the next observation a comparison of those that have not changed."""
-    sizes = moving_sizes(work.observation, work.journal.sizes, databases)
     old_copies = CopySet()
-    for batch in show_batches(work.display, Activity.FINISHING, sizes):
+    for batch in report_batches(work.report, Work.FINISHING, databases, DATABASES):
         notes = _read_named_copies(work, batch)
         with work.watching({transfer.target.node: None for transfer in notes}):
             _finish(work, batch, notes)
@@ -75,7 +75,7 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
         )
     with suppress(CouchFailure):  # then the next observation compares all of them
         work.watch.note_shared(
-            find_unchanged_files(work.readers, work.journal, old_copies, work.display)
+            find_unchanged_files(work.readers, work.journal, old_copies, work.report)
         )
 
 

@@ -10,12 +10,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import cycle
 
+from msgspec.structs import replace
+
 from couchdiscover.couch.answers import ActiveTask, Document
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
-from couchdiscover.engine.loop import LONGEST_POLL
-from couchdiscover.engine.planner import Pending
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import INDEX_SECONDS
 from couchdiscover.move.journal import Digest, digest
@@ -130,16 +131,13 @@ class IndexWatch:
     def _wait_for_begin(self, nodes: Collection[str], filled_at: float) -> bool:
         """Returns True when a build appears, False if the time has passed without any."""
 
-        def poll() -> Pending | None:
+        def poll() -> Wait | None:
             self.look()
             seconds = self.seconds_left(filled_at)
-            if not self._builds and 0 < seconds < LONGEST_POLL:  # the next poll would come too late
-                self._work.clock.sleep(seconds)
-                self.look()
-                seconds = self.seconds_left(filled_at)
             if self._builds or seconds <= 0:
                 return None
-            return self._work.pending(nodes, BUILD, seconds)
+            wait = self._work.pending(nodes, BUILD, seconds)
+            return wait and replace(wait, pause=seconds)
 
         self._work.wait(poll)
         return bool(self._builds)
@@ -148,7 +146,7 @@ class IndexWatch:
         """Waits for the present builds only, so that what is left can only get smaller."""
         processes = {(build.node, build.pid) for build in self._builds}
 
-        def poll() -> Pending | None:
+        def poll() -> Wait | None:
             self.look()
             running = [build for build in self._builds if (build.node, build.pid) in processes]
             changes = sum(build.total_changes - build.changes_done for build in running)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
 from couchdiscover.couch.shards import DBS, ShardMap
-from couchdiscover.engine.planner import Pending
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.journal import map_digest
@@ -97,7 +97,7 @@ def _wait_for_maps(
     """Waits until ``find_behind`` returns no node names."""
     copy_at = work.clock.now() + RING_SECONDS
 
-    def poll() -> Pending | None:
+    def poll() -> Wait | None:
         nonlocal copy_at
         behind = find_behind()
         if behind and work.clock.now() >= copy_at:
@@ -109,8 +109,8 @@ def _wait_for_maps(
 
 
 def _copy_maps(work: Workplace, databases: Sequence[str], names: Collection[str]) -> None:
-    """Writes the first node's revisions to these nodes, as replication would. So this is no edit,
-    and leaves no conflict."""
+    """Writes the first node's revisions to these nodes, as replication would. This creates no new
+    revision, so it cannot cause a conflict."""
     versions = work.first_node.map_versions(databases)
     revisions = {database: [revision] for database, revision in versions.items() if revision}
     for writer in map(work.writer, names):

@@ -9,7 +9,7 @@ from couchdiscover.copies.comparison import REVISIONS, Comparison
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.engine.planner import Pending
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.apply.workplace import Workplace
@@ -31,7 +31,7 @@ def copy_documents(work: Workplace, transfer: Transfer, since: int) -> None:
     """Copies the documents that were changed in the source after a sequence, page by page."""
     source, target = work.readers.of_node(transfer.source.node), work.writer(transfer.target.node)
 
-    def copy_page() -> Pending | None:
+    def copy_page() -> Wait | None:
         nonlocal since
         changed = source.file_revisions(transfer.file, since, REVISIONS)
         missing = target.file_lacks(transfer.file, changed.revisions)
@@ -82,7 +82,7 @@ class _Push:
         self._pause = FIRST_PAUSE
         self._start_at = work.clock.now()
 
-    def poll(self) -> Pending | None:
+    def poll(self) -> Wait | None:
         work = self._work
         seconds = min(self._pause, PLACEHOLDER_SECONDS)
         can_end_in_time = work.readers.pool.deadline.seconds_left > 2 * seconds
@@ -98,7 +98,7 @@ class _Push:
             self._last_seqs, self._pause = self._seqs, self._pause * 2
             self._start_at = work.clock.now() + self._pause
         self._seqs = self._comparison.compare(work.readers, self._seqs.keys())
-        work.show_filled({transfer: self._share_of(transfer) for transfer in self._states})
+        work.note_filled({transfer: self._share_of(transfer) for transfer in self._states})
         changes = sum(
             max(1, self._states[transfer].source.update_seq - seq)
             for transfer, seq in self._seqs.items()

@@ -5,6 +5,7 @@ import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from couchdiscover.asking import Readers
 from couchdiscover.cluster.observation import Observation
@@ -13,12 +14,13 @@ from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import KEEP_SECONDS
-from couchdiscover.engine.planner import Pending, Waiter
+from couchdiscover.engine.planner import Waiter
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.room import Probes, VolumeFull, probe_volumes
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.net.deadline import Clock
-from couchdiscover.output.progress import Progress, ProgressDisplay
+from couchdiscover.progress import Progress, Report, Work
 
 PROBE_SECONDS = 3.0
 """Seconds between two tests whether the targets still have room."""
@@ -31,7 +33,7 @@ class Workplace(Struct):
     journal: Journal
     lease: Lease
     waiter: Waiter
-    display: ProgressDisplay
+    report: Report
     watch: CopyWatch
     databases: Collection[str]
     """The databases whose copies are moving, or whose files these steps copy or delete."""
@@ -69,31 +71,31 @@ class Workplace(Struct):
         """Returns the writer for the node with this name."""
         return NodeWriter(self.readers.of_node(name))
 
-    def show(self, progress: Progress) -> None:
-        """Shows this from now on."""
+    def count_from(self, progress: Progress) -> None:
+        """Reports how many bytes are left. ``advance`` and ``note_filled`` count on from there."""
         self._progress = progress
-        self.display.show(progress)
+        self.report(progress)
 
     def advance(self, size: int) -> None:
-        """Shows that so many more bytes are done."""
+        """Reports that so many more bytes are done."""
         if self._progress is not None:
-            self.show(self._progress.advanced(0, size))
+            self.count_from(replace(self._progress, left=self._progress.left - size))
 
     @contextlib.contextmanager
     def filling(self, sizes: Mapping[Transfer, int]) -> Iterator[None]:
-        """Lets ``show_filled`` count these copies, each with its bytes."""
+        """Lets ``note_filled`` count these copies, each with its bytes."""
         self._filling, self._most_filled = sizes, 0
         try:
             yield
         finally:
             self._filling = {}
 
-    def show_filled(self, shares: Mapping[Transfer, float]) -> None:
-        """Shows how far new copies are filled, each as a share from 0 to 1 of its changes."""
+    def note_filled(self, shares: Mapping[Transfer, float]) -> None:
+        """Reports how far new copies are filled, each as a share from 0 to 1 of its changes."""
         if self._progress is not None and self._filling:
             filled = sum(size * shares.get(transfer, 1) for transfer, size in self._filling.items())
             self._most_filled = max(self._most_filled, int(filled))
-            self.display.show(self._progress.advanced(0, self._most_filled))
+            self.report(replace(self._progress, left=self._progress.left - self._most_filled))
 
     def renew_lease(self) -> None:
         """Renews the lease if it is time. Raises CouchFailure if it is lost, or if CouchDB is
@@ -126,10 +128,10 @@ class Workplace(Struct):
             raise
         self._probed_at = self.clock.now()
 
-    def wait(self, poll: Callable[[], Pending | None]) -> None:
+    def wait(self, poll: Callable[[], Wait | None]) -> None:
         """Polls until nothing is pending, and keeps the lease. Raises TimedOut."""
 
-        def poll_with_lease() -> Pending | None:
+        def poll_with_lease() -> Wait | None:
             self.renew_lease()
             if self._probes and self.clock.now() - self._probed_at >= PROBE_SECONDS:
                 self._probe()
@@ -137,7 +139,8 @@ class Workplace(Struct):
 
         self.waiter.until_done(poll_with_lease)
 
-    def pending(self, nodes: Iterable[str], task: str, amount: float) -> Pending | None:
-        """Returns that the nodes with these names must still do a task, None if there are none."""
+    def pending(self, nodes: Iterable[str], task: str, left: float) -> Wait | None:
+        """Returns that the nodes with these names must still do a task, None if there are none.
+        ``left`` is any number that falls as they advance."""
         pods = {self.observation.pods[name]: task for name in nodes}
-        return Pending(pods, amount) if pods else None
+        return Wait(pods, progress=Progress(Work.WAITING_IN_STEP, left)) if pods else None

@@ -1,0 +1,158 @@
+"""Guesses what a container runs and needs, from its image's name and its settings. Pure.
+
+Kubernetes does not tell what is inside an image, so these guesses can be wrong for unusual names.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+
+from msgspec import Struct
+
+from couchdiscover.kube.objects import Container, Json
+from couchdiscover.kube.topology import Volume, volume_at
+
+_COUCHDB_IMAGE = re.compile(r"(.*/)?([a-z0-9._-]*-)?couchdb(:[^/]*|@.*)?")
+"""An image of CouchDB by any vendor, but not one of an exporter for CouchDB."""
+
+_SEARCH_IMAGE = re.compile(r"(.*/)?couchdb:([^/@]*-)?nouveau(@.*)?")
+"""Nouveau, CouchDB's search server. It has the name of CouchDB's image, but contains no CouchDB."""
+
+_OFFICIAL_IMAGE = re.compile(
+    r"([^/]*[.:][^/]*/)?"
+    r"((.*/)?(library|apache|[^/]*(docker|hub|mirror|proxy|cache)[^/]*)/)?couchdb([:@].*)?"
+)
+"""The official image of CouchDB, also from a mirror."""
+
+IMAGE_USER = 5984
+"""The user ID of ``couchdb``, which owns the files in the official image."""
+
+
+class _WrittenFile(Struct, frozen=True):
+    """A file that the official image's entry point writes if ``variable`` is set."""
+
+    path: str
+    variable: str
+
+
+_SETTINGS_FOLDER = "/opt/couchdb/etc/local.d"
+"""The official image's entry point always writes to this folder, and any user may do so
+(github.com/apache/couchdb-docker, docker-entrypoint.sh)."""
+
+_WRITTEN_FILES = (
+    _WrittenFile("/opt/couchdb/etc/vm.args", "NODENAME"),
+    _WrittenFile("/opt/couchdb/.erlang.cookie", "COUCHDB_ERLANG_COOKIE"),
+)
+
+_USE_IMAGE_USER = (
+    f"Set runAsUser: {IMAGE_USER} and readOnlyRootFilesystem: false. On OpenShift, let the "
+    "service account use nonroot-v2"
+)
+
+_COOKIE_VARIABLE = "COUCHDB_ERLANG_COOKIE"
+
+_FORMER_COOKIE_VARIABLE = "ERLANG_COOKIE"
+"""The variable of couchdiscover 0.2.4. The official image does not read it."""
+
+_COOKIE_SOURCE = re.compile(
+    rf"{_COOKIE_VARIABLE}|\$[({{]?{_FORMER_COOKIE_VARIABLE}|-setcookie|args_file|vm\.args"
+    r"|erlang\.cookie|bitnami|couchdb/etc/+( |$)"
+)
+"""A variable, reference, flag, file, image or mounted folder that may set the Erlang cookie."""
+
+_COUCHDISCOVER_IMAGE = re.compile(r"(.*/)?couchdiscover([:@].*)?")
+
+_RUN_COMMAND = re.compile(
+    r"(^|[;&|\n]|exec|until|then|-m)\s*(\S*/)?couchdiscover(?=\s*($|[;&|\n]|run\b|-(?!-(version|help))))"
+)
+"""A command line with ``couchdiscover run``, or with ``couchdiscover`` alone, which does the
+same."""
+
+
+def is_couchdb(container: Container) -> bool:
+    """Whether the image has the name of CouchDB."""
+    return bool(_COUCHDB_IMAGE.fullmatch(container.image))
+
+
+def is_search_server(container: Container) -> bool:
+    """Whether the image is that of Nouveau."""
+    return bool(_SEARCH_IMAGE.fullmatch(container.image))
+
+
+def runs_couchdiscover(container: Container) -> bool:
+    """Whether a container runs ``couchdiscover run``, by its command or by its image."""
+    words = [*container.command, *container.args]
+    if not container.command and _COUCHDISCOVER_IMAGE.fullmatch(container.image):
+        words.insert(0, "couchdiscover")
+    return bool(_RUN_COMMAND.search(" ".join(words)))
+
+
+def lacks_cookie(container: Container) -> bool:
+    """Whether a container certainly starts CouchDB without an Erlang cookie.
+
+    False if the cookie may come from an object, a file or an image that couchdiscover does not
+    read.
+    """
+    names = [variable.name for variable in container.env]
+    paths = [f"{mount.mount_path}/" for mount in container.volume_mounts]
+    texts = " ".join([container.image, *container.texts, *names, *paths])
+    if texts.count("-setcookie") > 1 and _COOKIE_VARIABLE not in texts:
+        return True  # Erlang ignores the flag if it is given twice
+    has_unread_flags = any(
+        variable.name.endswith("FLAGS") and variable.value_from for variable in container.env
+    )
+    return not (container.env_from or has_unread_flags or _COOKIE_SOURCE.search(texts))
+
+
+def cookie_warning(container: Container) -> str:
+    """Returns the warning for a container that lacks a cookie."""
+    if any(variable.name == _FORMER_COOKIE_VARIABLE for variable in container.env):
+        return (
+            f"The pod template sets {_FORMER_COOKIE_VARIABLE}, which the official image does not "
+            "read. Nodes cannot connect, at the latest after a restart. Set "
+            f"{_COOKIE_VARIABLE} instead."
+        )
+    return (
+        "The pod template sets no Erlang cookie, or sets -setcookie twice. Nodes cannot connect, "
+        f"at the latest after a restart. Set {_COOKIE_VARIABLE} for all pods, from one Secret."
+    )
+
+
+def start_obstacle(
+    container: Container,
+    context: Json,
+    volumes: Mapping[str, Volume],
+    sets: Callable[[str], object],
+) -> str:
+    """Returns why the official image cannot start with this security context and these volumes, ""
+    if no reason is known. ``sets`` returns whether the container has a variable."""
+    if container.command or not _OFFICIAL_IMAGE.fullmatch(container.image):
+        return ""
+    if _forbids_root(context):
+        reason = f"starts as root, which securityContext prevents. {_USE_IMAGE_USER}"
+    else:
+        reason = _write_obstacle(context, volumes, sets)
+    return f"Container {container.name} cannot start: the official image {reason}" if reason else ""
+
+
+def _forbids_root(context: Json) -> bool:
+    """Whether a security context starts a container as root, but without the rights of root."""
+    capabilities = context.get("capabilities", {})
+    no_capabilities = "ALL" in capabilities.get("drop", ()) and not capabilities.get("add")
+    return not context.get("runAsUser") and bool(context.get("runAsNonRoot") or no_capabilities)
+
+
+def _write_obstacle(
+    context: Json, volumes: Mapping[str, Volume], sets: Callable[[str], object]
+) -> str:
+    """Returns which path the official image cannot write, and the fix. "" if there is none."""
+    is_read_only = context.get("readOnlyRootFilesystem", False)
+    volume = volume_at(volumes, _SETTINGS_FOLDER)
+    if volume is not None and volume.read_only:
+        return f"cannot write {_SETTINGS_FOLDER}. Mount only single files there (subPath)"
+    if volume is None and is_read_only:
+        return f"cannot write {_SETTINGS_FOLDER}. {_USE_IMAGE_USER}"
+    if is_read_only or context.get("runAsUser", 0) not in (0, IMAGE_USER):
+        for file in _WRITTEN_FILES:
+            if volume_at(volumes, file.path) is None and sets(file.variable):
+                return f"cannot write {file.path}. {_USE_IMAGE_USER}"
+    return ""

@@ -1,0 +1,120 @@
+"""Shows how far long work has come: a bar on a terminal, or lines with the same numbers."""
+
+import math
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from couchdiscover.output.log import LOGGER, Output, terminal_output
+from couchdiscover.progress import Overall, Progress
+
+if TYPE_CHECKING:
+    import rich.progress
+
+LINE_SECONDS = 15.0
+"""Seconds after which the log repeats a line about the same work. That happens between requests and
+pauses, so the lines are at most 30 s apart."""
+
+QUIET_SECONDS = 2.0
+"""Work that ends within so many seconds is not shown."""
+
+
+class _Line(Struct, frozen=True):
+    """A progress in words."""
+
+    title: str
+    numbers: str
+
+    @classmethod
+    def of(cls, progress: Progress | Overall) -> "_Line":
+        if isinstance(progress, Overall):
+            return cls(progress.title, f"{int(1000 * progress.share) / 10:g} % done")
+        left, total = math.ceil(progress.left), progress.total or 0
+        numbers = f"{total - left:,} of {total:,} {progress.unit} done, {left:,} left"
+        return cls(progress.work.value, numbers)
+
+    def __str__(self) -> str:
+        return f"{self.title}: {self.numbers}"
+
+
+class ProgressDisplay:
+    """Shows the progress of one work at a time. ``now`` returns the time in seconds."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._line: _Line | None = None
+        self._due_at = dict[str, float]()
+        """When each title is shown next."""
+        self._shown = set[str]()
+        self._mutex = threading.Lock()
+        self._bar: rich.progress.Progress | None = None
+
+    def show(self, progress: Progress | Overall) -> None:
+        """Updates the bar, or logs a line if one is due."""
+        line, now = _Line.of(progress), self._now()
+        if isinstance(progress, Progress) and progress.left <= 0:
+            self._finish(line)
+            return
+        quiet = QUIET_SECONDS if isinstance(progress, Progress) else 0.0
+        due_at = self._due_at.setdefault(line.title, now + quiet)
+        if (output := terminal_output()) is None:
+            self._line = line
+            self.repeat()
+        elif now >= due_at:
+            self._shown.add(line.title)
+            bar = self._bar = self._bar or _start_bar(output)
+            (task,) = bar.task_ids
+            bar.update(task, description=str(line), completed=progress.share, total=1)
+
+    def repeat(self) -> None:
+        """Logs the last progress if a line is due. Any thread may call it."""
+        with self._mutex:
+            line, now = self._line, self._now()
+            if line is not None and now >= self._due_at.get(line.title, math.inf):
+                self._due_at[line.title] = now + LINE_SECONDS
+                self._shown.add(line.title)
+                LOGGER.info(str(line))
+
+    def _finish(self, line: _Line) -> None:
+        """Logs the final numbers of work that was shown."""
+        self._stop()
+        self._due_at.pop(line.title, None)
+        if line.title in self._shown:
+            self._shown.discard(line.title)
+            LOGGER.info(str(line))
+
+    def close(self) -> None:
+        """Removes the bar. The next ``show`` begins again."""
+        self._stop()
+        self._due_at, self._shown = {}, set()
+
+    def _stop(self) -> None:
+        self._line = None
+        if self._bar is not None:
+            self._bar.stop()
+            self._bar = None
+
+
+def _start_bar(output: Output) -> "rich.progress.Progress":
+    """Starts a bar, above which the log appears. Importing rich takes 50 ms."""
+    from rich import progress
+    from rich.console import Console
+
+    columns = progress.TextColumn("{task.description}", markup=False), progress.BarColumn()
+    console = Console(stderr=True, soft_wrap=True)
+    bar = progress.Progress(
+        *columns,
+        progress.TimeElapsedColumn(),
+        console=console,
+        transient=True,
+        redirect_stdout=False,
+        redirect_stderr=False,
+    )
+    bar.add_task("")
+    output.stop_holding()
+    bar.start()
+    output.write = partial(console.print, markup=False, highlight=False, emoji=False)
+    return bar

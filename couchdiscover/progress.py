@@ -1,0 +1,88 @@
+"""What a command is doing, and how much of that is left. Pure.
+
+All work reports this one value. ``engine/watchdog.py`` moves the deadline with it, and shows it.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from enum import Enum
+from itertools import islice
+from typing import Self, TypeVar
+
+from msgspec import Struct
+
+Item = TypeVar("Item")
+
+
+class Work(Enum):
+    """The kinds of work that can take long. The value is the title in the log."""
+
+    # every command
+    SEARCHING = "Searching for incomplete copies"
+    REFILLING = "Refilling"
+    RECEIVING = "Receiving changes"
+    COMPARING = "Comparing"
+    WAITING_IN_STEP = "Waiting"
+    # adopt
+    READING = "Reading"
+    PREPARING = "Preparing to synchronize"
+    UPDATING = "Updating"
+    SYNCHRONIZING = "Synchronizing"
+    QUEUING = "Waiting for a turn to compare copies"
+    VERIFYING = "Verifying"
+    # rebalance, drain and scale
+    MEASURING = "Measuring"
+    COPYING = "Copying"
+    INDEXING = "Waiting for indexes"
+    OLD_REQUESTS = "Waiting for old requests"
+    RESTARTING = "Restarting"
+    FINISHING = "Finishing"
+    VERIFYING_OLD_FILES = "Verifying old files"
+    COMPARING_OLD_FILES = "Comparing old files"
+    DELETING = "Deleting old files"
+    DEPARTURES = "Waiting for pods to be deleted"
+
+
+class Progress(Struct, frozen=True):
+    """How much of some work is ``left``. The user sees it only if it has a ``total``. ``unit`` is a
+    noun in the plural."""
+
+    work: Work
+    left: float
+    total: int | None = None
+    unit: str = "databases"
+
+    @classmethod
+    def without_end(cls, work: Work, done: int) -> Self:
+        """Returns the progress of work whose end is not known. The more is done, the less is
+        left."""
+        return cls(work, -done)
+
+    @property
+    def share(self) -> float:
+        """How much of the total is done, from 0 to 1."""
+        return 1 - self.left / self.total if self.total else 0.0
+
+
+class Overall(Struct, frozen=True):
+    """How far a whole command is that has several kinds of work. ``share`` is from 0 to 1."""
+
+    title: str
+    share: float
+
+
+Report = Callable[[Progress], None]
+"""Tells the loop about progress."""
+
+
+def report_batches(
+    report: Report, work: Work, items: Collection[Item], size: int, unit: str = "databases"
+) -> Iterator[list[Item]]:
+    """Yields batches of ``size`` items, and reports how many items are left."""
+    left = total = len(items)
+    rest = iter(items)
+    while batch := [*islice(rest, size)]:
+        report(Progress(work, left, total, unit))
+        yield batch
+        left -= len(batch)
+    if items:
+        report(Progress(work, 0, total, unit))
