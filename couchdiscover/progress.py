@@ -6,7 +6,7 @@ All work reports this one value. ``engine/watchdog.py`` moves the deadline with 
 from collections.abc import Callable, Collection, Iterator
 from enum import Enum
 from itertools import islice
-from typing import Self, TypeVar
+from typing import TypeVar
 
 from msgspec import Struct
 
@@ -43,24 +43,23 @@ class Work(Enum):
 
 
 class Progress(Struct, frozen=True):
-    """How much of some work is ``left``. The user sees it only if it has a ``total``. ``unit`` is a
-    noun in the plural."""
+    """How much of some work is ``left``. Without a ``total``, this is any number that falls as the
+    work advances, and the user does not see it. ``unit`` is a noun in the plural."""
 
     work: Work
     left: float
     total: int | None = None
     unit: str = "databases"
 
-    @classmethod
-    def without_end(cls, work: Work, done: int) -> Self:
-        """Returns the progress of work whose end is not known. The more is done, the less is
-        left."""
-        return cls(work, -done)
+    @property
+    def done(self) -> float:
+        """How far the work has come. Without a total, only differences have a meaning."""
+        return (self.total or 0) - self.left
 
     @property
     def share(self) -> float:
         """How much of the total is done, from 0 to 1."""
-        return 1 - self.left / self.total if self.total else 0.0
+        return self.done / self.total if self.total else 0.0
 
 
 class Overall(Struct, frozen=True):
@@ -77,12 +76,13 @@ Report = Callable[[Progress], None]
 def report_batches(
     report: Report, work: Work, items: Collection[Item], size: int, unit: str = "databases"
 ) -> Iterator[list[Item]]:
-    """Yields batches of ``size`` items, and reports how many items are left."""
+    """Yields batches of ``size`` items. With several batches, it reports what is left."""
     left = total = len(items)
     rest = iter(items)
-    while batch := [*islice(rest, size)]:
-        report(Progress(work, left, total, unit))
+    while True:
+        if total > size:
+            report(Progress(work, left, total, unit))
+        if not (batch := [*islice(rest, size)]):
+            return
         yield batch
         left -= len(batch)
-    if items:
-        report(Progress(work, 0, total, unit))

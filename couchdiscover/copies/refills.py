@@ -37,12 +37,12 @@ class Refills(Struct):
             return True
         return False
 
-    def progress(self, equalizing: Equalizing | None) -> list[Progress]:
-        """Returns what is left. In an adoption, the user sees databases instead of copies."""
-        if not self._has_work:
-            return []
-        changes = [Progress.without_end(Work.RECEIVING, self._advances)] if self._left else []
-        if equalizing is not None and equalizing.left:
-            databases = Progress(Work.VERIFYING, equalizing.left, equalizing.databases)
-            return [*changes, Progress(Work.REFILLING, self._left), databases]
-        return [*changes, Progress(Work.REFILLING, self._left, self._most_left, "shard copies")]
+    def progress(self, equalizing: Equalizing | None, *, is_partial: bool) -> list[Progress]:
+        """Returns what is left. In an adoption, the user sees databases instead of copies. The
+        count ``is_partial`` if an unavailable node could have more incomplete copies."""
+        progress = [Progress(Work.RECEIVING, -self._advances)] if self._left else []
+        if is_partial or not self._has_work:
+            return progress
+        if equalizing is not None:
+            return [*progress, Progress(Work.VERIFYING, equalizing.left, equalizing.databases)]
+        return [*progress, Progress(Work.REFILLING, self._left, self._most_left, "shard copies")]

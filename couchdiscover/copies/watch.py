@@ -289,6 +289,7 @@ class CopyWatch(Struct):
         suspects = self._named_suspects(observation)
         states = self._evidence(observation).judge_all(suspects, judge)
         equalizing = self._count_backlog(left)
+        is_partial = bool(observation.unavailable and {*self._suspects.nodes} - observation.names)
         return Copies(
             states,
             older=frozenset(self._older),
@@ -300,7 +301,7 @@ class CopyWatch(Struct):
             unequal_security=frozenset(self._unequal_security),
             tally=self._count(observation, states),
             is_recent=now - self._behind_since < WRITE_SECONDS and self._refilled.isdisjoint(left),
-            progress=self._refills.progress(equalizing),
+            progress=self._refills.progress(equalizing, is_partial=is_partial),
             stalls=self._refills.stalls,
             equalizing=equalizing,
         )

@@ -1,10 +1,11 @@
 """Gives up on a command that makes no progress. Only this module moves the deadline.
 
-**The rule.** The deadline starts again whenever less of some work is left than ever before.
+**The rule.** The deadline starts again whenever some work gets further than ever before.
 
 The same kind of work can come again, as copying does in each round of a move. So that it counts
 again, ``loop.py`` says when it is new work: after a step that ``completes_work``, and for each wait
-within a step. Work that is repeated after a failure is not new, so endless retries time out.
+within a step. Work after a failed step is not new, so endless retries time out. Only the first
+retry may wait for old requests again.
 """
 
 import math
@@ -26,7 +27,7 @@ class Watchdog:
         self._display = display
         self._timeout: float | None = None
         self._summarize: Summarize = lambda _: None
-        self._least = dict[Work, float]()
+        self._furthest = dict[Work, float]()
 
     def start(self, timeout: float, summarize: Summarize = lambda _: None) -> None:
         """Allows ``timeout`` seconds without progress from now on. Before, no report moves the
@@ -42,15 +43,15 @@ class Watchdog:
 
     def report(self, progress: Progress) -> None:
         """Applies the rule, and shows the progress if it has a total."""
-        if progress.left < self._least.get(progress.work, math.inf):
-            self._least[progress.work] = progress.left
+        if progress.done > self._furthest.get(progress.work, -math.inf):
+            self._furthest[progress.work] = progress.done
             self._restart()
         if progress.total is not None:
             self._display.show(self._summarize(progress) or progress)
 
     def forget(self, work: Work) -> None:
         """Counts the next report of this kind as new work."""
-        self._least.pop(work, None)
+        self._furthest.pop(work, None)
 
     def complete(self, work: Work) -> None:
         """Notes that nothing is left of this work. What follows of its kind is new work."""
@@ -59,7 +60,7 @@ class Watchdog:
 
     def complete_all(self) -> None:
         """Does the same for all kinds of work."""
-        self._least.clear()
+        self._furthest.clear()
         self._restart()
 
     def _restart(self) -> None:

@@ -31,6 +31,7 @@ from couchdiscover.move.observe import (
 from couchdiscover.move.phases import (
     accept_moving_copies,
     continue_moves,
+    countdown,
     find_sources,
     rounds_of,
     wait_for_requests,
@@ -210,7 +211,9 @@ class Mover(Planner[MoveStep]):
             return stage
         is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
         if is_in_use and not observation.policy.dry_run:
-            return Stage(wait=wait_for_requests(self._seconds_since_change()))
+            if wait := wait_for_requests(self._seconds_since_change()):
+                return Stage(wait=wait)
+            self.session.watchdog.report(countdown(0))
         return Stage()
 
     def _verify(

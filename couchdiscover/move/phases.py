@@ -29,8 +29,8 @@ REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
 
 RESTART_SECONDS = 40.0
-"""Seconds of that wait after which drained sources restart, so that they are back when it ends. A
-request that the restart ends has no acknowledgement from the source, so it cannot rely on it."""
+"""Seconds of that wait after which drained sources restart, so that they are back when it ends. No
+acknowledged write depends on a request that the restart ends: the source has not confirmed it."""
 
 
 class Phase(IntEnum):
@@ -179,6 +179,11 @@ def accept_moving_copies(observation: Observation) -> Observation:
     return replace(observation, copies=replace(copies, states=states))
 
 
+def countdown(seconds: float) -> Progress:
+    """Returns the progress of a wait for old requests that has so many seconds left."""
+    return Progress(Work.OLD_REQUESTS, seconds, int(REQUEST_SECONDS), "s")
+
+
 def wait_for_requests(seconds_since_change: float) -> Wait | None:
     """Waits while requests could run that began before the last change of a shard map."""
     seconds = REQUEST_SECONDS - seconds_since_change
@@ -186,7 +191,7 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
         return None
     return Wait(
         reason=f"Requests that use old shard maps could still run for {math.ceil(seconds)} s.",
-        progress=Progress(Work.OLD_REQUESTS, seconds, int(REQUEST_SECONDS), "s"),
+        progress=countdown(seconds),
         pause=min(seconds, 10.0),
     )
 

@@ -60,8 +60,8 @@ class ProgressDisplay:
             return
         quiet = QUIET_SECONDS if isinstance(progress, Progress) else 0.0
         due_at = self._due_at.setdefault(line.title, now + quiet)
+        self._line = line
         if (output := terminal_output()) is None:
-            self._line = line
             self.repeat()
         elif now >= due_at:
             self._shown.add(line.title)
@@ -70,7 +70,9 @@ class ProgressDisplay:
             bar.update(task, description=str(line), completed=progress.share, total=1)
 
     def repeat(self) -> None:
-        """Logs the last progress if a line is due. Any thread may call it."""
+        """Logs the last progress if it is due, except on a terminal. Any thread may call it."""
+        if terminal_output() is not None:
+            return
         with self._mutex:
             line, now = self._line, self._now()
             if line is not None and now >= self._due_at.get(line.title, math.inf):
@@ -80,7 +82,8 @@ class ProgressDisplay:
 
     def _finish(self, line: _Line) -> None:
         """Logs the final numbers of work that was shown."""
-        self._stop()
+        if self._line is not None and self._line.title == line.title:
+            self._stop()
         self._due_at.pop(line.title, None)
         if line.title in self._shown:
             self._shown.discard(line.title)

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from couchdiscover.copies.refills import Refills
 from couchdiscover.engine.watchdog import Watchdog
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
@@ -54,7 +55,7 @@ class Time:
         self.seconds += seconds
 
 
-def test_only_less_work_than_ever_moves_the_deadline() -> None:
+def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
     clock = Clock(Time())
     deadline, display = Deadline(0, clock), ProgressDisplay(clock.now)
     watchdog = Watchdog(deadline, display)
@@ -70,11 +71,26 @@ def test_only_less_work_than_ever_moves_the_deadline() -> None:
         *(10, 10, 9, 8, 7, 10)
     ]
     assert [seconds_left_after(Work.FINISHING, left) for left in (8, 8)] == [10, 9]
+    for left, total in (0, 1), (1500, 2000):  # a small job does not hide a large one
+        clock.sleep(1)
+        watchdog.report(Progress(Work.COMPARING, left, total))
+        assert deadline.seconds_left == 10
+    clock.sleep(1)
     display.show(Progress(Work.COPYING, 1, 5))
     display.show(Overall("Moving", 0.9))
     assert deadline.seconds_left == 9  # drawing is not progress
     watchdog.complete_all()
     assert [seconds_left_after(Work.COPYING, left) for left in (5, 5)] == [10, 9]
+
+
+def test_a_refill_is_not_done_because_its_node_is_down() -> None:
+    refills = Refills()
+    refills.note(received=5, left=40, now=0)
+    assert Progress(Work.REFILLING, 40, 40, "shard copies") in refills.progress(
+        None, is_partial=False
+    )
+    refills.note(received=5, left=0, now=1)
+    assert refills.progress(None, is_partial=True) == []
 
 
 @pytest.mark.proof

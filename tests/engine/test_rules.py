@@ -15,12 +15,9 @@ PACKAGE = Path(couchdiscover.__file__).parent
 
 
 def modules_with(is_wanted: Callable[[ast.AST], bool]) -> set[str]:
-    paths = [
-        path for path in PACKAGE.rglob("*.py") if "sandbox" not in path.relative_to(PACKAGE).parts
-    ]
     return {
         str(path.relative_to(PACKAGE))
-        for path in paths
+        for path in PACKAGE.rglob("*.py")
         if any(map(is_wanted, ast.walk(ast.parse(path.read_text()))))
     }
 

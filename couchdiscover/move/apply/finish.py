@@ -19,7 +19,7 @@ from couchdiscover.move.observe import find_changed, find_unchanged_files
 from couchdiscover.move.phases import rounds_of, without_old_copies
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.move.steps import DropCopy
-from couchdiscover.progress import Work, report_batches
+from couchdiscover.progress import Progress, Work, report_batches
 
 PURGE_LIMIT = 1000
 """The purges that a new copy remembers: CouchDB's default for ``_purged_infos_limit``."""
@@ -64,6 +64,7 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
     """Finishes the moves of these databases. Then it reads the old files once more, which spares
     the next observation a comparison of those that have not changed."""
     old_copies = CopySet()
+    work.report(Progress(Work.FINISHING, len(databases), len(databases)))
     for batch in report_batches(work.report, Work.FINISHING, databases, DATABASES):
         notes = _read_named_copies(work, batch)
         with work.watching({transfer.target.node: None for transfer in notes}):
