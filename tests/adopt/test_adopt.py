@@ -54,10 +54,11 @@ def assert_readable(sandbox: Sandbox, databases: Sequence[str] = (*DATABASES,)) 
 def assert_adopted(sandbox: Sandbox, *databases: str) -> None:
     """Asserts that ``adopt`` succeeds, and that ``run`` and ``check`` succeed afterwards."""
     planned = run(sandbox, "adopt", "--dry-run")
-    assert planned.code in (0, 3)  # swapped volumes can be harmless
     assert planned.written == set(), planned.err
     ended = run(sandbox, "adopt")
     assert ended.code == 0, ended.err
+    assert planned.code == (3 if planned.steps else 0)  # swapped volumes can be harmless
+    assert bool(planned.steps) is ("update_shard_maps" in ended.step_kinds)
     assert_readable(sandbox, databases or (*DATABASES,))
     again = run(sandbox, "adopt")
     assert (again.code, again.written) == (0, set()), again.err

@@ -492,6 +492,7 @@ def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
     assert run(sandbox, "check").problems == {}
 
 
+@pytest.mark.release
 def test_thousands_of_old_files(make_sandbox: Make) -> None:
     """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
     sandbox = make_cluster(make_sandbox)

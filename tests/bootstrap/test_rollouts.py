@@ -68,12 +68,9 @@ def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make
     sandbox = form_cluster(make_sandbox(3))
     sandbox.rotate(cookie="another-cookie-of-the-test")
     sandbox.restart("couchdb-2")
-    for ended in (
-        run(sandbox, *QUICK),
-        run(sandbox, "check"),
-        run(sandbox, "check", "--wait", *QUICK),
-    ):
-        assert ended.code in (3, 4), ended.err
+    for words, code in (QUICK, 4), (["check"], 3), (["check", "--wait", *QUICK], 4):
+        ended = run(sandbox, *words)
+        assert ended.code == code, ended.err
         assert ended.last_line.count("Erlang cookie") == ended.last_line.count("9100") == 1
         assert "couchdb-2" in ended.last_line
         assert "couchdb-0" not in ended.last_line

@@ -161,7 +161,7 @@ def test_a_pod_that_another_statefulset_lists_joins_it_again(make_sandbox: Make)
     make_statefulset_old(sandbox)
     sandbox.lose_volume("couchdb-0")
     ended = run(sandbox)
-    assert ended.code in (0, 3), ended.err  # its administrator's _users were on it alone
+    assert ended.code == 0, ended.err
     assert "finish_cluster" not in ended.step_kinds
     assert send_request(sandbox, "couchdb-0", "/orders/d7").ok
     assert "shard_maps_conflicting" not in run(sandbox, "check").problems

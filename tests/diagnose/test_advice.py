@@ -93,7 +93,7 @@ def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
         return None
 
     intercept(sandbox, hang)
-    for command in (["run", "--timeout=60s"], ["check"]):
+    for command, code in (["run", "--timeout=60s"], 4), (["check"], 3):
         ended = run(sandbox, *command)
-        assert ended.code in (3, 4), ended.err
+        assert ended.code == code, ended.err
         assert "4369 and 9100" in ended.last_line

@@ -468,21 +468,23 @@ def test_a_permission_is_granted(
 
 
 @pytest.mark.parametrize(
-    ("source", "advice"),
+    ("source", "code", "advice"),
     [
-        ({"valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}, "Set the variable for"),
-        ({"value": "$(DB_SERVICE_HOST)"}, "Set the variable for"),
-        ({"value": "vault:secret/couchdb#password"}, "set the credentials for"),
-        ({"value": "-pbkdf2-0a,0b,10"}, "Set COUCHDB_USER and COUCHDB_PASSWORD for"),
+        ({"valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}, 2, "Set the variable for"),
+        ({"value": "$(DB_SERVICE_HOST)"}, 2, "Set the variable for"),
+        ({"value": "vault:secret/couchdb#password"}, 5, "set the credentials for"),
+        ({"value": "-pbkdf2-0a,0b,10"}, 2, "Set COUCHDB_USER and COUCHDB_PASSWORD for"),
     ],
 )
-def test_own_credentials_are_set(make_sandbox: Make, source: Manifest, advice: str) -> None:
+def test_own_credentials_are_set(
+    make_sandbox: Make, source: Manifest, code: int, advice: str
+) -> None:
     sandbox = settled(make_sandbox)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
     variable("COUCHDB_PASSWORD")(statefulset).update(source)
     sandbox.api.put(statefulset)
     refused = run(sandbox, "--timeout=6s")
-    assert (refused.code in (2, 5), f"{advice} couchdiscover itself" in refused.err) == (True, True)
+    assert (refused.code, f"{advice} couchdiscover itself" in refused.err) == (code, True)
     login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
     assert run(sandbox, pod=None, **login).code == 0
     assert_readable(sandbox, FIRST)

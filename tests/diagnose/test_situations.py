@@ -4,9 +4,8 @@ import pytest
 
 from tests.support.following import assert_readable, stored_documents
 from tests.support.nodes import Make
-from tests.support.processes import Result
 from tests.support.runs import run
-from tests.support.situations import QUICK, SITUATIONS, Code, Situation, way_out
+from tests.support.situations import QUICK, SITUATIONS, Situation, way_out
 
 pytestmark = pytest.mark.proof
 
@@ -23,10 +22,6 @@ def cases() -> list[object]:
     ]
 
 
-def exited_with(ended: Result, expected: Code) -> bool:
-    return ended.code in (expected if isinstance(expected, tuple) else (expected,))
-
-
 @pytest.mark.parametrize("situation", cases())
 def test_problem_and_fix(situation: Situation, make_sandbox: Make) -> None:
     key, options = situation.key, situation.options
@@ -36,10 +31,10 @@ def test_problem_and_fix(situation: Situation, make_sandbox: Make) -> None:
     check_wait = run(sandbox, "check", "--wait", QUICK, *options)
     run_in_pod = run(sandbox, "run", QUICK, *options, pod=situation.pod_name)
     run_in_job = run(sandbox, "run", QUICK, *options)
-    assert exited_with(check, situation.check), check.err
-    assert exited_with(check_wait, situation.wait), check_wait.err
-    assert exited_with(run_in_pod, situation.pod), run_in_pod.err
-    assert exited_with(run_in_job, situation.run), run_in_job.err
+    assert check.code == situation.check, check.err
+    assert check_wait.code == situation.wait, check_wait.err
+    assert run_in_pod.code == situation.pod, run_in_pod.err
+    assert run_in_job.code == situation.run, run_in_job.err
     assert not check.written | check_wait.written, "check changes nothing"
     if check.code in (0, 3):
         assert (check.problems[key] == "error") is (check.code == 3)

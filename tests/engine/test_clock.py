@@ -21,6 +21,7 @@ STARTS = [
 
 
 @pytest.mark.parametrize("start", STARTS)
+@pytest.mark.sampled
 def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, start: float) -> None:
     """``drain`` has the most waits, and they restart its deadline."""
     monkeypatch.setattr(clock, "START", start)

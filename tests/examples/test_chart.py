@@ -148,7 +148,7 @@ def test_an_upgrade_may_form_the_cluster() -> None:
 @pytest.mark.parametrize("value", ["rebalanse=true", "clusterState=new", "statefulset=A_b"])
 def test_invalid_values(value: str) -> None:
     ended = helm("template", "db", str(CHART), f"--set={value}")
-    assert ended.returncode != 0
+    assert ended.returncode == 1
     assert value.partition("=")[0] in ended.stdout
 
 

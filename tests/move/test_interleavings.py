@@ -236,10 +236,8 @@ def drain(sandbox: Sandbox) -> Running:
 
 
 def complete(process: Running) -> None:
-    """Waits for a successful end. A run that did not move a database itself does not know why its
-    former file is there, if there is another database with the same name now."""
     ended = process.wait(900)
-    assert ended.code == 0 or "/replace-database" in ended.json["message"], ended.err[-3000:]
+    assert ended.code == 0, ended.err[-3000:]
 
 
 def without_disruption(sandbox: Sandbox, reach: Callable[[int], None]) -> None:

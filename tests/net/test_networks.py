@@ -52,8 +52,8 @@ def test_a_service_mesh_that_rejects_requests(make_sandbox: Make, status: int, w
     sandbox = make_sandbox(3)
     refusal = Response(status, words, {"content-type": "text/plain", "server": "istio-envoy"})
     intercept(sandbox, lambda pod, request: None if pod == API else refusal)
-    for command in ("run", "check"):
+    for command, code in ("run", 4), ("check", 3):
         ended = run(sandbox, command, *QUICK)
-        assert ended.code in (3, 4), ended.err
+        assert ended.code == code, ended.err
         assert ended.last_line.count(words) == ended.last_line.count("istio-envoy") == 1
         assert not ended.last_line.endswith("..."), "the message is complete"

@@ -13,7 +13,7 @@ from tests.support.guard import DRAWS, Answer, Guard, random_for
 from tests.support.nodes import Make
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.support.situations import ANY, SITUATIONS, way_out
+from tests.support.situations import SITUATIONS, way_out
 
 Fault = Callable[[str, Request, Proceed], Answer]
 
@@ -115,12 +115,7 @@ def complete(make: Make) -> Iterator[Sandbox]:
 SCENARIOS = [
     fresh,
     complete,
-    # Excludes situations in which ``run`` and ``check`` may have different results.
-    *(
-        situation.scenario
-        for situation in SITUATIONS
-        if not situation.differs and situation.run != ANY
-    ),
+    *(situation.scenario for situation in SITUATIONS if not situation.differs),
 ]
 
 

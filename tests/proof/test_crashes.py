@@ -129,6 +129,7 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
 
 
 @pytest.mark.parametrize("name", CASES)
+@pytest.mark.sampled
 def test_killed_after_every_write(
     make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

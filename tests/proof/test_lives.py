@@ -70,7 +70,7 @@ def readable(sandbox: Sandbox) -> set[tuple[str, str, str]]:
 
 @pytest.mark.parametrize("draw", range(10 * DRAWS))
 def test_run_after_random_events(make_sandbox: Make, draw: int) -> None:
-    """The run hides no documents, does not time out, and reports no false success."""
+    """The run hides no documents, and ends with the result that ``check`` finds then."""
     chance = random_for("life", draw)
     version = chance.choice(["3.5.2", "3.4.3", "3.3.3"])
     sandbox = make_sandbox(chance.choice([2, 3]), version=version)
@@ -89,11 +89,11 @@ def test_run_after_random_events(make_sandbox: Make, draw: int) -> None:
     sandbox.network.skip(60)
     before, guard = readable(sandbox), Guard(sandbox)
     ended = run(sandbox, "--timeout=60s")
-    assert ended.code in (0, 3, 6), ended.err
+    checked = run(sandbox, "check")
+    assert (ended.code, ended.reason) == (checked.code, checked.reason), ended.err
     assert guard.harmful == []
     after = readable(sandbox)
     assert before <= after
     if ended.code == 0:
         assert len(after) == len(sandbox.pods) * len({document[1:] for document in after})
-        assert run(sandbox, "check").code == 0
         assert run(sandbox).written == set()

@@ -1,5 +1,5 @@
-"""Each answer is lost once. A command must end with the right result, or time out: what it could
-not read is unknown, and neither empty nor dangerous."""
+"""Each answer is lost once, and a command must still end with the same result: what it could not
+read is unknown, and neither empty nor dangerous."""
 
 from collections.abc import Callable
 
@@ -11,8 +11,6 @@ from tests.support.guard import DRAWS
 from tests.support.nodes import Make, create_documents, finish_setup, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-
-TIMED_OUT = 4
 
 MOST_CASES = 10 * DRAWS**2
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
@@ -111,6 +109,7 @@ def name_of(case: object) -> str:
 
 
 @pytest.mark.parametrize(("prepare", "command", "pod"), CASES, ids=name_of)
+@pytest.mark.sampled
 def test_each_answer_is_lost_once(
     make_sandbox: Make, prepare: Callable[[Make], Sandbox], command: str, pod: str | None
 ) -> None:
@@ -136,9 +135,6 @@ def test_each_answer_is_lost_once(
         if expected is None:
             expected, total = (ended.code, ended.reason), requests
         else:
-            allowed = (expected[0], TIMED_OUT) if pod is None else (expected[0],)
-            assert ended.code in allowed, f"answer {lost} of {total}: {ended.last_line}"
-            if ended.code == expected[0]:
-                assert ended.reason == expected[1], f"answer {lost} of {total}: {ended.last_line}"
+            assert (ended.code, ended.reason) == expected, f"answer {lost}: {ended.last_line}"
         sandbox.close()
         lost = lost + max(1, 8 - DRAWS, total // MOST_CASES) if lost else 1

@@ -30,6 +30,7 @@ def peak_memory(work: Work, databases: int) -> float:
         (Work.DRAIN, 0, 1200, 6.0),
     ],
 )
+@pytest.mark.release
 def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, limit: float) -> None:
     growth = (peak_memory(work, many) - peak_memory(work, few)) / (many - few)
     assert growth <= limit

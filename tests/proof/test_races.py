@@ -80,16 +80,17 @@ def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
     for pod, name in chance.sample(members, chance.randint(1, len(members))):
         put(sandbox, pod, f"/_node/_local/_nodes/{name}", {})
     guard = Guard(sandbox)
-    for own_pod in (*sandbox.pods, None):
-        ended = run(sandbox, "--timeout=6s", pod=own_pod)
-        assert ended.code in (0, 4, 6), ended.err
-    assert ended.code in (4, 6)  # a Job never calls this ready
+    for own_pod in sandbox.pods:
+        run(sandbox, "--timeout=6s", pod=own_pod)  # the guard judges what it writes
+    ended = run(sandbox, "--timeout=6s")
+    assert (ended.code, ended.reason) == (6, "two_clusters"), ended.err
     assert guard.harmful == []
     for pod in sandbox.pods[:2]:
         assert ask(sandbox, pod, f"/orders/of-{pod}"), f"the document of {pod} is hidden"
 
 
 @pytest.mark.parametrize("draw", range(2 * DRAWS))
+@pytest.mark.sampled
 def test_two_commands_that_move_data(make_sandbox: Make, draw: int) -> None:
     """One waits for the other, which can take three minutes, and neither does harm."""
     chance = random_for("movers", draw)

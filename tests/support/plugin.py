@@ -2,6 +2,7 @@
 
 import functools
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,9 @@ PROOFS = (TESTS / "benchmarks", TESTS / "proof")
 
 BY_DEFAULT = "not proof and not e2e"
 """The selection of tests without `-m` (pyproject.toml)."""
+
+SAMPLE_STEP = 5
+"""A prime that divides few numbers of parameters, so that a sample varies all of them."""
 
 TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "proof": 900}
 """Seconds by mark, after which a test fails with a stack trace. The first mark counts.
@@ -67,11 +71,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests in ``PROOFS`` as proofs. The longest test of CI starts first."""
-    items.sort(key=lambda item: item.get_closest_marker("in_ci") is None)
+    """Marks the tests in ``PROOFS`` as proofs, and leaves most ``sampled`` cases to the release."""
+    cases = Counter[str]()
     for item in items:
         if item.path.parent in PROOFS:
             item.add_marker(pytest.mark.proof)
+        if item.get_closest_marker("sampled"):
+            test = item.nodeid.partition("[")[0]
+            if cases[test] % SAMPLE_STEP:
+                item.add_marker(pytest.mark.release)
+            cases[test] += 1
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

@@ -31,13 +31,9 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
 Scenario = Callable[[Make], Iterator[Sandbox]]
-Code = int | tuple[int, ...]
-"""The expected exit code, or several allowed ones."""
 
 QUICK = "--timeout=6s"
 SHARD_MAP = "/_node/_local/_dbs/orders"
-ANY = (0, 3, 4)
-"""For commands that may or may not notice the problem."""
 
 BLOCKS = (6, 6, 6, 6)
 """The expected exit codes of ``run`` in a Job, ``run`` in a pod, ``check`` and ``check --wait``."""
@@ -56,12 +52,12 @@ class Situation:
     """A problem's key, and the expected exit codes of the commands."""
 
     key: str
-    run: Code
+    run: int
     """In a Job."""
-    pod: Code
+    pod: int
     """In the pod ``pod_name``."""
-    check: Code
-    wait: Code
+    check: int
+    wait: int
     """Of ``check --wait``."""
     scenario: Scenario
     pod_name: str
@@ -81,7 +77,7 @@ SITUATIONS: list[Situation] = []
 
 def situation(
     key: str,
-    codes: tuple[Code, Code, Code, Code],
+    codes: tuple[int, int, int, int],
     *options: str,
     pod_name: str = "couchdb-1",
     differs: str = "",
@@ -426,7 +422,7 @@ def the_only_copy_in_maintenance_mode(make: Make) -> Iterator[Sandbox]:
     configure(sandbox, ["couchdb-1"], "couchdb/maintenance_mode", "false")
 
 
-@situation("maintenance_mode", ((3, 4), 0, 3, 4))
+@situation("maintenance_mode", FAILS)
 def all_nodes_in_maintenance_mode(make: Make) -> Iterator[Sandbox]:
     """No database can be opened, but that does not mean that none exists."""
     sandbox = make_cluster(make)
@@ -455,7 +451,7 @@ def a_copy_lost_in_a_scale_down(make: Make) -> Iterator[Sandbox]:
     sandbox.scale(4)
 
 
-@situation("copies_incomplete", (4, (0, 4), 3, 4))
+@situation("copies_incomplete", (4, 4, 3, 4))
 def a_lost_volume_that_is_not_refilled_yet(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     sandbox.pause_replication("couchdb-1")
@@ -480,7 +476,7 @@ def one_of_three_volumes_was_not_restored(make: Make) -> Iterator[Sandbox]:
     assert run(sandbox, "adopt").code == 0
 
 
-@situation("adoption_unfinished", ((3, 4), 0, 3, 4), pod_name="couchdb-0")
+@situation("adoption_unfinished", (4, 0, 3, 4), pod_name="couchdb-0")
 def an_adoption_whose_copies_are_not_equal_yet(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     older = sandbox.volume("couchdb-1")
@@ -502,7 +498,7 @@ def a_database_that_does_not_exist(make: Make) -> Iterator[Sandbox]:
     yield make_cluster(make)
 
 
-@situation("nodes_disconnected", ((3, 4), 0, 3, 4))
+@situation("nodes_disconnected", (4, 0, 3, 4))
 def a_member_that_is_cut_off(make: Make) -> Iterator[Sandbox]:
     """Its pod starts, because no client has written since."""
     sandbox = make_cluster(make)
