@@ -14,6 +14,7 @@ from pathlib import Path
 import nox
 
 ROOT = Path(__file__).parent
+DIST = ROOT / "dist"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DEPENDENCY_TESTS = [
     "tests/bootstrap/test_run.py",
@@ -67,6 +68,22 @@ def proof(session: nox.Session) -> None:
     session.run("pytest", "-m", "proof", *session.posargs, env={"COUCHDISCOVER_DRAWS": "10"})
 
 
+@nox.session(tags=["release"])
+def coverage(session: nox.Session) -> None:
+    """Checks that the usual tests and the proofs of adopt run most of the program."""
+    install_project(session)
+    variables = {
+        "COVERAGE_PROCESS_START": ROOT / "pyproject.toml",
+        "COVERAGE_FILE": ROOT / ".coverage",
+    }
+    env = {name: str(path) for name, path in variables.items()}
+    session.run("coverage", "erase")
+    session.run("pytest", env=env)
+    session.run("pytest", "-m", "proof and not real", "tests/adopt/test_adopt.py", env=env)
+    session.run("coverage", "combine", "--quiet")
+    session.run("coverage", "report")
+
+
 @nox.session
 def lowest(session: nox.Session) -> None:
     """Runs tests with the oldest supported versions of Python and the dependencies."""
@@ -96,9 +113,25 @@ def _test_with_packages(session: nox.Session, packages: list[str]) -> None:
 
 @nox.session
 def package(session: nox.Session) -> None:
-    """Builds the program and the sandbox, installs their wheels, and starts each command."""
-    dist = Path(session.create_tmp()) / "dist"
-    shutil.rmtree(dist, ignore_errors=True)
+    """Builds the program and the sandbox in dist/python, installs them, and starts each command."""
+    _build_and_install(session)
+
+
+@nox.session
+def dist(session: nox.Session) -> None:
+    """Builds all that a release publishes in dist/, and installs from there on a real cluster. If
+    this machine cannot run a cluster, it says why, and builds no image."""
+    wheel = _build_and_install(session)
+    session.install(f"{wheel}[test]")
+    session.env["E2E_DIST"] = str(DIST)
+    tests = session.posargs or ["tests/e2e/test_short.py"]
+    _test_on_cluster(session, tests, success_codes=[0, CANNOT_START])
+
+
+def _build_and_install(session: nox.Session) -> Path:
+    """Returns the wheel of the program."""
+    shutil.rmtree(DIST, ignore_errors=True)
+    dist = DIST / "python"
     session.install("build")
     session.run("python", "-m", "build", "--outdir", str(dist), silent=True)
     session.run("python", "-m", "build", "--outdir", str(dist), "sandbox", silent=True)
@@ -109,29 +142,24 @@ def package(session: nox.Session) -> None:
             session.error(f"The sdist lacks the chart couchdiscover in {folder}.")
     session.install(*map(str, dist.glob("*.whl")))
     for command in (
-        ["python", "-m", "couchdiscover"],
+        ["python", "-P", "-m", "couchdiscover"],
         ["couchdiscover"],
         ["kubectl-couchdiscover"],
     ):
         session.run(*command, "--version")
     session.run("couchdiscover", "demo", "--simulated", silent=True)
+    return next(dist.glob("couchdiscover-*.whl"))
 
 
 @nox.session
 def e2e(session: nox.Session) -> None:
     """Builds the images, and runs tests/e2e on a throw-away Kubernetes cluster."""
+    install_project(session, "test")
     _test_on_cluster(session, ["-o", "testpaths=tests/e2e", *session.posargs], success_codes=[0])
-
-
-@nox.session(name="e2e-short")
-def e2e_short(session: nox.Session) -> None:
-    """Runs the short selection of CI. If this machine cannot run a cluster, it only says why."""
-    _test_on_cluster(session, ["tests/e2e/test_short.py"], success_codes=[0, CANNOT_START])
 
 
 def _test_on_cluster(session: nox.Session, arguments: list[str], success_codes: list[int]) -> None:
     """Runs pytest with these arguments beside a cluster, one test at a time."""
-    install_project(session, "test")
     pytest = ["pytest", "-m", "", "-n", "0", "--durations=0", "--durations-min=10", *arguments]
     session.run(
         *("python", "-m", "tests.e2e.cluster", *pytest),

@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 publishes the wheel, the images and the charts if all tests pass, with provenance, a bill of
+# A tag such as v1.2.3 publishes the wheels, the images and the charts if all tests pass, with provenance, a bill of
 # materials and signatures. The release notes come from CHANGELOG.md. A fork publishes under its own owner.
 name: Release
 on:
@@ -19,9 +19,9 @@ jobs:
       contents: read
 
   wheel:
-    name: Build the wheel
+    name: Build the wheels
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 350 # `nox --tags release` takes hours
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -29,23 +29,21 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.13"
-      - run: .ci/run
+      - run: .ci/run # builds dist/python, and tests it on a cluster
       - run: .nox/tools/bin/nox --tags release
-      - name: Build
-        run: |
-          python3 -m venv .build
-          .build/bin/pip install --quiet build
-          .build/bin/python -m build --outdir dist
       - name: The tag matches the version
-        run: test -f "dist/couchdiscover-${GITHUB_REF_NAME#v}-py3-none-any.whl"
+        run: |
+          test -f "dist/python/couchdiscover-${GITHUB_REF_NAME#v}-py3-none-any.whl"
+          test -f "dist/python/couchdiscover_sandbox-${GITHUB_REF_NAME#v}-py3-none-any.whl"
       - name: Release notes
         run: .ci/notes "${GITHUB_REF_NAME#v}" >notes.md
       - name: Bill of materials and licences of the dependencies
         run: |
           python3 -m venv .dependencies
           .dependencies/bin/pip install --quiet --require-hashes --requirement requirements.txt
-          .dependencies/bin/pip install --quiet --no-deps dist/*.whl
+          .dependencies/bin/pip install --quiet --no-deps dist/python/couchdiscover-*.whl
           .dependencies/bin/pip uninstall --quiet --yes pip setuptools
+          python3 -m venv .build
           .build/bin/pip install --quiet cyclonedx-bom pip-licenses
           .build/bin/cyclonedx-py environment --output-reproducible --output-file sbom.cdx.json .dependencies
           .build/bin/pip-licenses --python .dependencies/bin/python --format markdown --with-urls \
@@ -53,7 +51,7 @@ jobs:
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist
-          path: dist/
+          path: dist/python/
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: papers
@@ -63,7 +61,7 @@ jobs:
             licences.md
 
   pypi:
-    name: Publish the wheel
+    name: Publish the wheels
     needs: [e2e, wheel]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
@@ -88,7 +86,7 @@ jobs:
           subject-path: dist/*
       - uses: actions/attest-sbom@c604332985a26aa8cf1bdc465b92731239ec6b9e # v4.1.0
         with:
-          subject-path: dist/*.whl
+          subject-path: dist/couchdiscover-*.whl
           sbom-path: papers/sbom.cdx.json
       - uses: pypa/gh-action-pypi-publish@ed0c53931b1dc9bd32cbe73a98c7f6766f8a527e # v1.13.0
 

@@ -73,6 +73,7 @@ def demo(*words: str, stdin: str | bytes = "", real: bool = False, **environment
 
 @pytest.mark.proof
 @pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.sampled
 def test_a_scenario(scenario: str) -> None:
     ended = demo("--scenario", scenario, "--simulated", COUCHDB_HOME="/not/used")
     assert ended.code == 0, ended.out + ended.err

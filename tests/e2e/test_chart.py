@@ -13,7 +13,15 @@ from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support import argocd
 from tests.support.clients import writing_client
 from tests.support.examples import EXAMPLES
-from tests.support.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART, ClusterRelease, render
+from tests.support.helm import (
+    CHART,
+    CLUSTER_CHART,
+    OFFICIAL_CHART,
+    TIMED_OUT,
+    ClusterRelease,
+    assert_failed,
+    render,
+)
 from tests.support.kubectl import Json, Namespace
 
 FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
@@ -64,7 +72,7 @@ def test_a_whole_life(namespace: Namespace, cluster: ClusterRelease, version: Pa
 
         cluster.succeed("uninstall", "db")
         namespace.wait_for_no_pods()
-        assert cluster.helm(*cluster.installation()).returncode != 0
+        assert_failed(cluster.helm(*cluster.installation()), "Use 5 replicas first")
         assert namespace.pods() == []
         cluster.succeed(*cluster.installation("replicas=5"), "--timeout=20m")
         cluster.succeed("test", "db")
@@ -90,8 +98,8 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
 def test_a_first_installation_is_corrected(namespace: Namespace, cluster: ClusterRelease) -> None:
     """As in the chart's README. The rollout would wait for a pod that waits for the others."""
     failed = cluster.helm(*cluster.installation("image=localhost/missing:3.5"), "--timeout=45s")
-    assert failed.returncode != 0
-    assert cluster.helm(*cluster.installation(), "--timeout=45s").returncode != 0
+    assert_failed(failed, TIMED_OUT)
+    assert_failed(cluster.helm(*cluster.installation(), "--timeout=45s"), TIMED_OUT)
     namespace.kubectl("delete", "pods", "--selector=couchdiscover/statefulset=db-couchdb")
     cluster.succeed(*cluster.installation())
 

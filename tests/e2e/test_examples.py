@@ -105,7 +105,7 @@ def test_a_wrong_password_fails_the_job_at_once(namespace: Namespace) -> None:
     variable = patch("Job", ("replace", f"{container}/env/1", wrong), name="couchdiscover")
     run = namespace.run_job(statefulset_patch("Parallel"), variable)
     assert (run.succeeded, run.codes) == (False, [5])
-    assert "credentials" in run.message or "password" in run.message
+    assert "password" in run.message
 
 
 @pytest.mark.parametrize("order", ["Parallel", "OrderedReady"])

@@ -1,7 +1,7 @@
 """Scaling with data, while a client writes: with Helm, and with ``couchdiscover scale``."""
 
 from tests.support.clients import writing_client
-from tests.support.helm import Release
+from tests.support.helm import TIMED_OUT, Release, assert_failed
 from tests.support.kubectl import Namespace, statefulset_patch
 
 FIRST = "db-couchdb-0"
@@ -49,8 +49,7 @@ def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
         assert namespace.ask(FIRST, "/everywhere?q=8", "PUT")["ok"]
         impatient = release.upgrade("--set=couchdb.clusterSize=3", "--timeout=30s")
-        assert impatient.returncode != 0
-        assert "repeat the Helm command with a longer --timeout" in impatient.stdout
+        assert_failed(impatient, "repeat the Helm command with a longer --timeout")
         assert replicas(namespace) == 4
 
         rolled_back = release.helm("rollback", "db", "1", "--timeout=30m")
@@ -61,8 +60,7 @@ def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
 def test_a_release_of_couchdb_that_would_hide_data(namespace: Namespace, release: Release) -> None:
     install(namespace, release)
     refused = release.upgrade("--set=couchdb.image.tag=3.3.3")
-    assert refused.returncode != 0
-    assert "Going back would hide documents" in refused.stdout
+    assert_failed(refused, "Going back would hide documents")
     assert ":3.3.3" not in namespace.kubectl("get", "statefulset", "db-couchdb", "--output=yaml")
 
 
@@ -73,7 +71,7 @@ def test_a_scale_up_that_fails_halfway_is_rolled_back(
     install(namespace, release)
     assert release.install().returncode == 0
     namespace.kubectl("create", "quota", "four", "--hard=persistentvolumeclaims=4")
-    assert release.upgrade("--set=couchdb.clusterSize=5", "--timeout=60s").returncode != 0
+    assert_failed(release.upgrade("--set=couchdb.clusterSize=5", "--timeout=60s"), TIMED_OUT)
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
         rolled_back = release.helm("rollback", "db", "2", "--timeout=30m")
         assert rolled_back.returncode == 0, rolled_back.stdout
@@ -84,7 +82,9 @@ def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Re
     """The failed installation also makes the next try an upgrade, which must form the cluster."""
     namespace.kubectl("create", "quota", "three", "--hard=persistentvolumeclaims=3")
     values = ["--set=couchdiscover.rebalance=false"]
-    assert release.install(*values, "--set=couchdb.clusterSize=5", "--timeout=40s").returncode != 0
+    assert_failed(
+        release.install(*values, "--set=couchdb.clusterSize=5", "--timeout=40s"), TIMED_OUT
+    )
     repaired = release.install(*values, "--timeout=10m")
     assert repaired.returncode == 0, repaired.stdout
     namespace.assert_data_on(FIRST, 3)
@@ -113,8 +113,7 @@ def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> No
     assert f"delete these unused claims: {claim}." in log
 
     onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
-    assert onto_old_claim.returncode != 0
-    assert f"old volumes: {claim}" in onto_old_claim.stdout
+    assert_failed(onto_old_claim, f"old volumes: {claim}")
 
     namespace.kubectl("scale", "statefulset/db-couchdb", "--replicas=0")
     namespace.wait_for_no_pods("app=couchdb")
@@ -123,7 +122,6 @@ def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> No
     assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] > 0
 
     failed = release.upgrade("--set=couchdb.clusterSize=2")  # too few nodes for three copies
-    assert failed.returncode != 0
-    assert "Cannot move" in failed.stdout
+    assert_failed(failed, "Cannot move")
     assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 3
     assert namespace.get("secret", "db-couchdb")["data"] == secret

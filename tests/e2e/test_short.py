@@ -6,7 +6,7 @@
 import pytest
 
 from tests.support.clients import writing_client
-from tests.support.helm import ClusterRelease, Release
+from tests.support.helm import ClusterRelease, Release, assert_failed
 from tests.support.kubectl import Namespace, json_output, patch, statefulset_patch
 
 
@@ -89,7 +89,7 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
     cluster.succeed("uninstall", "db")
     namespace.wait_for_no_pods()
     refused = cluster.helm(*cluster.installation(*values))
-    assert "Use 4 replicas first, or delete the claims" in refused.stdout
+    assert_failed(refused, "Use 4 replicas first, or delete the claims")
     assert namespace.pods() == []
     namespace.kubectl("delete", "pvc", "data-db-couchdb-3")
     cluster.succeed(*cluster.installation(*values))
@@ -107,7 +107,7 @@ def test_a_parent_chart(namespace: Namespace, release: Release) -> None:
     assert "--phase before --replicas 4`, change the number with `helm upgrade`" in plan["message"]
 
     failed = release.upgrade("--set=couchdb.clusterSize=2")  # too few nodes for three copies
-    assert (failed.returncode != 0, "Cannot move" in failed.stdout) == (True, True)
+    assert_failed(failed, "Cannot move")
     assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 3
 
 

@@ -2,6 +2,7 @@
 
 import functools
 import os
+import re
 import shutil
 import subprocess
 from dataclasses import dataclass
@@ -18,8 +19,20 @@ from tests.support.examples import EXAMPLES, ROOT
 CHART = ROOT / "charts" / "couchdiscover"
 CLUSTER_CHART = ROOT / "charts" / "couchdb-cluster"
 
+
+def to_install(chart: Path) -> Path:
+    """Returns the packaged chart if E2E_DIST names the folder of a release, and else the chart."""
+    if dist := os.getenv("E2E_DIST"):
+        (archive,) = Path(dist, "charts").glob(f"{chart.name}-[0-9]*.tgz")
+        return archive
+    return chart
+
+
 OFFICIAL_CHART = Path(os.getenv("E2E_COUCHDB_CHART") or ROOT / "tests" / "e2e" / "couchdb")
 """A stand-in, unless the variable names the folder of the official chart."""
+
+TIMED_OUT = "context deadline exceeded|timed out waiting"
+"""What Helm 4 and Helm 3 say when they stop waiting."""
 
 UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
 """The only value that ``examples/helm`` requires."""
@@ -43,12 +56,19 @@ def helm(*arguments: str, version: PackageSet = HELM) -> subprocess.CompletedPro
     return ended
 
 
+def assert_failed(ended: subprocess.CompletedProcess[str], reason: str) -> None:
+    """Asserts that Helm has failed, and that its output matches a regular expression."""
+    assert (ended.returncode, bool(re.search(reason, ended.stdout))) == (1, True), ended.stdout
+
+
 def example_chart(folder: Path) -> Path:
     """Copies ``examples/helm`` with its dependencies into a folder, and returns the copy."""
     chart = folder / "example"
     shutil.copytree(EXAMPLES / "helm", chart, ignore=shutil.ignore_patterns("charts", "Chart.lock"))
     shutil.copytree(OFFICIAL_CHART, chart / "charts" / "couchdb")
-    shutil.copytree(CHART, chart / "charts" / "couchdiscover")
+    ours = to_install(CHART)
+    copy = shutil.copytree if ours.is_dir() else shutil.copy
+    copy(ours, chart / "charts" / ours.name)
     return chart
 
 
@@ -122,9 +142,9 @@ class ClusterRelease:
     def installation(self, *values: str) -> list[str]:
         """Returns the arguments of the README's command, with these values."""
         options = [f"--set={value}" for value in (*self.values, *values)]
-        return ["upgrade", "--install", "db", str(CLUSTER_CHART), "--wait", *options]
+        return ["upgrade", "--install", "db", str(to_install(CLUSTER_CHART)), "--wait", *options]
 
     def upgrade(self, *values: str) -> None:
         """Changes values as the README says. Raises AssertionError."""
         options = ["--reuse-values", "--timeout=30m", *(f"--set={value}" for value in values)]
-        self.succeed("upgrade", "db", str(CLUSTER_CHART), *options)
+        self.succeed("upgrade", "db", str(to_install(CLUSTER_CHART)), *options)

@@ -140,11 +140,11 @@ class Namespace:
         return ended.stdout
 
     def couchdiscover(self, *words: str) -> Json:
-        """Runs the command on this machine, and returns its result as JSON. Where the pods'
+        """Runs the installed command, and returns its result as JSON. Where the pods'
         addresses can be reached from here, only the option makes it forward the ports."""
         options = [f"--namespace={self.name}", "--via=port-forward", "--output=json"]
         ended = subprocess.run(
-            [sys.executable, "-m", "couchdiscover", *words, *options],
+            [sys.executable, "-P", "-m", "couchdiscover", *words, *options],
             env={"COUCHDISCOVER_STATEFULSET": "couchdb", **os.environ},
             stdout=subprocess.PIPE,
             timeout=1800,

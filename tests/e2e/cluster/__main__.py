@@ -4,6 +4,9 @@ It builds the images from the Containerfile, starts the cluster, and sets KUBECO
 ``E2E_…`` variables for the command. Afterwards it removes everything except the downloads in the
 cache folder. It uses kind if that works with Docker or Podman, and otherwise packages only.
 
+If E2E_DIST names a folder, it packages both charts there, and the tests install these packages. The
+archives of the images stay there, too.
+
 It exits like the command, or with ``CANNOT_START`` if this machine cannot run a cluster.
 """
 
@@ -48,6 +51,8 @@ def main(command: Sequence[str]) -> int:
         if has_builds():
             for helm in (HELM, HELM_3):  # beside a cluster from packages, tests have no network
                 install(helm, print)
+        if dist := os.getenv("E2E_DIST"):
+            package_charts(Path(dist) / "charts")
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
             engine = find_engine()
             code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START
@@ -58,6 +63,15 @@ def main(command: Sequence[str]) -> int:
     except UnavailableError as reason:
         print(f"Cannot install the programs of the cluster: {reason}.")
         return 1
+
+
+def package_charts(folder: Path) -> None:
+    """Packages the charts as the release does."""
+    helm = install(HELM, print) / "bin" / "helm" if has_builds() else shutil.which("helm")
+    if helm is None:
+        raise CannotStartError("helm is missing")
+    charts = [file.parent for file in sorted(ROOT.glob("charts/*/Chart.yaml"))]
+    subprocess.run([helm, "package", "--destination", folder, *charts], check=True)
 
 
 def find_engine() -> str | None:

@@ -66,3 +66,4 @@ build couchdiscover couchdiscover &
 couchdb_image
 build couchdb couchdb-couchdiscover
 wait $!
+[[ -z ${E2E_DIST:-} ]] || install -D -m 644 -t "$E2E_DIST/images" "$WORK"/images/*couchdiscover.tar

@@ -24,6 +24,7 @@ kind create cluster --name "$name" --wait 180s ${E2E_NODE_IMAGE:+--image "$E2E_N
 for image in "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE"; do # the node pulls CouchDB's image itself
     "$ENGINE" save --output "$WORK/image.tar" "$image"
     kind load image-archive --name "$name" "$WORK/image.tar"
+    [[ -z ${E2E_DIST:-} ]] || { mkdir -p "$E2E_DIST/images" && cp "$WORK/image.tar" "$E2E_DIST/images/$(basename "${image%:*}").tar"; }
     rm "$WORK/image.tar"
 done
 "$@"
