@@ -86,7 +86,7 @@ class Bootstrap(Planner[BootstrapStep]):
             LOGGER.info(f"Forming a new cluster of {nodes}.")
         return apply_steps(self.session, steps, observation, waiter)
 
-    def precautions(self, observation: Observation) -> Sequence[BootstrapStep]:
+    def urgent_steps(self, observation: Observation) -> Sequence[BootstrapStep]:
         steps = mark_checksums(observation)
         return steps if steps and not forbids_writes(observation) else ()
 

@@ -137,8 +137,8 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
         if topology.rollout:  # Kubernetes replaces them only after this pod is Ready
             option = f"If they cannot start with their old template, delete them. {option}"
         return Wait(unseen, advice=f"This pod is empty, and they could have a cluster. {option}")
-    strangers = observation.connected - observation.listed - observation.pods.keys()
-    if running := join_names({*topology.departing_pods, *strangers}, shown=1):
+    unlisted = observation.connected - observation.listed - observation.pods.keys()
+    if running := join_names({*topology.departing_pods, *unlisted}, shown=1):
         return Wait(reason=f"This pod is empty, and {running} could have a cluster.", advice=option)
     keeps_data = topology.volume(node.config.folder).persistent is not False
     is_old = observation.volumes_may_be_lost and keeps_data

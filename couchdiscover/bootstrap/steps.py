@@ -347,8 +347,8 @@ class MarkVolume(SetupStep, frozen=True, eq=False):
 
 
 class MarkChecksums(SetupStep, frozen=True):
-    """Creates the checksum marker, which lets a later run recognize a rollback. It is a
-    precaution."""
+    """Creates the checksum marker, which lets a later run recognize a rollback. It is one of
+    ``Planner.urgent_steps``."""
 
     key = "mark_checksums"
     symptom = "got a checksum marker"

@@ -72,7 +72,7 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     keys = {UUID, f"admins/{observation.user}", *(() if from_environment else [SECRET])}
     if observation.policy.sync_settings_from is not None:
         keys.update(key for node in nodes for key in node.config.hashes)
-    is_uuid_lost = _needs_kept_uuid(observation) and not _keeper(observation)
+    is_uuid_lost = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
     takes_any_hash = observation.policy.sync_settings_from is not None and all(
         node.release >= READS_ALL_HASHES for node in nodes
     )
@@ -103,7 +103,7 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
         preferred_source = None
     source = _agreed_source(voters, key, preferred_source)
     if key == UUID and _needs_kept_uuid(observation):
-        source = _keeper(observation)
+        source = _node_with_kept_uuid(observation)
     agreed = source is not None
     if source is None and preferred_source is None:
         source = _longest_running(voters, key)
@@ -208,7 +208,7 @@ def _needs_kept_uuid(observation: Observation) -> bool:
     return len({node.config.identity[UUID] for node in having}) == len(having)
 
 
-def _keeper(observation: Observation) -> Node | None:
+def _node_with_kept_uuid(observation: Observation) -> Node | None:
     """Returns a node that still has the UUID of the volume markers."""
     kept = kept_uuid(observation)
     return next((node for node in observation.joined_nodes if node.config.uuid == kept), None)

@@ -109,7 +109,7 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
     while True:
         verdict = _ask_planner(session, planner)
         patience.note_copies()
-        steps.take_precautions()
+        steps.apply_urgent()
         if isinstance(verdict, Apply):
             verdict = steps.reason_to_wait(verdict.steps) or verdict
         if isinstance(verdict, Wait) and patience.is_over(verdict):
@@ -429,7 +429,7 @@ class _StepRunner(Generic[OwnStep]):
         self._patience = patience
         self._attempts = session.history.attempts
         self._log_lines = Counter[str]()
-        self._precautions = set[Step]()
+        self._tried_urgent = set[Step]()
 
     def reason_to_wait(self, steps: Sequence[Step]) -> Wait | None:
         """Returns why a stage cannot be applied (again) now, None if one of its steps is due.
@@ -478,12 +478,12 @@ class _StepRunner(Generic[OwnStep]):
         for outcome in self._outcomes(verdict.steps):
             self._record(outcome)
 
-    def take_precautions(self) -> None:
-        """Applies the planner's precautions that this run has not tried yet, like closing steps."""
+    def apply_urgent(self) -> None:
+        """Applies the urgent steps that this run has not tried yet, like closing steps."""
         if (observation := self._session.history.observation) is not None:
-            wanted = self._planner.precautions(observation)
-            self.close([step for step in wanted if step not in self._precautions])
-            self._precautions.update(wanted)
+            wanted = self._planner.urgent_steps(observation)
+            self.close([step for step in wanted if step not in self._tried_urgent])
+            self._tried_urgent.update(wanted)
 
     def close(self, steps: Sequence[OwnStep]) -> None:
         """Applies the closing steps of ``Done``, unless ``--timeout 0`` forbids all changes."""

@@ -43,7 +43,7 @@ class Planner(ABC, Generic[OwnStep]):
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
         """Returns what to do. May raise CouchFailure, after which the loop waits."""
 
-    def precautions(self, observation: Observation) -> Sequence[OwnStep]:
+    def urgent_steps(self, observation: Observation) -> Sequence[OwnStep]:
         """Returns steps that leave evidence for later runs, and cannot wait until the end: a run
         that fails or is stopped is often followed by a rollback. Each is tried once."""
         return ()

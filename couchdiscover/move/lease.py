@@ -1,9 +1,9 @@
 """Lets only one run move data at a time, from its first observation to its verdict.
 
-The lease is a setting in the memory of the first pod's node, its *keeper*. It ends at a certain
+The lease is a setting in the memory of the first pod's node, the *lease node*. It ends at a certain
 uptime of that node, so no clocks are compared. It names its last owner also after it has ended. So
 a run that reads its own name knows that no other run has had the lease, and a run that reads no
-name knows that the keeper has restarted.
+name knows that the lease node has restarted.
 
 A paused process cannot know that its lease has ended: ``couch/writer.py`` has CouchDB refuse its
 dangerous requests.
@@ -48,13 +48,13 @@ CANCELLED = "Stopped by `couchdiscover drain --cancel`. Do not scale down: the p
 
 
 class _Stored(Struct, frozen=True):
-    """What the keeper has in its memory."""
+    """What the lease node has in its memory."""
 
     uptime: float
     ends_at: float
     """The uptime at which the lease ends."""
     owner: str | None
-    """None if no run has had the lease since the keeper started."""
+    """None if no run has had the lease since the lease node started."""
     cancel: str
     """The last request to stop: a random word, and the pods whose drain is cancelled."""
 
@@ -93,9 +93,9 @@ class Lease(Lock):
         self._goal = goal
         self._clock = session.runtime.clock
         self._owner = secrets.token_hex(8)
-        self._mutex = threading.Lock()  # the keeper's connection is for one thread at a time
+        self._mutex = threading.Lock()  # the lease node's connection is for one thread at a time
         self._pool: ReaderPool | None = None
-        self._keeper: NodeWriter | None = None
+        self._lease_node: NodeWriter | None = None
         self._pods: frozenset[str] = frozenset()
         self._is_held = False
         self._was_confirmed = False
@@ -105,25 +105,25 @@ class Lease(Lock):
         self._ending: str | None = None
 
     def take(self, observation: Observation) -> bool:
-        """Raises NotReadyYet if another run has the lease. Does nothing without the keeper."""
+        """Raises NotReadyYet if another run has the lease. Does nothing without the lease node."""
         pod = observation.topology.first
         if pod is None:
             return False
         if unavailable := observation.unavailable.get(pod):
             if unavailable.kind is not Unavailability.NO_ANSWER:
-                self._keeper = None  # it refuses the login, or another node has its address
+                self._lease_node = None  # it refuses the login, or another node has its address
             return False
         with self._mutex:
             self._pods = chosen_pods(observation.topology, self._goal)
-            keeper = self._keeper = self._connect(observation, pod)
+            lease_node = self._lease_node = self._connect(observation, pod)
             if self._is_held:
                 return False
-            self._ask_drains_to_stop(keeper)
-            stored = self._read(keeper)
+            self._ask_drains_to_stop(lease_node)
+            stored = self._read(lease_node)
             self._has_waited = self._is_busy(stored)
             if self._has_waited:
                 raise _Busy(STILL_RUNNING if isinstance(self._goal, CancelDrain) else RUNNING)
-            self._write(keeper, stored.uptime + LEASE_SECONDS)
+            self._write(lease_node, stored.uptime + LEASE_SECONDS)
             self._is_held = True
             self._renewed_at = self._tried_at = self._clock.now()
             if not self._was_confirmed:
@@ -157,13 +157,13 @@ class Lease(Lock):
     def release(self) -> None:
         """Lets another run begin at once, unless one has the lease by now. If this fails, the lease
         ends by itself."""
-        keeper, self._keeper = self._keeper, None
-        if keeper is None or not self._mutex.acquire(timeout=KEEP_SECONDS):
+        lease_node, self._lease_node = self._lease_node, None
+        if lease_node is None or not self._mutex.acquire(timeout=KEEP_SECONDS):
             return
         try:
             with contextlib.suppress(CouchFailure):
-                if self._stored(keeper).owner == self._owner:
-                    self._write(keeper, 0)
+                if self._stored(lease_node).owner == self._owner:
+                    self._write(lease_node, 0)
         finally:
             self._mutex.release()
 
@@ -176,40 +176,40 @@ class Lease(Lock):
         reader.join_session(readers.of_pod(pod))
         return NodeWriter(reader)
 
-    def _ask_drains_to_stop(self, keeper: NodeWriter) -> None:
+    def _ask_drains_to_stop(self, lease_node: NodeWriter) -> None:
         """A cancel does this also if the lease is free: a drain could be waiting for it."""
         if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
             request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
-            keeper.set_config(SECTION, CANCEL, request, persist=False, is_secret=False)
+            lease_node.set_config(SECTION, CANCEL, request, persist=False, is_secret=False)
 
     def _is_busy(self, stored: _Stored) -> bool:
-        """After a restart of the keeper, the run for which this one has waited comes first."""
+        """After a restart of the lease node, the run for which this one has waited comes first."""
         if stored.owner is None:
             return self._has_waited and stored.uptime < LEASE_SECONDS
         return stored.owner != self._owner and stored.uptime < stored.ends_at
 
     def _renew(self) -> None:
         """Raises CouchFailure unless the lease is renewed."""
-        keeper = self._keeper
-        if keeper is None or not self._is_held:
+        lease_node = self._lease_node
+        if lease_node is None or not self._is_held:
             raise CouchFailure("this run does not have the lease for moving data")
         try:
-            stored = self._read(keeper)
+            stored = self._read(lease_node)
             if stored.owner != self._owner:
                 self._is_held = False
                 raise CouchFailure("this run must take the lease for moving data again")
-            self._write(keeper, stored.uptime + LEASE_SECONDS)
+            self._write(lease_node, stored.uptime + LEASE_SECONDS)
             self._renewed_at = self._clock.now()
         except ErrorAnswer as failure:
             if failure.status in (401, 403):  # five of these would lock the account
-                self._keeper = None
+                self._lease_node = None
             raise
         finally:
             self._tried_at = self._clock.now()
 
-    def _read(self, keeper: NodeWriter) -> _Stored:
+    def _read(self, lease_node: NodeWriter) -> _Stored:
         """Reads the lease. Raises Incomplete if this run must end."""
-        stored = self._stored(keeper)
+        stored = self._stored(lease_node)
         is_new = self._known_cancel is not None and stored.cancel != self._known_cancel
         self._known_cancel = stored.cancel
         if is_new and self._is_cancelled_by(stored.cancel):
@@ -228,9 +228,9 @@ class Lease(Lock):
         return not pods or not self._pods.isdisjoint(pods)
 
     @staticmethod
-    def _stored(keeper: NodeWriter) -> _Stored:
-        return _Stored.of(keeper.uptime(), keeper.config().get(SECTION, {}))
+    def _stored(lease_node: NodeWriter) -> _Stored:
+        return _Stored.of(lease_node.uptime(), lease_node.config().get(SECTION, {}))
 
-    def _write(self, keeper: NodeWriter, ends_at: float) -> None:
+    def _write(self, lease_node: NodeWriter, ends_at: float) -> None:
         lease = f"{ends_at:.0f} {self._owner}"
-        keeper.set_config(SECTION, LEASE, lease, persist=False, is_secret=False)
+        lease_node.set_config(SECTION, LEASE, lease, persist=False, is_secret=False)

@@ -136,7 +136,7 @@ def test_the_second_run_waits_as_long_for_old_requests(make_sandbox: Make) -> No
     assert min(edits) >= free_at + 60
 
 
-def test_the_lease_is_taken_again_after_its_keeper_has_restarted(make_sandbox: Make) -> None:
+def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     ended = run(sandbox, "drain", "--pod=couchdb-0")
     assert ended.code == 0, ended.last_line
