@@ -31,6 +31,7 @@ def refused_logins(ended: Result) -> int:
     return sum(request.status in (401, 403) for request in ended.requests)
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("changes", [{"password": NEW}, {"user": "root", "password": NEW}])
 def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, str]) -> None:
     sandbox = form_cluster(make_sandbox(3))

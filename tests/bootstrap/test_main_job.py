@@ -1,5 +1,7 @@
 """What couchdiscover exists for, on real CouchDB nodes: form a cluster, and keep it whole."""
 
+import pytest
+
 from tests.support.nodes import (
     MANY_DOCUMENTS,
     Make,
@@ -48,6 +50,7 @@ def test_a_scale_up(real_sandbox: Make) -> None:
     assert_whole(sandbox)
 
 
+@pytest.mark.proof
 def test_a_rolling_restart(real_sandbox: Make) -> None:
     """A restarted container has another password hash and UUID."""
     sandbox = form_cluster_with_documents(real_sandbox)

@@ -45,7 +45,7 @@ def bring_writes_when_told(sandbox: Sandbox, seconds_a_read: float = 0.0) -> Non
         if request.path.endswith("/_sync_shards"):
             sandbox.resume_replication(POD)
         if request.path.startswith("/_node/_local/shards"):
-            sandbox.network.sleep(seconds_a_read)
+            sandbox.network.skip(seconds_a_read)
 
     intercept(sandbox, answer)
 
@@ -66,6 +66,7 @@ def test_two_copies_come_first(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("pod", [POD, None])
+@pytest.mark.proof
 def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None) -> None:
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=1)
@@ -74,6 +75,7 @@ def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None)
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
 
 
+@pytest.mark.proof
 def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     assert run(sandbox, "--timeout=3s", pod=POD).code == 4
@@ -96,6 +98,7 @@ def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
     assert "no time was left to read all others" in str(ended.json["warnings"])
 
 
+@pytest.mark.proof
 def test_check_advises_to_read_all_copies(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     checked = run(sandbox, "check")

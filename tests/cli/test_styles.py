@@ -62,6 +62,7 @@ def test_an_idle_command_is_one_table_and_one_line(make_sandbox: Make, command: 
     assert max(map(len, lines)) <= 100
 
 
+@pytest.mark.proof
 def test_a_narrow_terminal_breaks_no_word(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, running=False)
     lines = on_terminal(sandbox, "plan", columns=40)
@@ -89,6 +90,7 @@ def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
     assert (ended.out, len(ended.err.splitlines())) == ("", 1), ended.err
 
 
+@pytest.mark.proof
 def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
     assert (ended.code, ended.out, ended.last_line) == (0, "", ended.termination)

@@ -126,6 +126,7 @@ def on_three_nodes(databases: int) -> Maps:
     return [ShardMap(f"d{at}", {"a": owners, "b": owners}) for at in range(databases)]
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize("databases", [3, 12, 13, 200])
 @pytest.mark.parametrize(("size", "rounds"), [(4, 1), (5, 1), (9, 2)])
 def test_the_fewest_rounds_up_and_down(databases: int, size: int, rounds: int) -> None:
@@ -155,6 +156,7 @@ def test_a_planned_range_gets_no_further_move() -> None:
     assert [move for move in found if move.file == planned[0].file] == planned
 
 
+@pytest.mark.proof
 @settings(deadline=None)
 @given(st.data())
 def test_no_move_narrows_the_spread(data: st.DataObject) -> None:

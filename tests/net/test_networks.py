@@ -25,6 +25,7 @@ def test_ipv6_only(any_sandbox: Make) -> None:
 
 
 @pytest.mark.own_network(IPV6)
+@pytest.mark.release
 def test_a_firewall_that_drops_packets(real_sandbox: Make) -> None:
     """The nodes answer over HTTP, and resolve each other's names to addresses that never answer.
     CouchDB then needs more than 10 s for ``_system``."""

@@ -91,6 +91,7 @@ def test_killed_and_run_again(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
+@pytest.mark.sampled
 def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
     """Reads during the adoption fail or return all documents."""
     sandbox = form_cluster(real_sandbox(3))

@@ -57,6 +57,7 @@ def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> 
     assert [run(sandbox, *BEFORE, f"--replicas={size}").code for size in (3, 4)] == [6, 0]
 
 
+@pytest.mark.proof
 def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
     """The second hook of an earlier upgrade can run after the first hook of the next one."""
     sandbox = form_cluster(make_sandbox(3))
@@ -73,6 +74,7 @@ def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
         assert (cancelled.code, cancelled.steps) == (0, [f"uncordon_node {pod}"])
 
 
+@pytest.mark.proof
 def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)

@@ -100,6 +100,7 @@ Prepare = Callable[[Sandbox], None]
         (seed_without_claim, ["cordon_node couchdb-3"], False),
     ],
 )
+@pytest.mark.proof
 def test_pods_that_need_no_drain(
     make_sandbox: Make, prepare: Prepare, steps: list[str], names_claim: bool
 ) -> None:
@@ -113,6 +114,7 @@ def test_pods_that_need_no_drain(
     assert_ready(sandbox)
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(
     ("prepare", "code"),
     [
