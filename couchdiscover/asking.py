@@ -6,6 +6,7 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, ErrorAnswer, NoAnswer
@@ -61,6 +62,17 @@ class Readers(Struct, frozen=True):
     def names(self) -> NodeNames:
         """The names of the nodes that can be asked."""
         return self.observation.names.union(self.relays)
+
+    def with_relays(self) -> "Readers":
+        """Adds the connected members outside the StatefulSet that accept the login. The node that
+        has the file checks the login, not the one that passes the request on."""
+        observation = self.observation
+        relays = {
+            name: node.pod
+            for node in reversed(observation.target_nodes)
+            for name in observation.others.keys() & node.connected
+        }
+        return replace(self, relays=relays)
 
     def of_pod(self, name: str, member: str = "", connection: int = 0) -> NodeReader:
         """Returns the reader of a pod's node. Raises CouchFailure if it is unavailable."""

@@ -17,18 +17,19 @@ class Work(Enum):
     """The kinds of work that can take long. The value is the title in the log."""
 
     # every command
+    SHARD_MAPS = "Receiving shard maps"
     SEARCHING = "Searching for incomplete copies"
     REFILLING = "Refilling"
     RECEIVING = "Receiving changes"
+    VERIFYING = "Verifying"
+    READING = "Reading"
     COMPARING = "Comparing"
     WAITING_IN_STEP = "Waiting"
     # adopt
-    READING = "Reading"
     PREPARING = "Preparing to synchronize"
     UPDATING = "Updating"
     SYNCHRONIZING = "Synchronizing"
     QUEUING = "Waiting for a turn to compare copies"
-    VERIFYING = "Verifying"
     # rebalance, drain and scale
     MEASURING = "Measuring"
     COPYING = "Copying"

@@ -109,6 +109,8 @@ class Policy(Struct, frozen=True):
     extra_databases: tuple[str, ...] = ()
     undelete: tuple[str, ...] = ()
     dry_run: bool = False
+    replicas: int | None = None
+    pods: tuple[str, ...] = ()
 
     @property
     def databases(self) -> tuple[str, ...]:
@@ -138,8 +140,6 @@ class Settings(Confidential, Policy, frozen=True):
     via: Via = Via.AUTO
     replications: ReplicationChoice | None = None
     tolerance: float = TOLERANCE
-    replicas: int | None = None
-    pods: tuple[str, ...] = ()
     cancel: bool = False
     rebalance: bool = True
     force_replicas: bool = False

@@ -11,9 +11,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.bootstrap.copies import complete_copies
 from couchdiscover.bootstrap.plan import (
     add_nodes,
-    complete_copies,
     introduce_members,
     mark_checksums,
     mark_volumes,

@@ -12,6 +12,7 @@ from couchdiscover.bootstrap.steps import (
     AddCopies,
     AddNode,
     BootstrapStep,
+    CloseNode,
     CopyFileSettings,
     CreateDatabase,
     DeleteEmptyDatabases,
@@ -22,6 +23,8 @@ from couchdiscover.bootstrap.steps import (
     IntroduceMember,
     MarkChecksums,
     MarkVolume,
+    NoteBehind,
+    OpenNode,
     RefillCopies,
     RemoveOldName,
     RestoreUuid,
@@ -29,9 +32,10 @@ from couchdiscover.bootstrap.steps import (
     SetZone,
     SyncSettings,
 )
-from couchdiscover.cluster.nodes import UNSAVED, Node
+from couchdiscover.cluster.nodes import REFILL, UNSAVED, Node, RefillMark
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.file_settings import BATCH, read_refills
+from couchdiscover.copies.file_settings import BATCH, Refill, read_refills
+from couchdiscover.copies.watch import CONNECTIONS, CopyWatch
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import NodeReader
@@ -67,6 +71,12 @@ LAST_WRITES_SECONDS = 1.0
 COPY_ROUNDS = 3
 """How often one step writes the settings of a copy if clients keep changing them."""
 
+PUSH_SECONDS = 0.5
+"""Seconds in which CouchDB pushes a few changes, if it is told to."""
+
+FIRST_POD_SECONDS, FIRST_POD_POLL = 3.0, 0.1
+"""How long a pod leaves finishing the cluster to the first pod, and how often it looks."""
+
 SETTLING = (0.05,) * 8
 """The pauses in seconds after a step: the nodes learn of a new member within 0.1 s to 0.4 s."""
 
@@ -85,6 +95,8 @@ def apply_steps(
 ) -> Iterator[Outcome]:
     """Applies the steps on different nodes at once. On one node it stops at the first failure."""
     readers = session.readers(observation)
+    if _first_pod_has_finished(steps, readers):
+        return
     steps_by_pod = dict[str, list[BootstrapStep]]()
     for step in steps:
         steps_by_pod.setdefault(step.pod, []).append(step)
@@ -92,7 +104,7 @@ def apply_steps(
     def apply_on(pod: str) -> list[Outcome]:
         outcomes = list[Outcome]()
         for step in steps_by_pod[pod]:
-            outcomes.append(_apply(step, readers))
+            outcomes.append(_apply(step, readers, session.observer.copies))
             if outcomes[-1].failure:
                 break
         return outcomes
@@ -120,9 +132,27 @@ def mark_unobserved_node(reader: NodeReader) -> list[str]:
     return []
 
 
-def _apply(step: BootstrapStep, readers: Readers) -> Outcome:
+def _first_pod_has_finished(steps: Sequence[BootstrapStep], readers: Readers) -> bool:
+    """Pods that wait for each other all see the last one join. If all finished the cluster at once,
+    they could leave shard maps in conflict. So the first pod gets some time, then each in turn."""
+    topology, deadline = readers.observation.topology, readers.pool.deadline
+    pod = topology.pod(readers.observation.own_pod or "")
+    finish = next((step for step in steps if isinstance(step, FinishCluster)), None)
+    if finish is None or pod is None or pod.name == topology.first or not topology.starts_together:
+        return False
+    seconds = min(
+        FIRST_POD_SECONDS + TURN_SECONDS * (pod.ordinal % TURNS), deadline.seconds_left / 4
+    )
+    for _ in range(round(seconds / FIRST_POD_POLL)):
+        deadline.sleep(FIRST_POD_POLL)
+        if readers.of_pod(finish.pod).setup_state().finished:
+            return True
+    return False
+
+
+def _apply(step: BootstrapStep, readers: Readers, watch: CopyWatch) -> Outcome:
     try:
-        _send(step, NodeWriter(readers.of_pod(step.pod)), readers)
+        _send(step, NodeWriter(readers.of_pod(step.pod)), readers, watch)
     except ErrorAnswer as failure:
         if _was_done_before(step, failure):
             return Outcome(step, changed=False)
@@ -146,7 +176,7 @@ def _was_done_before(step: BootstrapStep, failure: ErrorAnswer) -> bool:
     return False
 
 
-def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
+def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: CopyWatch) -> None:
     observation = readers.observation
     match step:
         case EnableCluster() | EnableSingleNode():
@@ -175,7 +205,15 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers) -> None:
             for database in step.databases:
                 writer.sync_shards(database)
         case CopyFileSettings():
-            _copy_file_settings(writer, step, readers)
+            _copy_file_settings(writer, step, readers, watch)
+        case CloseNode():
+            # The mark comes first: without it, no run would end the maintenance mode.
+            _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
+            _set_in_memory(writer, "couchdb", "maintenance_mode", "true")
+        case OpenNode():
+            _open(writer, step, readers.pool.runtime.clock)
+        case NoteBehind():
+            writer.put_behind_note(step.databases)
         case MarkVolume():
             time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             writer.put_marker(replace(step.marker, at=time))
@@ -273,8 +311,29 @@ def _set(writer: NodeWriter, section: str, key: str, value: str) -> None:
     except ErrorAnswer as failure:
         if failure.status != 400 or writer.config().get(section, {}).get(key) != value:
             raise
-        writer.set_config(*UNSAVED, failure.reason or failure.error, persist=False, is_secret=False)
+        _set_in_memory(writer, *UNSAVED, failure.reason or failure.error)
         writer.set_config(section, key, value, persist=False)
+
+
+def _set_in_memory(writer: NodeWriter, section: str, key: str, value: str) -> None:
+    writer.set_config(section, key, value, persist=False, is_secret=False)
+
+
+def _open(writer: NodeWriter, step: OpenNode, clock: Clock) -> None:
+    """A closed node gets writes only with CouchDB's next push, up to 8 s late. Pushes right before
+    and after the opening shorten the time in which a view can lack them."""
+    for database in step.busy:
+        writer.sync_shards(database)
+    if step.busy:
+        clock.sleep(PUSH_SECONDS)
+    config = config_of(writer.config())
+    if config.refill is not RefillMark.CLOSED:
+        return  # the node has restarted, or another run was faster
+    if config.maintenance == "true":
+        _set_in_memory(writer, "couchdb", "maintenance_mode", "false")
+    _set_in_memory(writer, *REFILL, RefillMark.OPENED)
+    for database in step.busy:
+        writer.sync_shards(database)
 
 
 def _finish(writer: NodeWriter, step: FinishCluster, readers: Readers) -> None:
@@ -345,16 +404,33 @@ def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None
     writer.sync_shards(database)
 
 
-def _copy_file_settings(writer: NodeWriter, step: CopyFileSettings, readers: Readers) -> None:
+def _copy_file_settings(
+    writer: NodeWriter, step: CopyFileSettings, readers: Readers, watch: CopyWatch
+) -> None:
     """Reads the settings right before it writes them, and again afterwards: a client could have
-    changed them in between, and a revoked permission must not come back."""
-    observation = readers.observation
-    name = _node_of(observation, step.pod).name
+    changed them in between, and a revoked permission must not come back.
+
+    In maintenance mode, a node misses each new local document. So it gets them only once.
+    """
+    observation, readers = readers.observation, replace(readers, connections=CONNECTIONS)
+    node = _node_of(observation, step.pod)
+
+    def is_done(refill: Refill, *, was_written: bool) -> bool:
+        if was_written and node.is_in_maintenance:
+            missed = refill.wanted.local_documents
+            refill = replace(refill, present=replace(refill.present, local_documents=missed))
+        return refill.is_done
+
     for files in batches([*step.files], BATCH):
-        copies = [Copy(name, file) for file in files]
-        for _ in range(COPY_ROUNDS):
-            refills = read_refills(readers, copies, observation.copies.without_vote)
-            copies = [copy for copy, refill in refills.items() if not refill.is_done]
+        copies = [Copy(node.name, file) for file in files]
+        for number in range(COPY_ROUNDS):
+            refills = read_refills(
+                readers, copies, observation.copies.without_vote, watch.seen_documents
+            )
+            copies = [
+                copy for copy in refills if not is_done(refills[copy], was_written=number > 0)
+            ]
+            watch.note_settled(refills.keys() - copies)
             for copy in copies:
                 refill = refills[copy]
                 writer.put_file_settings(copy.file, refill.wanted, refill.present, expires=False)

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap.apply import apply_steps, mark_unobserved_node
+from couchdiscover.bootstrap.copies import close_node, note_behind
 from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
 from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
 from couchdiscover.bootstrap.steps import (
@@ -86,8 +87,11 @@ class Bootstrap(Planner[BootstrapStep]):
             LOGGER.info(f"Forming a new cluster of {nodes}.")
         return apply_steps(self.session, steps, observation, waiter)
 
+    def first_steps(self, observation: Observation) -> Sequence[BootstrapStep]:
+        return close_node(observation)
+
     def urgent_steps(self, observation: Observation) -> Sequence[BootstrapStep]:
-        steps = mark_checksums(observation)
+        steps: list[BootstrapStep] = [*mark_checksums(observation), *note_behind(observation)]
         return steps if steps and not forbids_writes(observation) else ()
 
     def at_timeout(self, wait: Wait) -> Done[BootstrapStep] | Refuse | None:

@@ -10,11 +10,16 @@ from itertools import product
 from msgspec import Struct
 from msgspec.structs import replace
 
+from couchdiscover.bootstrap.copies import (
+    complete_copies,
+    delete_notes,
+    open_nodes,
+    wait_for_shard_maps,
+)
 from couchdiscover.bootstrap.steps import (
     AddCopies,
     AddNode,
     BootstrapStep,
-    CopyFileSettings,
     CreateDatabase,
     DeleteEmptyDatabases,
     EnableCluster,
@@ -24,7 +29,6 @@ from couchdiscover.bootstrap.steps import (
     IntroduceMember,
     MarkChecksums,
     MarkVolume,
-    RefillCopies,
     RemoveOldName,
     RestoreUuid,
     SetSessionSecret,
@@ -35,7 +39,6 @@ from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.file_sets import FileSet, FrozenFileSet
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.diagnose.checksums import needs_checksum_marker
 from couchdiscover.diagnose.coverage import verified_nodes
@@ -60,7 +63,6 @@ from couchdiscover.engine.verdicts import (
     waiting_for,
 )
 from couchdiscover.output.listing import join_names
-from couchdiscover.progress import Progress, Work
 from couchdiscover.settings import DEFAULT_DATABASES
 
 RECONNECT_SECONDS = 50.0
@@ -100,7 +102,7 @@ def success(
         observation.nodes if observation.memory.has_finished_cluster else observation.target_nodes
     )
     verified = [node for node in nodes if not node.adopting]  # else copies could be missing
-    return replace(done, closing=mark_volumes(observation, verified))
+    return replace(done, closing=[*mark_volumes(observation, verified), *delete_notes(observation)])
 
 
 def remaining_stages(
@@ -131,7 +133,9 @@ def remaining_stages(
         yield from sync_settings(observation, coordinator)
         yield from complete_copies(observation, coordinator)
     else:
+        yield wait_for_shard_maps(observation)
         yield finish_cluster(observation, coordinator)
+    yield open_nodes(observation)
 
 
 def _unavailable(observation: Observation, pod: str | None) -> dict[str, str]:
@@ -245,10 +249,11 @@ def wait_for_connections(observation: Observation) -> SetupStage:
 
 
 def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
-    """Gives members the zones of their pods, if ``[cluster] placement`` names these. Without them,
-    CouchDB cannot create databases. It never replaces a zone, also not one that only the
-    unavailable members of a node with a new volume could know."""
-    wanted = parse_placement(coordinator.config.placement)
+    """Gives members the zones of their pods, if ``[cluster] placement`` of any member names these.
+    Without them, that member cannot create databases. It never replaces a zone, also not one that
+    only the unavailable members of a node with a new volume could know."""
+    placements = {node.config.placement for node in observation.joined_nodes}
+    wanted = {zone for placement in placements for zone in parse_placement(placement)}
     settings = [node.member_settings for node in observation.nodes]
     if not wanted or (observation.unavailable and not coordinator.finished):
         return Stage()
@@ -425,39 +430,6 @@ def _with_secret(observation: Observation, node: Node) -> Observation:
     changed = replace(node, config=replace(node.config, identity=identity))
     nodes = tuple(changed if other is node else other for other in observation.nodes)
     return replace(observation, nodes=nodes)
-
-
-def complete_copies(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
-    """Completes the copies of nodes that were away or have lost their volumes, and waits until that
-    is verified. CouchDB serves clients from incomplete copies."""
-    copies, memory, policy = observation.copies, observation.memory, observation.policy
-    incomplete = {
-        node: files
-        for node in observation.target_nodes
-        if (files := copies.files_on(node.name, CopyState.INCOMPLETE))
-    }
-    needs_no_help = copies.is_recent and policy.wait_for_copies
-    if incomplete and memory.synced_after_stalls != copies.stalls and not needs_no_help:
-        databases = FileSet().union(*incomplete.values()).databases
-        yield Stage([RefillCopies(coordinator.pod, tuple(databases), copies.stalls)])
-    if policy.wait_for_copies or not memory.has_copied_settings:
-        for node in incomplete:  # one after the other, because each step reads from all nodes
-            lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
-            yield Stage([CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else [])
-    if copies.is_searching:
-        unread = copies.tally.unread
-        reason = f"Not all shard copies are read yet ({unread:,} left)."
-        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.SEARCHING, unread)))
-    if policy.wait_for_copies:
-        yield waiting_for({node.pod: _refill_task(observation, node) for node in incomplete})
-
-
-def _refill_task(observation: Observation, node: Node) -> str:
-    """Returns what a node with incomplete copies must do. Without a connection it gets nothing."""
-    for name in sorted(node.connection_errors.keys() & observation.names):
-        peer, error = observation.pods[name], node.connection_errors[name]
-        return f"to connect to {peer} and get complete shard copies: {error}"
-    return "to have complete shard copies"
 
 
 def mark_checksums(observation: Observation) -> list[MarkChecksums]:

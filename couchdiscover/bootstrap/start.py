@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from couchdiscover.bootstrap.plan import remaining_stages, success
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.coverage import verified_copies
 from couchdiscover.diagnose.keys import ProblemKey
@@ -47,6 +48,11 @@ START_OTHERS = (
     "This pod is empty, and pods that have not started could have a cluster. Start them. With "
     "OrderedReady, create the StatefulSet again with podManagementPolicy: Parallel and "
     "--cluster-state existing."
+)
+
+TOO_FEW_COPIES = (
+    "Databases that clients create now could get too few copies. When all pods have joined, run "
+    "`couchdiscover rebalance`."
 )
 
 UNFINISHED = "whether it has all settings and connections"
@@ -99,6 +105,7 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
         earlier_cluster
         or (Wait(reason=unread_copy) if unread_copy else None)
         or left
+        or _wait_for_joins(seen)
         or final_check(seen, problems, [*_silent_peers(seen), *_torn_databases(seen)])
         or _start(seen, problems)
     )
@@ -145,6 +152,21 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
     if observation.unavailable and (is_old or policy.cluster_state is ClusterState.EXISTING):
         return Wait(reason=START_OTHERS, advice=option)
     return None
+
+
+def _wait_for_joins(observation: Observation) -> Wait | None:
+    """Keeps the pods of a first installation from starting before all have joined. Databases that
+    clients create earlier would get too few copies."""
+    node = observation.node(observation.own_pod)
+    is_empty = not any(other.finished or other.has_databases for other in observation.nodes)
+    may_wait = observation.topology.starts_together and not observation.policy.start_alone
+    missing = _unjoined_pods(observation, node) if node and is_empty and may_wait else ()
+    return Wait(dict.fromkeys(missing, "to join the cluster")) if missing else None
+
+
+def _unjoined_pods(observation: Observation, node: Node | None) -> list[str]:
+    joined = {observation.pods.get(name) for name in node.members} if node else set()
+    return [pod for pod in observation.topology.pod_names if pod not in joined]
 
 
 def _describe_unread_copy(observation: Observation) -> str:
@@ -216,15 +238,19 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
 def _after_timeout(
     observation: Observation, wait: Wait, problems: Sequence[FoundProblem]
 ) -> Done[Never] | Wait:
-    """Lets a member start, and the first pod if no node that answers has members or data.
-    Otherwise it returns ``wait``, and the run times out."""
+    """Lets a member start, a pod that has only waited for other pods to join, and the first pod if
+    no node that answers has members or data. Otherwise it returns ``wait``, and the run times
+    out."""
     node = observation.node(observation.own_pod)
     if node is None:
         return wait
     is_incomplete = observation.copies.files_on(node.name, CopyState.INCOMPLETE)
-    if is_incomplete and observation.policy.wait_for_copies:
+    lacks_data = is_incomplete or node.is_closed or node.pod in observation.missing_maps
+    if lacks_data and observation.policy.wait_for_copies:
         return wait
     warnings = [*warnings_of(problems), _timeout_warning(wait)]
+    if _wait_for_joins(observation) and not any(remaining_stages(observation)):
+        return Done(_describe_own_node(observation), [*warnings, TOO_FEW_COPIES])
     if observation.is_in_main_cluster and not (node.is_standalone and observation.expects_several):
         return Done(f"{node.pod} starts after the timeout.", warnings, not_checked=[UNFINISHED])
     if (
@@ -259,8 +285,7 @@ def _timeout_warning(wait: Wait) -> str:
 def _describe_own_node(observation: Observation) -> str:
     node = observation.node(observation.own_pod)
     if node is None or not observation.cluster_of(node).finished:
-        joined = {observation.pods.get(name) for name in node.members} if node else set()
-        missing = join_names({*observation.topology.pod_names} - joined)
+        missing = join_names(_unjoined_pods(observation, node))
         return f"{observation.own_pod} can start, but the cluster is not finished" + (
             f". These pods have not joined yet: {missing}." if missing else "."
         )

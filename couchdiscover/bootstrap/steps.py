@@ -308,7 +308,8 @@ class RefillCopies(SetupStep, frozen=True):
         return self.databases
 
     def remember(self, memory: Memory) -> Memory:
-        return replace(memory, synced_after_stalls=self.stalls)
+        earlier = memory.synced if memory.synced_after_stalls == self.stalls else frozenset()
+        return replace(memory, synced_after_stalls=self.stalls, synced=earlier | {*self.databases})
 
 
 class CopyFileSettings(SetupStep, frozen=True):
@@ -332,6 +333,43 @@ class CopyFileSettings(SetupStep, frozen=True):
 
     def remember(self, memory: Memory) -> Memory:
         return replace(memory, has_copied_settings=True)
+
+
+class CloseNode(SetupStep, frozen=True):
+    """Puts a node into maintenance mode, and marks the mode as couchdiscover's. It is one of
+    ``Planner.first_steps``."""
+
+    key = "close_node"
+    symptom = "been closed to clients"
+
+    def describe(self) -> Description:
+        return Description(Verb.CLOSE, f"{self.pod} to clients", "its volume was lost")
+
+
+class OpenNode(SetupStep, frozen=True):
+    """Ends that maintenance mode. CouchDB first pushes the latest writes to the ``busy``
+    databases."""
+
+    key = "open_node"
+    symptom = "been opened to clients"
+
+    busy: tuple[str, ...] = ()
+
+    def describe(self) -> Description:
+        return Description(Verb.OPEN, f"{self.pod} to clients", "its shard copies are complete")
+
+
+class NoteBehind(SetupStep, frozen=True):
+    """Notes on a volume which databases are behind, for the next run. It is one of
+    ``Planner.urgent_steps``. Without databases, it is a closing step that deletes the note."""
+
+    key = "note_behind"
+    symptom = "got a note on its incomplete shard copies"
+
+    databases: tuple[str, ...] = ()
+
+    def describe(self) -> Description:
+        return Description(Verb.UPDATE, f"the note on the incomplete shard copies of {self.pod}")
 
 
 class MarkVolume(SetupStep, frozen=True, eq=False):
@@ -377,6 +415,9 @@ BootstrapStep = (
     | RestoreUuid
     | RefillCopies
     | CopyFileSettings
+    | CloseNode
+    | OpenNode
+    | NoteBehind
     | MarkVolume
     | MarkChecksums
 )

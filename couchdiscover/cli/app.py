@@ -150,7 +150,7 @@ StartAlone = Annotated[
         "--start-alone",
         envvar="COUCHDISCOVER_START_ALONE",
         rich_help_panel=RISKS,
-        help="Let an empty pod start although unavailable pods could have a cluster",
+        help="Let an empty pod start at once, although unavailable pods could have a cluster",
     ),
 ]
 

@@ -13,7 +13,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import NamedTuple, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from couchdiscover.couch.answers import CHANGES_CHECKPOINT, PURGES_CHECKPOINT
 from couchdiscover.couch.file_sets import CopySet, FileSet
@@ -95,6 +95,14 @@ class Copies(Struct, frozen=True, dict=True):
     """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()
     """Refilled copies that this observation has found to lack settings."""
+    unreadable: Mapping[Copy, str] = {}
+    """The unreadable copies, each with CouchDB's reason, or "" if its answer broke off."""
+    to_refill: AbstractSet[Copy] | None = None
+    """The incomplete copies that need a push, None for all. Other ones may only be unread."""
+    busy: CopySet = field(default_factory=CopySet)
+    """Copies that lacked the latest changes after a push. On a closed node, they keep lagging."""
+    awaits_couchdb: bool = False
+    """Whether CouchDB has not begun to fill many copies, so that another reading can wait."""
     unequal_security: frozenset[str] = frozenset()
     """Databases whose copies have different security objects."""
     tally: Tally = Tally()
@@ -107,8 +115,7 @@ class Copies(Struct, frozen=True, dict=True):
     progress: Sequence[Progress] = ()
     """How much is left until all copies are read and complete."""
     stalls: int = 0
-    """How often CouchDB has needed a reminder: no copy had advanced for a while, or a long search
-    had found more copies."""
+    """How often CouchDB has needed a reminder, because no copy had advanced for a while."""
     equalizing: Equalizing | None = None
 
     def _in_state(self, state: CopyState) -> CopySet:

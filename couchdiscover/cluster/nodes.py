@@ -3,7 +3,7 @@
 import ipaddress
 import re
 from collections.abc import Mapping, Sequence
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 from itertools import pairwise
 
 from msgspec import Struct
@@ -33,6 +33,17 @@ UUID = "couchdb/uuid"
 UNSAVED = ("couchdiscover", "unsaved")
 """Section and key of a note in a node's memory: why CouchDB could not write its ini file."""
 
+REFILL = ("couchdiscover", "refill")
+"""Section and key of the ``RefillMark`` in a node's memory."""
+
+
+class RefillMark(StrEnum):
+    """What ``run`` has done to a node with a lost volume. The mark tells couchdiscover's
+    maintenance mode from an operator's. Both end when CouchDB restarts."""
+
+    CLOSED = "closed"
+    OPENED = "opened"
+
 
 class Config(Struct, frozen=True):
     """The settings of a node that matter to couchdiscover.
@@ -45,8 +56,8 @@ class Config(Struct, frozen=True):
     ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
     is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
     ``[couchdb] write_xxhash_checksums``. ``uuid`` is ``[couchdb] uuid`` if it is short and
-    printable. ``unsaved`` is the note ``UNSAVED``. ``common`` has fingerprints of the other
-    settings that should be the same on all nodes, by section and key.
+    printable. ``unsaved`` is the note ``UNSAVED``, and ``refill`` the note ``REFILL``. ``common``
+    has fingerprints of the other settings that should be the same on all nodes, by section and key.
     """
 
     identity: Mapping[str, str]
@@ -60,6 +71,7 @@ class Config(Struct, frozen=True):
     xxhash: str = ""
     uuid: str = ""
     unsaved: str = ""
+    refill: RefillMark | None = None
     common: Mapping[str, str] = {}
 
     @property
@@ -109,6 +121,8 @@ class Node(Struct, frozen=True, eq=False):
     has_checksum_marker: bool = False
     """Whether its volume says that CouchDB 3.3 cannot read it."""
     traces: tuple[Trace, ...] = ()
+    noted_behind: tuple[str, ...] = ()
+    """Databases whose copies an earlier run has found behind, and has not seen complete."""
     blank: frozenset[str] = frozenset()
     """System databases without documents that only this node has."""
     deleted: frozenset[str] = frozenset()
@@ -148,6 +162,16 @@ class Node(Struct, frozen=True, eq=False):
         """Whether the node reports a finished setup, or did so before it lost its copies of
         ``_users``."""
         return self.state.finished or self.maps.keys() >= set(DEFAULT_DATABASES)
+
+    @property
+    def is_in_maintenance(self) -> bool:
+        """Whether clients neither read nor write its copies. Internal replication goes on."""
+        return self.config.maintenance == "true"
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether ``run`` has put it into maintenance mode, until its lost volume is refilled."""
+        return self.is_in_maintenance and self.config.refill is RefillMark.CLOSED
 
     @property
     def has_databases(self) -> bool:

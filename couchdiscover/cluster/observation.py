@@ -61,6 +61,8 @@ class Memory(Struct, frozen=True):
     has_finished_cluster: bool = False
     synced_after_stalls: int | None = None
     """``Copies.stalls`` when CouchDB was last told to refill copies, None if it never was."""
+    synced: frozenset[str] = frozenset()
+    """The databases that CouchDB was told to refill since that stall."""
     has_copied_settings: bool = False
 
 
@@ -103,6 +105,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     """The pods with ``[couch_peruser] enable = true`` before ``_users`` existed."""
     new_files: FileSet = field(default_factory=FileSet)
     """The files of databases that clients have created during this run (``new_databases.py``)."""
+    missing_maps: Mapping[str, int] = {}
+    """By pod of this run, how many shard maps its node still lacks (``missing_maps.py``)."""
     overdue: frozenset[Unaware] = frozenset()
     """Members of which replication should have told a node by now."""
 

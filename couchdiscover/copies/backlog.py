@@ -42,10 +42,7 @@ class Backlog(Struct):
         """
         if not self.postponed or unverified > OPEN // 2:
             return []
-        files, nodes = self.postponed.files.in_order(), self.postponed.nodes
-        candidates = (Copy(node, file) for file in files for node in nodes)
-        postponed = (copy for copy in candidates if copy in self.postponed)
-        copies = list(islice(postponed, OPEN - unverified))
+        copies = list(islice(self.postponed.in_order(), OPEN - unverified))
         for copy in copies:
             self.postponed.discard(copy)
         return copies

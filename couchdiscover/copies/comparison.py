@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable
 from itertools import count
+from types import MappingProxyType
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -31,11 +32,18 @@ Beyond the second, a transfer that has not begun gets a new goal at each reading
 later goal includes the earlier one."""
 
 
-def read_copy(reader: NodeReader, file: ShardFile) -> Reading:
+def read_counts(reader: NodeReader, file: ShardFile) -> Reading:
+    """Reads what a copy holds, without its checkpoints."""
+    return read_copy(reader, file, with_checkpoints=False)
+
+
+def read_copy(reader: NodeReader, file: ShardFile, *, with_checkpoints: bool = True) -> Reading:
     """Reads what a copy holds, and its checkpoints. Those of a blank copy rarely matter."""
     try:
         info = reader.file_info(file)
-        return Reading(info, {} if info.blank else reader.checkpoints(file))
+        return Reading(
+            info, reader.checkpoints(file) if with_checkpoints and not info.blank else {}
+        )
     except ErrorAnswer as failure:
         if failure.reason != "no_db_file":
             raise
@@ -125,10 +133,16 @@ class Comparison(Struct):
         self._verified.discard(transfer)
 
     def compare(
-        self, readers: Readers, transfers: Collection[Transfer], *, all_pages: bool = False
+        self,
+        readers: Readers,
+        transfers: Collection[Transfer],
+        known: Readings = MappingProxyType({}),
+        *,
+        all_pages: bool = False,
     ) -> Seqs:
-        """Reads copies, and returns the transfers that are not verified, also the unread ones. Each
-        has a sequence of the source: the target certainly has all changes up to there.
+        """Reads the copies that are not ``known``, and returns the transfers that are not verified,
+        also the unread ones. Each has a sequence of the source: the target certainly has all
+        changes up to there.
 
         CouchDB writes to all copies, and replicates between them 5 s later. After a split, it
         writes no checkpoints before the next change. So revisions are compared, too, if few are
@@ -136,10 +150,11 @@ class Comparison(Struct):
         the next call continues there.
         """
         readings = readers.ask_copies(
-            {copy for transfer in transfers for copy in transfer},
+            {copy for transfer in transfers for copy in transfer} - known.keys(),
             lambda reader, file: Reading(reader.file_info(file), reader.checkpoints(file)),
         ).values
-        return self.compare_readings(readers, transfers, readings, None if all_pages else PAGES)
+        pages = None if all_pages else PAGES
+        return self.compare_readings(readers, transfers, {**known, **readings}, pages)
 
     def compare_readings(
         self,

@@ -133,7 +133,9 @@ class Evidence:
         sources = tuple(
             self._source(Transfer(other, copy), alike) for other in near if other.node != node
         )
+        # CouchDB can create and fill a file after the node has listed its files.
         has_file = alike.is_in(self._files.get(node, FileSet()))
+        has_file |= any(source.is_verified for source in sources)
         could_be_lost = node in self._lost and not _cover(
             _on_kept_volumes(sources), copy.file.range
         )

@@ -8,21 +8,30 @@ refilled copy takes it from the *voters*: the copies that were not refilled them
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import chain
 
-from msgspec import Struct
+from msgspec import Struct, json
+from msgspec.structs import replace
 
 from couchdiscover.asking import Readers
+from couchdiscover.cluster.copy_states import Reading, Readings
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import Document, local_revision
 from couchdiscover.couch.reader import FileSettings, NodeReader
-from couchdiscover.couch.shards import Copy, ShardFile, has_hash
+from couchdiscover.couch.shards import Copy, ShardFile, count_copies, has_hash
 
 ADMINS_ONLY = {"members": {"roles": ["_admin"]}, "admins": {"roles": ["_admin"]}}
 """The security object with the least access: CouchDB's default since 3.0."""
 
+DEFAULT_PURGE_LIMIT = 1000
+"""That of a new file (src/couch/src/couch_bt_engine_header.erl)."""
+
 BATCH = 50
 """Copies whose settings are in memory at once. Each can have many local documents."""
+
+
+LocalDocuments = Mapping[str, Document]
 
 
 class Refill(Struct, frozen=True):
@@ -30,35 +39,38 @@ class Refill(Struct, frozen=True):
 
     present: FileSettings
     wanted: FileSettings
+    readings: Readings
+    """Of the copy and its voters. They save the comparison of the documents its own requests."""
+    votes: Mapping[Copy, LocalDocuments] = {}
+    """The local documents of the voters."""
     is_disputed: bool = False
     """Whether the voters have different security objects."""
     purge_limit: int | None = None
     """The limit of purges to set, None if it is right."""
+    hides_purge_limit: bool = False
+    """Whether that limit could be wrong, but cannot be read during the node's maintenance mode."""
 
     @property
     def is_done(self) -> bool:
-        """Whether the copy lacks nothing. Local documents only have to exist: clients update some
-        of them all the time, and do not write to a node in maintenance mode."""
-        present, wanted = self.present, self.wanted
-        return (
-            (present.security, present.revs_limit) == (wanted.security, wanted.revs_limit)
-            and present.local_documents.keys() >= wanted.local_documents.keys()
-            and self.purge_limit is None
-        )
+        """Whether the copy lacks nothing."""
+        return self.present == self.wanted and self.purge_limit is None
 
 
 class _Read(Struct, frozen=True):
-    file: ShardFile
+    """What was read of a copy. ``purge_limit`` is None if it was not read."""
+
+    reading: Reading
     settings: FileSettings
-    purge_limit: int
+    purge_limit: int | None
 
 
 def read_refills(
-    readers: Readers, copies: Iterable[Copy], without_vote: Collection[Copy]
+    readers: Readers, copies: Iterable[Copy], without_vote: Collection[Copy], seen: set[int]
 ) -> dict[Copy, Refill]:
     """Returns what these copies lack. A copy is left out if it or an available voter was not read.
 
     All ranges of a database vote on its permissions: with two copies, a range has only one voter.
+    ``seen`` collects hashes of the local documents that the voters of closed copies have had.
     """
     observation = readers.observation
 
@@ -69,21 +81,39 @@ def read_refills(
 
     everyone = {copy: voters(_copies_of(observation, copy.file.database)) for copy in copies}
     near = {copy: voters(observation.copies_near(copy.file)) or everyone[copy] for copy in everyone}
+    in_maintenance = {node.name for node in observation.nodes if node.is_in_maintenance}
+
+    def read(copies: Iterable[Copy]) -> dict[Copy, _Read]:
+        return readers.ask(copies, lambda copy: copy.node, partial(_read, in_maintenance)).values
+
+    def all_serve(database: str) -> bool:
+        return observation.maps[database].names <= observation.names - in_maintenance
+
     # The voters come first. Then a client's write in between makes the copy newer, not older.
-    permissions = readers.ask_copies(chain(*everyone.values()), NodeReader.file_security).values
-    votes = readers.ask_copies(chain(*near.values()), _read).values
-    refills = {}
-    for copy, own in readers.ask_copies(everyone, _read).values.items():
-        if permissions.keys() >= {*everyone[copy]} and votes.keys() >= {*near[copy]}:
-            # CouchDB can set the limit of purges only for all copies together.
-            all_answer = observation.maps[copy.file.database].names <= observation.names
-            refills[copy] = _refill(
-                own,
-                [votes[voter] for voter in near[copy]],
-                [permissions[voter] for voter in everyone[copy]],
-                can_set_purge_limit=all_answer,
-            )
-    return refills
+    votes = read(chain(*near.values()))
+    farther = (voter for voter in chain(*everyone.values()) if voter not in votes)
+    permissions = readers.ask_copies(farther, NodeReader.file_security).values
+    permissions |= {voter: vote.settings.security for voter, vote in votes.items()}
+    refills = {
+        copy: _refill(
+            copy,
+            own,
+            {voter: votes[voter] for voter in near[copy]},
+            [permissions[voter] for voter in everyone[copy]],
+            can_set_purge_limit=all_serve(copy.file.database),
+        )
+        for copy, own in read(everyone).items()
+        if permissions.keys() >= {*everyone[copy]} and votes.keys() >= {*near[copy]}
+    }
+    confirmed = _confirm_local_documents(readers, refills, near, seen)
+    for copy in (copy for copy in confirmed if copy.node in in_maintenance):
+        for documents in confirmed[copy].votes.values():
+            seen.update(_hash(copy, document) for document in documents.values())
+    return confirmed
+
+
+def _hash(copy: Copy, document: Document) -> int:
+    return hash((copy, json.encode(document, order="sorted")))
 
 
 def _copies_of(observation: Observation, database: str) -> list[Copy]:
@@ -95,39 +125,122 @@ def _copies_of(observation: Observation, database: str) -> list[Copy]:
     ]
 
 
-def _read(reader: NodeReader, file: ShardFile) -> _Read:
-    # For the limit of purges, a node reads one of its own copies (src/fabric/src/fabric_util.erl).
-    return _Read(file, reader.file_settings(file), reader.purge_limit(file.database))
+def _read(in_maintenance: Collection[str], reader: NodeReader, copy: Copy) -> _Read:
+    """For the limit of purges, a node reads one of its own copies, unless it is in maintenance mode
+    (src/fabric/src/fabric_util.erl)."""
+    file = copy.file
+    info, local = reader.file_info(file), reader.local_documents(file)
+    return _Read(
+        Reading(info, local.checkpoints),
+        FileSettings(reader.file_security(file), reader.revs_limit(file), local.clients),
+        None if copy.node in in_maintenance else reader.purge_limit(file.database),
+    )
 
 
 def _refill(
-    own: _Read, votes: Sequence[_Read], permissions: Sequence[object], *, can_set_purge_limit: bool
+    copy: Copy,
+    own: _Read,
+    votes: Mapping[Copy, _Read],
+    permissions: Sequence[object],
+    *,
+    can_set_purge_limit: bool,
 ) -> Refill:
-    """If the voters disagree, the copy gives the least access, and remembers the most."""
+    """If the voters disagree, the copy gives the least access, and remembers the most. CouchDB can
+    set the limit of purges only for all copies together."""
+    readings = {copy: own.reading} | {voter: vote.reading for voter, vote in votes.items()}
     if not votes:
-        return Refill(own.settings, own.settings)
+        return Refill(own.settings, own.settings, readings)
     is_disputed = any(security != permissions[0] for security in permissions)
+    local = {voter: vote.settings.local_documents for voter, vote in votes.items()}
     wanted = FileSettings(
         ADMINS_ONLY if is_disputed else permissions[0],
-        max(vote.settings.revs_limit for vote in votes),
-        _newest_local_documents(own, votes),
+        max(vote.settings.revs_limit for vote in votes.values()),
+        _newest_local_documents(copy.file, local),
     )
-    limit = max(vote.purge_limit for vote in votes)
-    must_set = can_set_purge_limit and limit != own.purge_limit
-    return Refill(own.settings, wanted, is_disputed, limit if must_set else None)
+    limit = max(vote.purge_limit or 0 for vote in votes.values())
+    return Refill(
+        own.settings,
+        wanted,
+        readings,
+        local,
+        is_disputed,
+        purge_limit=limit if can_set_purge_limit and limit != own.purge_limit else None,
+        hides_purge_limit=own.purge_limit is None and limit != DEFAULT_PURGE_LIMIT,
+    )
 
 
-def _newest_local_documents(own: _Read, votes: Sequence[_Read]) -> Mapping[str, Document]:
-    """Returns the highest revision of each local document, as CouchDB's reads choose it
-    (src/fabric/src/fabric_doc_open.erl). Clients also write to the copy, so it keeps its own."""
-    newest = {**own.settings.local_documents}
-    for vote in votes:
-        for name, document in vote.settings.local_documents.items():
-            belongs = vote.file == own.file or has_hash(own.file.range, name, partitioned=False)
+def _newest_local_documents(
+    file: ShardFile, votes: Mapping[Copy, LocalDocuments]
+) -> LocalDocuments:
+    """Returns the highest revision of each local document of a range, as CouchDB's reads choose it
+    (src/fabric/src/fabric_doc_open.erl)."""
+    newest = dict[str, Document]()
+    for voter, documents in votes.items():
+        for name, document in documents.items():
+            belongs = voter.file == file or has_hash(file.range, name, partitioned=False)
             is_newer = name not in newest or local_revision(document) > local_revision(newest[name])
             if belongs and is_newer:
                 newest[name] = document
     return newest
+
+
+def _confirm_local_documents(
+    readers: Readers,
+    refills: Mapping[Copy, Refill],
+    voters: Mapping[Copy, Sequence[Copy]],
+    seen: Collection[int],
+) -> dict[Copy, Refill]:
+    """Reads the voters again where a copy has other local documents. Clients change some all the
+    time, so only a difference that lasts counts. Leaves a copy out if a voter is not read.
+
+    A closed copy misses deletions, and writes that keep the revision. So its document is outdated
+    if it came from a voter, or if two voters outvote it in each read of a client.
+    """
+    differing = [
+        copy
+        for copy, refill in refills.items()
+        if refill.wanted.local_documents != refill.present.local_documents
+    ]
+    again = readers.ask_copies(
+        (voter for copy in differing for voter in voters[copy]),
+        lambda reader, file: reader.local_documents(file).clients,
+    ).values
+    once_closed = {node.name for node in readers.observation.nodes if node.config.refill}
+    confirmed = {**refills}
+    for copy in differing:
+        refill = confirmed.pop(copy)
+        if again.keys() >= {*voters[copy]}:
+            own = refill.present.local_documents
+            ranges = tuple(voter.file.range for voter in voters[copy])
+            votes = count_copies(ranges, copy.file.range) if copy.node in once_closed else 0
+            outdated = {n for n in own if votes > 1 or (votes and _hash(copy, own[n]) in seen)}
+            after = _newest_local_documents(copy.file, {one: again[one] for one in voters[copy]})
+            documents = _wanted_local_documents(own, outdated, refill.wanted.local_documents, after)
+            wanted = replace(refill.wanted, local_documents=documents)
+            confirmed[copy] = replace(refill, wanted=wanted)
+    return confirmed
+
+
+def _wanted_local_documents(
+    own: LocalDocuments, outdated: Collection[str], before: LocalDocuments, after: LocalDocuments
+) -> LocalDocuments:
+    """Returns what a copy must have, given what its voters had before and after it was read.
+    Clients also write to the copy, so it keeps what is newer, unless that is ``outdated``."""
+    wanted = {**own}
+    for name in own.keys() | after.keys():
+        document = after.get(name)
+        if document != before.get(name):
+            continue  # a client has just written it, to all copies that are open
+        if document is None:
+            if name in outdated:
+                del wanted[name]
+        elif (
+            name in outdated
+            or name not in own
+            or local_revision(document) > local_revision(own[name])
+        ):
+            wanted[name] = document
+    return wanted
 
 
 def find_unequal_security(

@@ -27,11 +27,13 @@ class _Seen(Struct, frozen=True):
     at: float
     uptime: float
     volume: str
+    is_in_maintenance: bool
 
 
 class Returns(Struct, frozen=True):
     """The nodes that could have missed writes since the last observation, because they were
-    unavailable, cut off or ``restarted``, and those that have a ``new_volume``."""
+    unavailable, cut off, in maintenance mode or ``restarted``, and those that have a
+    ``new_volume``."""
 
     restarted: NodeNames
     new_volume: NodeNames
@@ -46,7 +48,7 @@ class Outages(Struct):
     _seen: dict[str, _Seen] = field(default_factory=dict)
     _away: NodeNames = frozenset()
     _failing_since: dict[Copy, float] = field(default_factory=dict)
-    _has_errors: set[Copy] = field(default_factory=set)
+    _errors: dict[Copy, str] = field(default_factory=dict)
     _failing_pushes: Seqs = field(default_factory=dict)
 
     def note_nodes(self, observation: Observation, now: float) -> Returns:
@@ -59,11 +61,20 @@ class Outages(Struct):
             for node in known
             if node.name in self._away - cut_off
             or has_restarted(node, self._seen[node.name].uptime)
+            or (self._seen[node.name].is_in_maintenance and not node.is_in_maintenance)
         }
         new_volume = {node.name for node in known if node.uuid != self._seen[node.name].volume}
-        self._seen |= {node.name: _Seen(now, node.uptime, node.uuid) for node in observation.nodes}
+        self._seen |= {
+            node.name: _Seen(now, node.uptime, node.uuid, node.is_in_maintenance)
+            for node in observation.nodes
+        }
         self._away = frozenset(self._seen.keys() - observation.names | cut_off)
         return Returns(frozenset(restarted), frozenset(new_volume))
+
+    @property
+    def away(self) -> NodeNames:
+        """The nodes that have answered before, and could miss writes now."""
+        return self._away
 
     def has_just_answered(self, node: str) -> bool:
         """Whether a node has answered within ``GRACE_SECONDS``."""
@@ -78,19 +89,19 @@ class Outages(Struct):
         pushes = {**self._failing_pushes, **pushes}
         damaged = _find_damaged(readers, pushes)
         self._failing_pushes = {
-            push: seq for push, seq in pushes.items() if not damaged.isdisjoint(push)
+            push: seq for push, seq in pushes.items() if not damaged.keys().isdisjoint(push)
         }
         copies = [*self._failing_since, *more, *damaged]
-        answers = readers.ask_copies(copies, _is_readable)
+        answers = readers.ask_copies(copies, _read_file)
         for copy in copies:
             if copy not in answers.values:  # no answer says nothing about the file
                 self._failing_since[copy] = self._now
-            elif answers.values[copy] and copy not in damaged:
+            elif (error := answers.values[copy]) is None and copy not in damaged:
                 self._failing_since.pop(copy, None)
-                self._has_errors.discard(copy)
+                self._errors.pop(copy, None)
             else:
                 self._failing_since.setdefault(copy, self._now)
-                self._has_errors.add(copy)
+                self._errors[copy] = error or damaged.get(copy, "")
 
     def is_failing(self, copy: Copy) -> bool:
         """Whether the last read of a file has failed."""
@@ -98,7 +109,7 @@ class Outages(Struct):
 
     def is_unreadable(self, copy: Copy) -> bool:
         """Whether its node has answered with errors for ``grace`` seconds."""
-        return copy in self._has_errors and self._now - self._failing_since[copy] >= self.grace
+        return copy in self._errors and self._now - self._failing_since[copy] >= self.grace
 
     @property
     def failing(self) -> CopySet:
@@ -106,9 +117,9 @@ class Outages(Struct):
         return CopySet(self._failing_since)
 
     @property
-    def unreadable(self) -> set[Copy]:
-        """The files for which ``is_unreadable`` is true."""
-        return {*filter(self.is_unreadable, self._failing_since)}
+    def unreadable(self) -> dict[Copy, str]:
+        """``Copies.unreadable``."""
+        return {copy: error for copy, error in self._errors.items() if self.is_unreadable(copy)}
 
 
 def has_restarted(node: Node, earlier_uptime: float) -> bool:
@@ -117,16 +128,16 @@ def has_restarted(node: Node, earlier_uptime: float) -> bool:
 
 
 def _is_cut_off(observation: Observation, node: Node) -> bool:
-    return not node.members & observation.names <= node.connected
+    return node.is_in_maintenance or not node.members & observation.names <= node.connected
 
 
-def _is_readable(reader: NodeReader, file: ShardFile) -> bool:
-    return _succeeds(partial(read_copy, reader, file))
+def _read_file(reader: NodeReader, file: ShardFile) -> str | None:
+    return _error_of(partial(read_copy, reader, file))
 
 
-def _find_damaged(readers: Readers, pushes: Seqs) -> set[Copy]:
-    """Returns the files whose nodes fail to read what these pushes need next. A request without any
-    answer proves nothing: the documents could just be large."""
+def _find_damaged(readers: Readers, pushes: Seqs) -> dict[Copy, str]:
+    """Returns the files whose nodes fail to read what these pushes need next, each with the reason.
+    A request without any answer proves nothing: the documents could just be large."""
     pages = dict[Transfer, Revisions]()
 
     def read_source(reader: NodeReader, push: Transfer) -> None:
@@ -139,26 +150,27 @@ def _find_damaged(readers: Readers, pushes: Seqs) -> set[Copy]:
 
     def failing(
         copy_of: Callable[[Transfer], Copy], read: Callable[[NodeReader, Transfer], None]
-    ) -> set[Copy]:
+    ) -> dict[Copy, str]:
         answers = readers.ask(
             pushes,
             lambda push: copy_of(push).node,
-            lambda reader, push: _succeeds(partial(read, reader, push)),
+            lambda reader, push: _error_of(partial(read, reader, push)),
         )
-        return {copy_of(push) for push, succeeded in answers.values.items() if not succeeded}
+        return {copy_of(push): error for push, error in answers.values.items() if error is not None}
 
     sources = failing(lambda push: push.source, read_source)
     return sources | failing(lambda push: push.target, read_target)
 
 
-def _succeeds(read: Callable[[], object]) -> bool:
-    """Whether a file can be read, or does not exist. Raises CouchFailure if that is unknown."""
+def _error_of(read: Callable[[], object]) -> str | None:
+    """Returns why a file cannot be read: CouchDB's words, or "" if its answer breaks off. None if
+    the file can be read, or does not exist. Raises CouchFailure if that is unknown."""
     try:
         read()
     except BrokenAnswer:
-        return False
+        return ""
     except ErrorAnswer as failure:
         if failure.status in (401, 403):
             raise
-        return failure.reason == "no_db_file"
-    return True
+        return None if failure.reason == "no_db_file" else f"{failure.error}: {failure.reason}"
+    return None

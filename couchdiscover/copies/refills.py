@@ -1,10 +1,13 @@
 """Measures how incomplete shard copies advance from one observation to the next."""
 
 import math
+from collections.abc import Sequence
 
 from msgspec import Struct
 
-from couchdiscover.cluster.copy_states import Equalizing
+from couchdiscover.asking import Readers
+from couchdiscover.copies.comparison import read_counts
+from couchdiscover.couch.shards import Copy
 from couchdiscover.progress import Progress, Work
 
 STALL_SECONDS = 15.0
@@ -13,36 +16,46 @@ restarted node once got nothing for 170 s (src/mem3/src/mem3_sync_event.erl, ``w
 
 
 class Refills(Struct):
-    """``stalls`` counts how often the incomplete copies have stopped to advance."""
+    """``stalls`` counts how often the incomplete copies have stopped to advance. ``is_stalled`` is
+    true until they advance again."""
 
     stalls: int = 0
+    is_stalled: bool = False
     _received: int = 0
     _advances: int = 0
     _left: int = 0
-    _most_left: int = 0
-    _has_work: bool = False
-    """Whether copies are incomplete, or were in the observation before."""
     _changed_at: float = math.inf
 
     def note(self, received: int, left: int, now: float) -> bool:
         """Notes how many copies are incomplete. ``received`` is any number that grows when one of
-        them advances. Returns whether this is a stall."""
-        self._has_work = bool(left or self._left)
+        them advances. Returns whether this is a new stall."""
         if (received, left) != (self._received, self._left) or self._changed_at == math.inf:
             self._advances += received > self._received
             self._received, self._left, self._changed_at = received, left, now
-            self._most_left = max(self._most_left, left)
+            self.is_stalled = False
         elif now - self._changed_at >= STALL_SECONDS:
-            self.stalls, self._changed_at = self.stalls + 1, now
+            self.stalls, self.is_stalled, self._changed_at = self.stalls + 1, True, now
             return True
         return False
 
-    def progress(self, equalizing: Equalizing | None, *, is_partial: bool) -> list[Progress]:
-        """Returns what is left. In an adoption, the user sees databases instead of copies. The
-        count ``is_partial`` if an unavailable node could have more incomplete copies."""
-        progress = [Progress(Work.RECEIVING, -self._advances)] if self._left else []
-        if is_partial or not self._has_work:
-            return progress
-        if equalizing is not None:
-            return [*progress, Progress(Work.VERIFYING, equalizing.left, equalizing.databases)]
-        return [*progress, Progress(Work.REFILLING, self._left, self._most_left, "shard copies")]
+    @property
+    def progress(self) -> list[Progress]:
+        """How often an incomplete copy has advanced."""
+        return [Progress(Work.RECEIVING, -self._advances)] if self._left else []
+
+
+def find_untouched(readers: Readers, copies: Sequence[Copy]) -> set[Copy]:
+    """Returns the copies that CouchDB has not begun to fill: they are empty, and another copy is
+    not. That takes much less than a comparison, which would only slow CouchDB down. It fills in the
+    order of the names, so the last copy usually tells that none is left."""
+    return _find_empty(readers, copies) if _find_empty(readers, copies[-1:]) else set()
+
+
+def _find_empty(readers: Readers, copies: Sequence[Copy]) -> set[Copy]:
+    near = readers.observation.copies_near
+    own = readers.ask_copies(copies, read_counts).values
+    blank = [copy for copy, reading in own.items() if reading.is_blank]
+    sources = {other for copy in blank for other in near(copy.file)} - own.keys()
+    readings = readers.ask_copies(sources, read_counts).values
+    filled = {copy for copy, reading in readings.items() if not reading.is_blank}
+    return {copy for copy in blank if not filled.isdisjoint(near(copy.file))}

@@ -7,11 +7,12 @@ from itertools import chain, islice
 from msgspec import Struct, field
 
 from couchdiscover.asking import Readers
-from couchdiscover.cluster.copy_states import Reading, Readings, knows_later_state
+from couchdiscover.cluster.copy_states import Reading, Readings, knows_later_state, replicated_seq
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.comparison import Comparison, read_copy
+from couchdiscover.copies.comparison import Comparison, read_copy, read_counts
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
+from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
 
 SAMPLE = 160
@@ -62,8 +63,12 @@ class Search(Struct):
 
     def advance(self, readers: Readers, until: float) -> Iterator[Findings]:
         """Reads more ranges, until the program's clock shows this time or none is left."""
-        for files in self._batches(readers.observation):
-            yield _read_ranges(readers, self.names, files)
+        observation = readers.observation
+        for files in self._batches(observation):
+            is_sampled = not any(self._room(group, False) for group in self._groups(observation))
+            only_lag = is_sampled and not observation.policy.all_copies and len(self.names) == 1
+            doubtful = _without_caught_up(readers, min(self.names), files) if only_lag else files
+            yield _read_ranges(readers, self.names, doubtful)
             self._read.update(files)
             if readers.pool.runtime.clock.now() >= until:
                 return
@@ -87,9 +92,38 @@ class Search(Struct):
         return max(0, wanted - len(group & self._read))
 
     def _groups(self, observation: Observation) -> tuple[FileSet, FileSet]:
-        files = FileSet().union(*map(observation.named_on, self.names)) - observation.new_files
+        # On a lost volume, all copies are verified anyway.
+        names = (self.names & observation.names) - lost_volumes(observation).keys()
+        files = FileSet().union(*map(observation.named_on, names)) - observation.new_files
         pairs = files & observation.maps.files_where(lambda names: len(names) == 2)
         return pairs, files - pairs
+
+
+def _without_caught_up(readers: Readers, name: str, files: Sequence[ShardFile]) -> list[ShardFile]:
+    """Leaves out the files of a node whose own checkpoints show that nothing is missing. Those of
+    the other nodes only reveal a restored volume, which the sample has ruled out."""
+    near = readers.observation.copies_near
+    sources = {
+        file: [copy for copy in near(file) if copy.node in readers.names - {name}] for file in files
+    }
+    readings = readers.ask(
+        [*(Copy(name, file) for file in files), *chain(*sources.values())],
+        lambda copy: copy.node,
+        lambda reader, copy: (read_copy if copy.node == name else read_counts)(reader, copy.file),
+    ).values
+
+    def has_all(own: Reading | None, source: Reading | None) -> bool:
+        if own is None or source is None or own.info is None or source.info is None:
+            return False
+        seq = replicated_seq(Reading(source.info, own.checkpoints), own)
+        return source.is_blank or seq >= source.info.update_seq
+
+    return [
+        file
+        for file in files
+        if Copy(name, file) not in readings
+        or not all(has_all(readings[Copy(name, file)], readings.get(s)) for s in sources[file])
+    ]
 
 
 def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile]) -> Findings:

@@ -14,18 +14,21 @@ from couchdiscover.cluster.copy_states import (
     CopyState,
     CopyStates,
     Equalizing,
+    Reading,
     Readings,
     Tally,
 )
+from couchdiscover.cluster.nodes import RefillMark
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.backlog import Backlog
 from couchdiscover.copies.comparison import Comparison
 from couchdiscover.copies.facts import Evidence, judge, judge_caught_up
 from couchdiscover.copies.file_settings import BATCH, find_unequal_security, read_refills
 from couchdiscover.copies.outages import GRACE_SECONDS, Outages
-from couchdiscover.copies.refills import Refills
+from couchdiscover.copies.refills import Refills, find_untouched
 from couchdiscover.copies.search import Findings, Search
 from couchdiscover.copies.unnamed_files import UnnamedFiles, read_unnamed_files
+from couchdiscover.copies.witnesses import Witnesses
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, overlap
@@ -46,6 +49,9 @@ serves clients."""
 
 STUCK_PUSHES = 50
 """The highest number of pushes whose files one observation tests for damage."""
+
+CONNECTIONS = 4
+"""Requests for many files that a node gets at once. With one, it would mostly wait for the next."""
 
 SHORTEST_SEARCH = 1.0
 """Seconds that a search may take even if the deadline is near."""
@@ -68,6 +74,15 @@ class Depth(Enum):
     drains and shard splits."""
 
 
+class _RefillTurn(Struct, frozen=True):
+    """What one observation has read of refilled copies."""
+
+    readings: dict[Copy, Reading] = {}
+    lack_settings: set[Copy] = set()
+    untouched: set[Copy] = set()
+    """CouchDB has not come to these copies yet, so they are not compared."""
+
+
 class CopyWatch(Struct):
     """What a run knows about copies that could be incomplete, from all its observations."""
 
@@ -81,6 +96,12 @@ class CopyWatch(Struct):
     _refilled: CopySet = field(default_factory=CopySet)
     _settled: CopySet = field(default_factory=CopySet)
     """The refilled copies whose settings are verified."""
+    _settled_before: dict[str, CopySet] = field(default_factory=dict)
+    """For each unavailable node with copies, ``_settled`` when that was first noticed."""
+    seen_documents: set[int] = field(default_factory=set)
+    """For ``read_refills``."""
+    _busy: CopySet = field(default_factory=CopySet)
+    _witnesses: Witnesses = field(default_factory=Witnesses)
     _outages: Outages = field(default_factory=Outages)
     _older: set[str] = field(default_factory=set)
     _unequal_security: set[str] = field(default_factory=set)
@@ -91,6 +112,8 @@ class CopyWatch(Struct):
     """Whether the search has found a copy that is behind, on a volume that was not lost."""
     _first_search_at: float = math.inf
     _behind_since: float = math.inf
+    _has_work: bool = False
+    """Whether the last progress had copies left."""
     _reachable: NodeNames = frozenset()
     """The nodes whose files can be read now, also through another node."""
 
@@ -98,12 +121,16 @@ class CopyWatch(Struct):
         """Searches the copies of finished members for evidence that they are incomplete, and
         verifies those. The search begins again if more nodes answer, or if one was away."""
         observation = readers.observation
-        readers = replace(readers, relays=_find_relays(observation))
+        readers = replace(readers.with_relays(), connections=CONNECTIONS)
         self._reachable = readers.names
         self._forget_outdated(readers)
+        self._forget_partial_votes(readers)
         self._suspect_new_files(observation)
+        self._suspect_noted_copies(observation)
         if depth is Depth.CATCH_UP:
             self._suspect_added_copies(observation)
+        if self._suspects and not self._has_work:  # the first comparison can take long
+            self._report_count(observation)
         is_cut_short = self._advance_search(readers, depth)
         # Without a deadline, a command only describes what it sees now.
         describes = depth is Depth.THOROUGH and not readers.pool.deadline.allows_waiting
@@ -113,7 +140,7 @@ class CopyWatch(Struct):
         has_more = self._search.has_more(observation)
         is_searching = has_more and not is_cut_short
         could_lag = has_more and is_cut_short and self._has_found_lag
-        progress = [*copies.progress]
+        progress = [*copies.progress, *self._count_progress(observation, is_searching=is_searching)]
         if is_searching or could_lag:  # what a long search finds at its end gets a whole timeout
             progress.append(Progress(Work.SEARCHING, copies.tally.unread))
         return replace(copies, is_searching=is_searching, could_lag=could_lag, progress=progress)
@@ -152,6 +179,10 @@ class CopyWatch(Struct):
                     self._backlog.postponed.add(copy)
                     self._comparison.drop(transfers)
 
+    def note_settled(self, copies: Iterable[Copy]) -> None:
+        """Notes that a step has verified the settings of these refilled copies."""
+        self._settled.update(copies)
+
     def note_shared(self, copies: Iterable[Copy]) -> None:
         """Notes that a copy in the shard map has everything that is in these unnamed files."""
         self._unnamed = replace(self._unnamed, shared=CopySet(self._unnamed.shared) | copies)
@@ -169,7 +200,7 @@ class CopyWatch(Struct):
         if names - self._search.names or (names and readers.names - self._search.available):
             self._search = Search(names, readers.names, clock.now(), policy.all_copies)
             self._first_search_at = min(self._first_search_at, clock.now())
-        search, suspects = self._search, len(self._suspects)
+        search = self._search
         self._extend_search(depth)
         end = self._end_of_search(readers, depth)
         if clock.now() >= end:
@@ -183,8 +214,8 @@ class CopyWatch(Struct):
                 self._unequal_security |= find_unequal_security(readers, databases, self._refilled)
             self._suspect_if_behind(readers, findings)
             self._extend_search(depth)
-        if search.reads_all and suspects < len(self._suspects):
-            self._refills.stalls += 1  # CouchDB has not been told to refill the new ones
+            if search.reads_all:
+                self._report_count(observation)
         return clock.now() >= end
 
     def _extend_search(self, depth: Depth) -> None:
@@ -206,15 +237,42 @@ class CopyWatch(Struct):
         that is being drained does not need what it has missed."""
         observation = readers.observation
         returns = self._outages.note_nodes(observation, readers.pool.runtime.clock.now())
-        for name in returns.restarted - observation.cordoned:
+        opened = {
+            node.name for node in observation.nodes if node.config.refill is RefillMark.OPENED
+        }
+        closed = {node.name for node in observation.nodes if node.is_closed}
+        missing_writes = self._outages.away | returns.restarted | returns.new_volume
+        if any(name not in closed and not self._witnesses.has_any(name) for name in missing_writes):
+            self._witnesses = Witnesses()  # a node that misses writes does not show them
+        for name in (returns.restarted - observation.cordoned) | returns.new_volume:
+            if name in opened and self._witnesses.has_any(name):
+                self._forget_changed(readers, name)
+                continue
+            if name in returns.new_volume:
+                self._comparison.forget(name)
             self._comparison.begin_again(name)
-            self._backlog.begin_again()
-            self._search = Search()
-        for name in returns.new_volume:
-            self._comparison.forget(name)
             self._backlog.begin_again()
             self._settled.discard_node(name)
             self._search = Search()
+
+    def _forget_partial_votes(self, readers: Readers) -> None:
+        """Forgets the settings that were verified without a node that answers now."""
+        absent = readers.observation.named.keys() - readers.names
+        for name in absent - self._settled_before.keys():
+            self._settled_before[name] = CopySet(self._settled)
+        for name in self._settled_before.keys() - absent:
+            since = self._settled - self._settled_before.pop(name)
+            self._settled = self._settled - since
+
+    def _forget_changed(self, readers: Readers, name: str) -> None:
+        """Forgets what was verified of the copies that clients could have changed while their node
+        was closed."""
+        observation = readers.observation
+        unchanged = self._witnesses.find_unchanged(readers, name, self.report)
+        for file in observation.named_on(name) - unchanged:
+            copy = Copy(name, file)
+            self._comparison.drop(_transfers_to(copy, observation.maps[file.database]))
+            self._settled.discard(copy)
 
     def _suspect_new_files(self, observation: Observation) -> None:
         """Suspects the copies on lost volumes, and those without a file. CouchDB refills them."""
@@ -224,6 +282,13 @@ class CopyWatch(Struct):
             files = named if node.name in lost_volumes(observation) else named - node.files
             self._refilled.add_files(node.name, files)
             self._suspects.add_files(node.name, files)
+
+    def _suspect_noted_copies(self, observation: Observation) -> None:
+        """Suspects the copies that an earlier run has found behind. A sample could miss them."""
+        for node in (node for node in observation.target_nodes if node.noted_behind):
+            files = chain(*map(observation.named_on(node.name).of_database, node.noted_behind))
+            self._suspects.add_files(node.name, files)
+            self._has_found_lag = True
 
     def _suspect_added_copies(self, observation: Observation) -> None:
         """Suspects the copies that ranges have got since the last observation. The search could
@@ -263,13 +328,16 @@ class CopyWatch(Struct):
             readers, comparison, self._unnamed, unnamed_sample, self.report
         )
         suspects = self._named_suspects(observation)
-        watched = self._take_turn(observation, self._incomplete(observation, suspects))
-        transfers = [*chain(*map(self._evidence(observation).awaited_transfers, watched))]
-        behind = comparison.compare(readers, transfers)
+        left = self._incomplete(observation, suspects)
+        watched = self._take_turn(observation, left)
+        without_vote = self._refilled | self._outages.unreadable
+        turn = self._read_refilled(readers, watched, without_vote, is_many=len(left) > WATCHED)
+        compared = (copy for copy in watched if copy not in turn.untouched)
+        transfers = [*chain(*map(self._evidence(observation).awaited_transfers, compared))]
+        behind = comparison.compare(readers, transfers, turn.readings)
+        self._busy.update(transfer.target for transfer, seq in behind.items() if seq)
         lagging = filter(comparison.was_behind, behind.keys() - comparison.failed.keys())
         self._note_lag(observation, (transfer.target for transfer in lagging))
-        without_vote = self._refilled | self._outages.unreadable
-        lack_settings = self._compare_settings(readers, watched, without_vote)
         self._unequal_security = find_unequal_security(
             readers, self._unequal_security, self._refilled - self._settled
         )
@@ -288,8 +356,7 @@ class CopyWatch(Struct):
         self._suspects.update(self._outages.failing)
         suspects = self._named_suspects(observation)
         states = self._evidence(observation).judge_all(suspects, judge)
-        equalizing = self._count_backlog(left)
-        is_partial = bool(observation.unavailable and {*self._suspects.nodes} - observation.names)
+        needs_all = self._refills.is_stalled or not observation.policy.wait_for_copies
         return Copies(
             states,
             older=frozenset(self._older),
@@ -297,13 +364,17 @@ class CopyWatch(Struct):
             doubtful=self._unnamed.doubtful,
             old_sizes=self._unnamed.old_sizes,
             without_vote=without_vote,
-            lack_settings=lack_settings,
+            lack_settings=frozenset(turn.lack_settings),
+            unreadable=self._outages.unreadable,
+            to_refill=None if needs_all else {transfer.target for transfer in behind},
+            busy=CopySet(self._busy),
+            awaits_couchdb=bool(turn.untouched),
             unequal_security=frozenset(self._unequal_security),
             tally=self._count(observation, states),
             is_recent=now - self._behind_since < WRITE_SECONDS and self._refilled.isdisjoint(left),
-            progress=self._refills.progress(equalizing, is_partial=is_partial),
+            progress=self._refills.progress,
             stalls=self._refills.stalls,
-            equalizing=equalizing,
+            equalizing=self._count_backlog(left),
         )
 
     def _named_suspects(self, observation: Observation) -> CopySet:
@@ -338,32 +409,85 @@ class CopyWatch(Struct):
         return Equalizing(databases, len(left.databases), len(backlog.postponed))
 
     def _take_turn(self, observation: Observation, left: CopySet) -> list[Copy]:
-        """Returns the copies to compare now. All take turns, because CouchDB fills copies in an
-        order of its own. Those of this run's nodes come first."""
+        """Returns the copies to compare now. All take turns, in the order in which CouchDB
+        usually fills them. Those of this run's nodes come first."""
         own = CopySet()
         for node in observation.target_nodes:
             own.add_files(node.name, left.on(node.name))
         watched = list[Copy]()
         for copies in (own, left - own):
-            watched += islice(copies - self._had_turn, WATCHED - len(watched))
+            watched += islice((copies - self._had_turn).in_order(), WATCHED - len(watched))
             if len(watched) < WATCHED:  # the next round begins
                 self._had_turn = self._had_turn - copies
-                watched += islice(copies - watched, WATCHED - len(watched))
+                watched += islice((copies - watched).in_order(), WATCHED - len(watched))
         self._had_turn.update(watched)
         return watched
 
-    def _compare_settings(
-        self, readers: Readers, copies: Sequence[Copy], without_vote: Collection[Copy]
-    ) -> frozenset[Copy]:
-        """Verifies the settings of refilled copies. Returns those that certainly lack some."""
-        lacking, evidence = set[Copy](), self._evidence(readers.observation)
-        unsettled = [copy for copy in copies if evidence.facts_of(copy).lacks_settings]
-        for batch in batches(unsettled, BATCH):
-            for copy, refill in read_refills(readers, batch, without_vote).items():
-                (self._settled if refill.is_done else lacking).add(copy)
+    def _read_refilled(
+        self,
+        readers: Readers,
+        copies: Sequence[Copy],
+        without_vote: Collection[Copy],
+        *,
+        is_many: bool,
+    ) -> _RefillTurn:
+        """Verifies the settings of refilled copies. Among many, it stays behind CouchDB's refill
+        for as long as that advances."""
+        observation, turn = readers.observation, _RefillTurn()
+        evidence = self._evidence(observation)
+        may_skip = is_many and observation.policy.wait_for_copies and not self._refills.is_stalled
+        closed = {node.name for node in observation.nodes if node.is_closed}
+        unsettled = self._refilled - self._settled
+        for batch in batches((copy for copy in copies if copy in unsettled), BATCH):
+            begun = batch
+            if may_skip:
+                begun = [copy for copy in batch if evidence.facts_of(copy).lacks_settings]
+                is_far_ahead = len(turn.untouched) >= BATCH
+                empty = begun if is_far_ahead else find_untouched(readers, begun)
+                begun = [copy for copy in begun if copy not in empty]
+                turn.untouched.update({*batch}.difference(begun))
+            for copy, refill in read_refills(
+                readers, begun, without_vote, self.seen_documents
+            ).items():
+                turn.readings.update(refill.readings)
+                (self._settled if refill.is_done else turn.lack_settings).add(copy)
                 if refill.is_disputed:
                     self._unequal_security.add(copy.file.database)
-        return frozenset(lacking)
+                if copy.node in closed and not refill.hides_purge_limit:
+                    self._comparison.drop(_transfers_to(copy, observation.maps[copy.file.database]))
+                    self._witnesses.note(copy, refill)
+        if turn.untouched:
+            self._had_turn = CopySet()  # the next turn begins with the first copies again
+        return turn
+
+    def _report_count(self, observation: Observation) -> None:
+        for progress in self._count_progress(observation, is_searching=True):
+            self.report(progress)
+
+    def _count_progress(self, observation: Observation, *, is_searching: bool) -> list[Progress]:
+        """Returns how many copies of this run's nodes are verified, as in the last line, and how
+        many are left. In an adoption, the user sees databases instead of copies."""
+        is_searching &= self._search.reads_all
+        if not (self._suspects or is_searching or self._has_work):
+            return []
+        if observation.unavailable and {*self._suspects.nodes} - observation.names:
+            return []  # that node could have more incomplete copies
+        states = self._evidence(observation).judge_all(self._named_suspects(observation), judge)
+        incomplete, tally = states.copies[CopyState.INCOMPLETE], self._count(observation, states)
+        nodes = observation.target_nodes
+        left = sum(len(incomplete.on(node.name)) for node in nodes)
+        left += tally.unread if is_searching else 0
+        had_work, self._has_work = self._has_work, left > 0
+        if not (had_work or left):
+            return []
+        if equalizing := self._count_backlog(incomplete):
+            return [Progress(Work.VERIFYING, equalizing.left, equalizing.databases)]
+        is_refill = any(
+            self._refilled.on(node.name) and node.config.refill is not RefillMark.OPENED
+            for node in nodes
+        )
+        work = Work.REFILLING if is_refill else Work.VERIFYING
+        return [Progress(work, left, tally.verified + left, "shard copies")]
 
     def _count(self, observation: Observation, states: CopyStates) -> Tally:
         """Counts the copies on the nodes that the search concerns."""
@@ -409,16 +533,6 @@ def _finished_members(observation: Observation) -> NodeNames:
         if cluster.finished and len(cluster.names) > 1
         for node in cluster.nodes
     )
-
-
-def _find_relays(observation: Observation) -> dict[str, str]:
-    """Returns ``Readers.relays``: connected members outside the StatefulSet that accept the login.
-    The node that has the file checks the login, not the one that passes the request on."""
-    return {
-        name: node.pod
-        for node in reversed(observation.target_nodes)
-        for name in observation.others.keys() & node.connected
-    }
 
 
 def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:

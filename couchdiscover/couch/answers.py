@@ -290,6 +290,12 @@ class RestartNote(Struct, frozen=True):
     time: float
 
 
+class BehindNote(Struct, frozen=True):
+    """The local document that lists databases whose copies ``run`` has found behind on a node."""
+
+    databases: tuple[str, ...] = ()
+
+
 class MissingRevisions(Struct):
     """The answer of ``_revs_diff`` for a document."""
 
@@ -317,6 +323,14 @@ def marker_of(document: Document) -> VolumeMarker | None:
     texts = [marker.node, marker.uuid, marker.at, marker.server_uuid, *marker.seen, *marker.was]
     is_valid = document.get("format") == MARKER_FORMAT and "".join(texts).isprintable()
     return marker if is_valid else None
+
+
+def databases_behind(document: Document) -> tuple[str, ...]:
+    """Parses a ``BehindNote``. Returns no database if it has another format."""
+    try:
+        return convert(document, BehindNote).databases
+    except ValidationError:
+        return ()
 
 
 class SyncEntry(Struct):

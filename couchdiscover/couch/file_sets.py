@@ -267,6 +267,12 @@ class CopySet(MutableSet[Copy]):
         """The files of the copies on all nodes."""
         return FileSet().union(*self._by_node.values())
 
+    def in_order(self) -> Iterator[Copy]:
+        """Yields the copies in the order of their files, without holding all of them."""
+        nodes = self.nodes
+        copies = (Copy(node, file) for file in self.files.in_order() for node in nodes)
+        return (copy for copy in copies if copy in self)
+
     def __contains__(self, copy: object) -> bool:
         return isinstance(copy, Copy) and copy.file in self._by_node.get(copy.node, ())
 

@@ -38,6 +38,7 @@ from couchdiscover.couch.answers import (
     Up,
     Welcome,
     checkpoint_of,
+    databases_behind,
     marker_of,
     names_in,
     plain,
@@ -87,6 +88,9 @@ CHECKPOINTS = "include_docs=true&startkey=%22_local/purge-mem3-%22&endkey=%22_lo
 VOLUME_MARKER = "_local/couchdiscover"
 """The ID of the volume marker, a local document in a node's own ``_dbs``."""
 
+BEHIND_NOTE = "_local/couchdiscover-behind"
+"""The ID of the ``BehindNote`` in a node's own ``_dbs``."""
+
 LOCAL_FILES = {"_dbs", "_nodes", "_users", "_replicator", "_metadata"}
 """Files of a node that are not shard copies (CouchDB's default.ini)."""
 
@@ -99,10 +103,20 @@ RESTART_NOTE = "/_node/_local/_dbs/_local/couchdiscover-restart"
 
 
 class VolumeHistory(Struct, frozen=True):
-    """The volume marker if there is one, and the traces of internal replication, newest first."""
+    """The volume marker if there is one, the traces of internal replication, newest first, and the
+    databases in the ``BehindNote``."""
 
     marker: VolumeMarker | None
     traces: tuple[Trace, ...]
+    behind: tuple[str, ...]
+
+
+class LocalDocuments(Struct, frozen=True):
+    """The local documents of a file by id: those of ``clients``, and the ``checkpoints`` of
+    internal replication."""
+
+    clients: dict[str, Document]
+    checkpoints: dict[str, Checkpoint]
 
 
 class ChangedDocuments(Struct, frozen=True):
@@ -297,12 +311,11 @@ class NodeReader:
     def volume_history(self) -> VolumeHistory:
         """Returns what the volume says about the node to which it belongs."""
         documents = self._read("/_node/_local/_dbs/_local_docs?include_docs=true", Rows).documents
-        markers = (
-            marker_of(document) for document in documents if document.get("_id") == VOLUME_MARKER
-        )
+        by_id = {document.get("_id"): document for document in documents}
         traces = {trace for document in documents for trace in traces_of(document)}
         newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
-        return VolumeHistory(next(markers, None), tuple(newest))
+        marker, note = by_id.get(VOLUME_MARKER, {}), by_id.get(BEHIND_NOTE, {})
+        return VolumeHistory(marker_of(marker), tuple(newest), databases_behind(note))
 
     def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:
         """Returns the documents of shard maps by database, with their conflicts, without those of
@@ -311,13 +324,16 @@ class NodeReader:
         rows = self._read(path, Rows, {"keys": list(databases)}).rows
         return {row.id: row.doc for row in rows if row.doc}
 
-    def deleted_databases(self, databases: Collection[str]) -> frozenset[str]:
-        """Returns those of these databases whose shard maps were deleted. CouchDB remembers it."""
-        deleted = set[str]()
+    def deleted_databases(self, databases: Collection[str]) -> dict[str, str]:
+        """Returns those of these databases whose shard maps were deleted, each with the revision of
+        the deletion. CouchDB remembers it."""
+        deleted = dict[str, str]()
         for names in batches(sorted(databases), PAGE):
             rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": names}).rows
-            deleted.update(row.id for row in rows if row.id and row.value.get("deleted"))
-        return frozenset(deleted)
+            deleted |= {
+                row.id: str(row.value.get("rev")) for row in rows if row.value.get("deleted")
+            }
+        return deleted
 
     def node_documents(self) -> dict[str, Document]:
         """Returns the documents in this node's ``_nodes`` by node name."""
@@ -365,23 +381,26 @@ class NodeReader:
     def file_settings(self, file: ShardFile) -> FileSettings:
         """Returns the settings of a file on this node."""
         return FileSettings(
-            self.file_security(file),
-            self._read(f"{path_of(file)}/_revs_limit", int),
-            self.local_documents(file),
+            self.file_security(file), self.revs_limit(file), self.local_documents(file).clients
         )
+
+    def revs_limit(self, file: ShardFile) -> int:
+        """Returns how many revisions of a document a file on this node remembers."""
+        return self._read(f"{path_of(file)}/_revs_limit", int)
 
     def file_security(self, file: ShardFile) -> object:
         """Returns the security object of a file on this node."""
         return self._read(f"{path_of(file)}/_security", object)
 
-    def local_documents(self, file: ShardFile) -> dict[str, Document]:
-        """Returns the local documents in a file by id, except CouchDB's own."""
-        rows = self._pages(f"{path_of(file)}/_local_docs", include_docs="true")
-        return {
-            row.id: row.doc
-            for row in rows
-            if row.doc and not row.id.startswith(OWN_LOCAL_DOCUMENTS)
-        }
+    def local_documents(self, file: ShardFile) -> LocalDocuments:
+        """Returns the local documents in a file on this node."""
+        found = LocalDocuments({}, {})
+        for row in self._pages(f"{path_of(file)}/_local_docs", include_docs="true"):
+            if checkpoint := checkpoint_of(row.id, row.doc):
+                found.checkpoints[row.id] = checkpoint
+            elif row.doc and not row.id.startswith(OWN_LOCAL_DOCUMENTS):
+                found.clients[row.id] = row.doc
+        return found
 
     def file_documents_at(
         self, file: ShardFile, revisions: Mapping[str, Sequence[str]]

@@ -58,6 +58,14 @@ class ShardMaps(Mapping[str, ShardMap]):
             result._put(shard_map)
         return result
 
+    def differences(self, other: "ShardMaps") -> list[str]:
+        """Returns the sorted databases whose shard maps could differ, or are on one side only."""
+        if other is self:
+            return []
+        own, theirs = self._revision_of, other._revision_of
+        changed = (n for n in self._numbers & other._numbers if own[n] != theirs[n])
+        return names_of((self._numbers ^ other._numbers) | BitMap(changed))
+
     def _winners_over(self, other: "ShardMaps") -> Iterator[ShardMap]:
         for number in self._numbers:
             if number in other._numbers and self._revision_of[number] == other._revision_of[number]:

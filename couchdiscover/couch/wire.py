@@ -246,7 +246,7 @@ class Connection:
                 prepared, timeout=timeout, allow_redirects=False, proxies={}, stream=bool(parse)
             )
         except (requests.RequestException, OSError, ValueError) as error:
-            failure = _failure_of(error)
+            failure = _failure_of(request, error)
             LOGGER.debug(f"{self.address} {request.what}: {failure}")
             route.note(self._pod, has_answered=isinstance(failure, BrokenAnswer))
             raise failure from error
@@ -284,7 +284,7 @@ class Connection:
             with closing(chunks_of(response)) as chunks:
                 return parse(chunks)
         except (requests.RequestException, OSError) as error:
-            raise _failure_of(error) from error
+            raise _failure_of(request, error) from error
         except (ValueError, RecursionError) as error:
             raise self._invalid(request, error) from None
 
@@ -316,5 +316,5 @@ class Connection:
         return without_stack_trace(plain(masked, 2000))[:limit]
 
 
-def _failure_of(error: Exception) -> NoAnswer:
-    return (BrokenAnswer if has_broken_off(error) else NoAnswer)(explain(error))
+def _failure_of(request: Request, error: Exception) -> NoAnswer:
+    return (BrokenAnswer if has_broken_off(error) else NoAnswer)(explain(error, request.what))

@@ -12,6 +12,7 @@ from msgspec import to_builtins
 
 from couchdiscover.couch.answers import (
     MARKER_FORMAT,
+    BehindNote,
     CouchFailure,
     Document,
     ErrorAnswer,
@@ -22,6 +23,7 @@ from couchdiscover.couch.answers import (
     plain,
 )
 from couchdiscover.couch.reader import (
+    BEHIND_NOTE,
     MOVE_NOTE,
     PAGE,
     RESTART_NOTE,
@@ -98,6 +100,14 @@ class NodeWriter(NodeReader):
         """Writes or replaces the marker on this node's volume."""
         document = {"format": MARKER_FORMAT, **to_builtins(marker)}
         self._write("PUT", f"/_node/_local/_dbs/{VOLUME_MARKER}", document)
+
+    def put_behind_note(self, databases: Sequence[str]) -> None:
+        """Notes on this node's volume which databases are behind. Without any, deletes the note."""
+        path = f"/_node/_local/_dbs/{BEHIND_NOTE}"
+        if databases:
+            self._write("PUT", path, to_builtins(BehindNote(tuple(databases))))
+        else:
+            self.delete_local_document(path)
 
     def put_move_note(self) -> None:
         """Notes that a shard map names fewer copies on this node from now on."""

@@ -18,10 +18,10 @@ from couchdiscover.cluster.nodes import (
 )
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
-from couchdiscover.couch.shards import ShardFile, ShardMap, is_replicator
+from couchdiscover.couch.shards import Copy, ShardMap, count_copies, is_replicator
 from couchdiscover.diagnose.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.diagnose.identity import compare_settings
-from couchdiscover.diagnose.spread import parse_placement
+from couchdiscover.diagnose.spread import domains_of, parse_placement
 from couchdiscover.diagnose.volumes import (
     duplicated_volumes,
     former_names_of,
@@ -31,7 +31,7 @@ from couchdiscover.diagnose.volumes import (
     retired_names,
     unmapped_databases,
 )
-from couchdiscover.output.listing import counted, describe_size, join_names
+from couchdiscover.output.listing import clip, counted, describe_size, join_names
 from couchdiscover.settings import ClusterState
 
 Subjects = Mapping[str, str]
@@ -101,10 +101,23 @@ def node_name_unsuitable(observation: Observation) -> Subjects:
     return _pods_where(observation, unsuitable_name) if observation.expects_several else {}
 
 
-def name_without_host(node: Node) -> str:
-    """Returns a node's name if it contains an IP address or a loopback host, otherwise ""."""
-    host = host_of(node.name)
-    return node.name if is_address(host) or host in LOCAL_HOSTS else ""
+def name_without_host(observation: Observation) -> Subjects:
+    """Pods whose node names contain an IP address or a loopback host. A loopback host stays the
+    same in a new pod, so it harms no single node."""
+
+    def unsuitable_name(node: Node) -> str:
+        host = host_of(node.name)
+        is_unsuitable = (
+            not _is_single_node(observation) if host in LOCAL_HOSTS else is_address(host)
+        )
+        return node.name if is_unsuitable else ""
+
+    return _pods_where(observation, unsuitable_name)
+
+
+def _is_single_node(observation: Observation) -> bool:
+    """Whether the StatefulSet has one pod, and its node has no other member."""
+    return not observation.expects_several and len(observation.listed) <= 1
 
 
 def single_node_configured(observation: Observation) -> Subjects:
@@ -165,10 +178,35 @@ def if_rollback_possible(find: Finder) -> Finder:
 
 
 def cluster_n_unsuitable(observation: Observation) -> Subjects:
-    values, size = {node.config.copies for node in observation.nodes}, len(observation.nodes)
-    if len(values) < 2 and (size < 2 or min(values) >= min(3, size)):
+    values = {node.config.copies for node in observation.nodes}
+    if len(values) < 2 and all(value >= suitable_copies(observation) for value in values):
         return {}
     return _pods_where(observation, lambda node: f"n = {node.config.copies}")
+
+
+def suitable_copies(observation: Observation) -> int:
+    """Returns the value of ``[cluster] n`` for the nodes that stay. A scale-down to two nodes
+    needs 2."""
+    policy = observation.policy
+    staying = [
+        node
+        for node in observation.nodes
+        if node.name not in observation.cordoned and node.pod not in policy.pods
+    ]
+    return max(1, min(3, len(staying) + len(observation.unavailable), policy.replicas or 3))
+
+
+def zone_missing(observation: Observation) -> Subjects:
+    """Members that stay, and to which ``[cluster] placement`` gives no copies."""
+    if not observation.nodes or not (domains := domains_of(observation)).placement:
+        return {}
+    if zone_empty(observation):  # that is the same mistake
+        return {}
+    return {
+        node.pod: f"zone {domains.zones[node.name]}" if node.name in domains.zones else "no zone"
+        for node in _members(observation)
+        if not domains.placed([node.name]) and node.name not in observation.cordoned
+    }
 
 
 def zone_empty(observation: Observation) -> Subjects:
@@ -533,17 +571,51 @@ def copies_unread(observation: Observation) -> Subjects:
     return without_details(node.pod for node in nodes)
 
 
-def copies_unreadable(observation: Observation) -> Subjects:
-    """Pods with shard files for which their nodes keep answering with errors."""
-    return {
-        node.pod: join_names([*map(_describe_file, files)], shown=1)
-        for node in observation.nodes
-        if (files := observation.copies.files_on(node.name, CopyState.UNREADABLE))
-    }
+Unreadable = Callable[[Observation, Copy], bool]
+"""Selects among the unreadable copies."""
+
+MACHINE_FAULTS = re.compile(
+    r"\b(e(acces|perm|rofs|io|stale|busy|nospc|dquot|mfile|nfile|nomem|again|notconn|nodev|nxio)"
+    r"|all_dbs_active|system_limit|insufficient_storage|timeout|nodedown)\b"
+)
+"""Words in CouchDB's errors that concern the machine or the process: POSIX errors, and limits."""
+
+REASON_LENGTH = 50
+"""The characters of CouchDB's reason in a message that also has the path of a file."""
 
 
-def _describe_file(file: ShardFile) -> str:
-    return f"database {file.database}, file {file.path}.couch"
+def copies_unreadable(is_wanted: Unreadable) -> Finder:
+    """Returns a finder for the pods with such shard files, for which their nodes keep answering
+    with errors. The detail names a file, and quotes CouchDB's reason."""
+
+    def find(observation: Observation) -> Subjects:
+        files = dict[str, list[str]]()
+        for copy, reason in observation.copies.unreadable.items():
+            is_named = observation.copies.states.get(copy) is CopyState.UNREADABLE
+            if is_named and is_wanted(observation, copy):
+                quoted = f": {clip(reason, REASON_LENGTH)}" if reason else ""
+                text = f"file {copy.file.path}.couch{quoted}"
+                files.setdefault(observation.pods[copy.node], []).append(text)
+        return {pod: join_names(files[pod], shown=1) for pod in sorted(files)}
+
+    return find
+
+
+def is_fault_of_machine(observation: Observation, copy: Copy) -> bool:
+    """Whether the reason why a file cannot be read says nothing against the file."""
+    return bool(MACHINE_FAULTS.search(observation.copies.unreadable[copy]))
+
+
+def is_last_copy(observation: Observation, copy: Copy) -> bool:
+    """Whether no other copy could refill this one."""
+    copies = observation.copies
+    ranges = tuple(
+        other.file.range
+        for other in observation.copies_near(copy.file)
+        if other.node in observation.names and other not in copies.without_vote
+        if other not in copies.unreadable and other not in copies.incomplete
+    )
+    return not count_copies(ranges, copy.file.range)
 
 
 def copies_not_compared(observation: Observation) -> Subjects:
@@ -571,7 +643,10 @@ def volume_unverified(observation: Observation) -> Subjects:
     lost = lost_volumes(observation).keys() & observation.named.keys()
     return _pods_where(
         observation,
-        lambda node: node.name in lost and not observation.copies.files_on(node.name, *states),
+        lambda node: (
+            node.name in lost
+            and not (node.is_closed or observation.copies.files_on(node.name, *states))
+        ),
     )
 
 
@@ -589,8 +664,8 @@ def copies_unavailable(observation: Observation) -> Subjects:
 
 
 def copies_single(observation: Observation) -> Subjects:
-    """Databases with a range that only one member has."""
-    if observation.policy.allow_one_copy:
+    """Databases with a range that only one member has. A single node cannot have more copies."""
+    if observation.policy.allow_one_copy or _is_single_node(observation):
         return {}
     return without_details(
         observation.maps.where(lambda layout: layout.count_copies(observation.listed) == 1)
@@ -599,11 +674,12 @@ def copies_single(observation: Observation) -> Subjects:
 
 def nodes_empty(observation: Observation) -> Subjects:
     """Members without data that are not being drained: they joined after the databases were
-    created."""
+    created. Without a zone, ``rebalance`` would give a member nothing."""
     if observation.maps.keys() <= SYSTEM_DATABASES:
         return {}  # there is hardly any data
     ignored = observation.cordoned.union(observation.named)
-    return without_details(node.pod for node in _members(observation) if node.name not in ignored)
+    pods = {node.pod for node in _members(observation) if node.name not in ignored}
+    return without_details(pods - zone_missing(observation).keys())
 
 
 def copies_too_few(observation: Observation) -> Subjects:

@@ -20,7 +20,7 @@ from couchdiscover.diagnose.identity import (
     uuid_at_risk,
 )
 from couchdiscover.diagnose.keys import ProblemKey
-from couchdiscover.diagnose.spread import concentrated_databases
+from couchdiscover.diagnose.spread import concentrated_databases, misplaced_databases
 from couchdiscover.diagnose.volumes import duplicated_volumes, incomplete_databases
 from couchdiscover.errors import CouchdiscoverError, Denied, Incomplete, InvalidConfig, Unsafe
 from couchdiscover.output.listing import SHOWN, first_names, first_of, shorten
@@ -359,8 +359,15 @@ PROBLEMS = (
         FAILS_WITH_ADOPT,
     ),
     Problem(
+        ProblemKey.NODE_CLOSED,
+        pods_where(lambda node: node.is_closed),
+        "`run` has closed nodes to clients until their lost volumes are refilled: {}. Stop no "
+        "other node. Run `couchdiscover run`, unless their pods are still doing so.",
+        replace(FAILS, adopt=Effect.WARNING),
+    ),
+    Problem(
         ProblemKey.MAINTENANCE_MODE,
-        pods_where(lambda node: node.config.maintenance == "true"),
+        pods_where(lambda node: node.is_in_maintenance and not node.is_closed),
         "Maintenance mode is on: {}. CouchDB does not read the copies there. Set "
         "`maintenance_mode` to false when the work is done.",
         FAILS,
@@ -462,10 +469,23 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.COPIES_UNREADABLE,
-        finders.copies_unreadable,
-        "CouchDB cannot read shard files: {}. Read its log, and stop no other node. To refill a "
-        "damaged copy from the other ones, move the file out of the data folder, keep it, and "
-        "restart its pod.",
+        finders.copies_unreadable(finders.is_fault_of_machine),
+        "CouchDB cannot read shard files: {}. The cause is not the file's content, so leave the "
+        "file where it is. Correct the cause, and stop no other node.",
+        FAILS,
+    ),
+    Problem(
+        ProblemKey.COPIES_UNREADABLE,
+        finders.copies_unreadable(finders.is_last_copy),
+        "CouchDB cannot read shard files: {}. No other complete copy could be read, so leave the "
+        "file where it is. Read CouchDB's log.",
+        FAILS,
+    ),
+    Problem(
+        ProblemKey.COPIES_UNREADABLE,
+        finders.copies_unreadable(lambda *_: True),
+        "CouchDB cannot read shard files: {}. Stop no other node. If its log shows damage, move "
+        "the file out of the data folder, keep it, and restart the pod.",
         FAILS,
     ),
     Problem(
@@ -650,7 +670,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.NODE_NAME_UNSUITABLE,
-        pods_where(finders.name_without_host),
+        finders.name_without_host,
         "The node name contains an IP address or a loopback host: {}. A replaced pod cannot read "
         "its databases. Set NODENAME to the pod's fully qualified host name, then run "
         "`couchdiscover adopt`.",
@@ -675,7 +695,15 @@ PROBLEMS = (
         ProblemKey.CLUSTER_N_UNSUITABLE,
         finders.cluster_n_unsuitable,
         "`[cluster] n` is low or differs between nodes: {}. New databases may get too few copies. "
-        "Set it to 3 on all nodes.",
+        "Set it to {fix} on all nodes.",
+        WARNS,
+        fix=lambda observation: str(finders.suitable_copies(observation)),
+    ),
+    Problem(
+        ProblemKey.ZONE_MISSING,
+        finders.zone_missing,
+        "Members are in no zone of `[cluster] placement`: {}. They get no copies of new databases. "
+        "Set COUCHDB_ZONE for them, or correct the setting.",
         WARNS,
     ),
     Problem(
@@ -737,6 +765,13 @@ PROBLEMS = (
         concentrated_databases,
         "One zone or machine has most copies of a range: {}. If it fails, these copies are all "
         "unavailable. Run `couchdiscover rebalance`.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        ProblemKey.PLACEMENT_BROKEN,
+        misplaced_databases,
+        "Databases have a range whose copies do not follow `[cluster] placement`: {}. Run "
+        "`couchdiscover rebalance`.",
         WARNS_CHECK,
     ),
     FILES_LEFT,

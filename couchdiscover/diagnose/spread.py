@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.shards import NodeNames, is_replicator
+from couchdiscover.couch.shards import NodeNames, ShardMap, is_replicator
 from couchdiscover.kube.topology import Place
 
 REPLICATIONS_FOLLOW_MAPS = (3, 4)
@@ -131,6 +131,24 @@ def concentrated_databases(observation: Observation) -> dict[str, str]:
     )
     return {
         name: first_majority(maps[name].by_range.values()) for name in found if name not in pinned
+    }
+
+
+def misplaced_databases(observation: Observation) -> dict[str, str]:
+    """Returns the databases with a range that has fewer copies in the zones of ``[cluster]
+    placement`` than their members could take. The value says how many it has."""
+    if observation.unavailable or not observation.nodes:
+        return {}
+    domains = domains_of(observation)
+    possible = domains.placed(observation.names - observation.cordoned)
+
+    def fewest(layout: ShardMap) -> int:
+        return min(map(domains.placed, layout.by_range.values()), default=possible)
+
+    maps, pinned = observation.maps, pinned_databases(observation)
+    found = maps.where(lambda layout: not layout.moving and fewest(layout) < possible)
+    return {
+        name: f"{fewest(maps[name])} of {possible} copies" for name in found if name not in pinned
     }
 
 

@@ -185,13 +185,15 @@ def lost_volumes(observation: Observation) -> Mapping[str, str]:
     another node saw the old volume, "" if not known.
 
     Such a node's volume has no marker, and another node remembers its node name with another
-    ``_dbs``. A volume that had another name before was not lost, but moved.
+    ``_dbs``, or did so when ``run`` closed the node. A volume that had another name before was not
+    lost, but moved.
     """
     last_seen = replaced_volumes(observation)
     return {
-        node.name: last_seen[node.name]
+        node.name: last_seen.get(node.name, "")
         for node in observation.nodes
-        if node.marker is None and node.name in last_seen and not former_names_of(node)
+        if node.marker is None and not former_names_of(node)
+        if node.name in last_seen or node.config.refill
     }
 
 

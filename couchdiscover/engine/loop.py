@@ -106,6 +106,7 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
     session.watchdog.start(session.settings.timeout, planner.summarize)
     patience = _Patience(session)
     steps = _StepRunner(session, planner, applier, patience)
+    session.act_early = steps.apply_first
     while True:
         verdict = _ask_planner(session, planner)
         patience.note_copies()
@@ -478,6 +479,13 @@ class _StepRunner(Generic[OwnStep]):
         for outcome in self._outcomes(verdict.steps):
             self._record(outcome)
 
+    def apply_first(self, observation: Observation) -> bool:
+        """Applies ``Planner.first_steps``, and returns whether there were any."""
+        steps = [] if self._session.deadline.passed else self._planner.first_steps(observation)
+        for outcome in self._outcomes(steps, observation) if steps else ():
+            self._record(outcome)
+        return bool(steps)
+
     def apply_urgent(self) -> None:
         """Applies the urgent steps that this run has not tried yet, like closing steps."""
         if (observation := self._session.history.observation) is not None:
@@ -494,10 +502,12 @@ class _StepRunner(Generic[OwnStep]):
                 for outcome in failed
             )
 
-    def _outcomes(self, steps: Sequence[OwnStep]) -> Iterator[Outcome]:
+    def _outcomes(
+        self, steps: Sequence[OwnStep], observation: Observation | None = None
+    ) -> Iterator[Outcome]:
         """Yields what the applier yields. After a failure, the steps that are left have failed,
         too: otherwise the stage would start again at once."""
-        observation = self._session.history.observation
+        observation = observation or self._session.history.observation
         assert observation is not None, "steps are planned from an observation"  # noqa: S101
         ended, failure = set[Step](), ""
         try:

@@ -43,6 +43,11 @@ class Planner(ABC, Generic[OwnStep]):
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
         """Returns what to do. May raise CouchFailure, after which the loop waits."""
 
+    def first_steps(self, observation: Observation) -> Sequence[OwnStep]:
+        """Returns steps that protect clients, and cannot wait until all is read. The observation
+        has neither files nor shard maps yet."""
+        return ()
+
     def urgent_steps(self, observation: Observation) -> Sequence[OwnStep]:
         """Returns steps that leave evidence for later runs, and cannot wait until the end: a run
         that fails or is stopped is often followed by a rollback. Each is tried once."""

@@ -25,7 +25,8 @@ from couchdiscover.kube.topology import Topology
 from couchdiscover.net.address import Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.observe.observer import Observer
+from couchdiscover.observe.missing_maps import MissingMaps
+from couchdiscover.observe.observer import ActEarly, Observer
 from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.log import detail, warn_early
 from couchdiscover.output.redaction import Redactor
@@ -98,6 +99,8 @@ class Session:
         self.memory = Memory()
         self.doubts: tuple[str, ...] = ()
         """What the next observation must confirm."""
+        self.act_early: ActEarly = lambda _: False
+        """Called in each observation before its slow part. Only ``converge`` sets it."""
         self.copies_verified_at = self.elapsed
         """``elapsed`` when more shard copies were verified than ever before."""
         self._ignored_pods = frozenset[str]()
@@ -171,7 +174,8 @@ class Session:
     @cached_property
     def observer(self) -> Observer:
         """Asks the nodes."""
-        return Observer(self._connect(), CopyWatch(self.watchdog.report))
+        report = self.watchdog.report
+        return Observer(self._connect(), CopyWatch(report), MissingMaps(report))
 
     def readers(self, observation: Observation) -> Readers:
         """Returns the readers of the nodes that have answered."""
@@ -206,7 +210,7 @@ class Session:
         if blank.topology.rollout and self.observer.refused_logins != self._refused_logins:
             self._refused_logins = self.observer.refused_logins
             self.observer.use(self._connect(reread=True))  # the password could have been changed
-        return self.observer.observe(blank, self.history.observation, depth)
+        return self.observer.observe(blank, self.history.observation, depth, self.act_early)
 
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)

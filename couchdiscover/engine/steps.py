@@ -13,11 +13,13 @@ class Verb(Enum):
     """The verbs of steps. The value is the past tense."""
 
     ADD = "added"
+    CLOSE = "closed"
     COPY = "copied"
     CREATE = "created"
     DELETE = "deleted"
     ENABLE = "enabled"
     FINISH = "finished"
+    OPEN = "opened"
     REMOVE = "removed"
     RESTART = "restarted"
     RESUME = "resumed"

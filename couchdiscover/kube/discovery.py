@@ -9,7 +9,7 @@ from contextlib import suppress
 from msgspec import Struct, field
 
 from couchdiscover.errors import CouchdiscoverError, InvalidConfig
-from couchdiscover.kube import endpoints
+from couchdiscover.kube import endpoints, images
 from couchdiscover.kube.client import DeniedForNow, Forbidden, Kube, Missing
 from couchdiscover.kube.credentials import (
     Administrator,
@@ -18,7 +18,6 @@ from couchdiscover.kube.credentials import (
     placeholder_message,
 )
 from couchdiscover.kube.environment import ContainerEnvironment, Value
-from couchdiscover.kube.images import cookie_warning, lacks_cookie
 from couchdiscover.kube.names import is_subdomain, parse_pod_name
 from couchdiscover.kube.objects import Container, DataKind, Port, Reference
 from couchdiscover.kube.service import ServiceProblem, check_service
@@ -112,8 +111,11 @@ class Discovery(Confidential, Struct):
             secret_intended=secret_intended,
             volumes=statefulset.volumes(container),
             ipv6_only=self._is_ipv6_only(service),
-            lacks_cookie=lacks_cookie(container),
+            lacks_cookie=images.lacks_cookie(container),
             named_namespaces=statefulset.named_namespaces,
+            starts_together=statefulset.spec.pod_management_policy == "Parallel"
+            and not images.has_post_start_hook(container),
+            restarts_in_maintenance=images.restarts_in_maintenance(container),
         )
 
     def _warn(self, text: str) -> None:
@@ -124,8 +126,8 @@ class Discovery(Confidential, Struct):
         """Warns if nodes will not be able to connect to each other."""
         if service.problem and not service.may_omit_pods:  # otherwise the wait names the problem
             self._warn(f"{service.problem.text}.")
-        if lacks_cookie(self._container):
-            self._warn(cookie_warning(self._container))
+        if images.lacks_cookie(self._container):
+            self._warn(images.cookie_warning(self._container))
 
     def _warn_of_placeholders(self) -> None:
         with suppress(CouchdiscoverError):  # ``credentials`` raises it again

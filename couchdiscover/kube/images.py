@@ -86,6 +86,17 @@ def runs_couchdiscover(container: Container) -> bool:
     return bool(_RUN_COMMAND.search(" ".join(words)))
 
 
+def restarts_in_maintenance(container: Container) -> bool:
+    """Whether the liveness probe asks ``/_up``, as that of the official chart does. Then Kubernetes
+    restarts a node that is in maintenance mode."""
+    return "/_up" in str(container.liveness_probe)
+
+
+def has_post_start_hook(container: Container) -> bool:
+    """Whether a postStart hook could run couchdiscover. A script can hide the command."""
+    return "exec" in container.lifecycle.get("postStart", {})
+
+
 def lacks_cookie(container: Container) -> bool:
     """Whether a container certainly starts CouchDB without an Erlang cookie.
 

@@ -129,6 +129,8 @@ class Container(Object):
     volume_mounts: list[Mount] = []
     restart_policy: str = ""
     security_context: Json = {}
+    liveness_probe: Json = {}
+    lifecycle: Json = {}
 
     @property
     def texts(self) -> list[str]:
@@ -323,6 +325,7 @@ class Spec(Object):
 
     replicas: int = 1
     service_name: str = ""
+    pod_management_policy: str = "OrderedReady"
     ordinals: Ordinals = Ordinals()
     template: Template = Template()
     update_strategy: UpdateStrategy = UpdateStrategy()

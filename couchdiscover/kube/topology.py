@@ -69,6 +69,10 @@ class Topology(Struct, frozen=True):
     read. ``volumes`` are those of CouchDB's container by mount path. ``lacks_cookie`` is true if
     the template certainly sets no Erlang cookie. ``ipv6_only`` is true if the pods have no IPv4
     address. ``named_namespaces`` are the namespaces in the template's host names.
+
+    ``starts_together`` is true if the pods can wait for each other: Kubernetes creates all at once
+    (``Parallel``), and no postStart hook hides their addresses. ``restarts_in_maintenance`` is true
+    if CouchDB's liveness probe fails in maintenance mode.
     """
 
     namespace: str
@@ -90,6 +94,8 @@ class Topology(Struct, frozen=True):
     ipv6_only: bool = False
     lacks_cookie: bool = False
     named_namespaces: frozenset[str] = frozenset()
+    starts_together: bool = False
+    restarts_in_maintenance: bool = False
 
     @property
     def pod_names(self) -> list[str]:

@@ -174,7 +174,7 @@ def _read_file(reader: NodeReader, file: ShardFile) -> SourceState:
 
 def _read_source(reader: NodeReader, file: ShardFile) -> SourceState:
     state = _read_file(reader, file)
-    return replace(state, local_documents=digest(reader.local_documents(file)))
+    return replace(state, local_documents=digest(reader.local_documents(file).clients))
 
 
 def _read_source_if_present(reader: NodeReader, file: ShardFile) -> SourceState | None:

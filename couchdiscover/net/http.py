@@ -274,8 +274,9 @@ def has_broken_off(error: BaseException) -> bool:
     )
 
 
-def explain(error: BaseException) -> str:
-    """Returns a short reason why a request got no answer. It contains nothing that was sent."""
+def explain(error: BaseException, request: str = "request") -> str:
+    """Returns a short reason why a request got no answer. It contains nothing that was sent, but
+    names a ``request`` that has timed out: other requests to this server could be fast."""
     causes = list(_causes(error))
     if any(isinstance(cause, TimeoutError) and "handshake" in str(cause) for cause in causes):
         return "TLS handshake timed out"  # for example, at CouchDB's port for plain HTTP
@@ -296,7 +297,7 @@ def explain(error: BaseException) -> str:
             case AnswerTooLarge():
                 return "answer too large"
             case TimeoutError() | requests.Timeout():
-                return "request timed out"
+                return f"{request} timed out"
             case OSError(strerror=str(text)):
                 return text.lower()  # for example, "connection refused"
             case OSError(args=[str(text)]) if refusal := _REFUSED_TUNNEL.match(text):

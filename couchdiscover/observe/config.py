@@ -6,7 +6,7 @@ import re
 import secrets
 from collections.abc import Mapping
 
-from couchdiscover.cluster.nodes import SECRET, UNSAVED, UUID, Config
+from couchdiscover.cluster.nodes import REFILL, SECRET, UNSAVED, UUID, Config, RefillMark
 from couchdiscover.couch.answers import plain
 
 OWN_SECTIONS = {"admins", "couchdiscover", "mem3.redirects"}
@@ -34,7 +34,7 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         SECRET: sections.get("chttpd_auth", {}).get("secret"),
         **{f"admins/{user}": text for user, text in sections.get("admins", {}).items()},
     }
-    copies = cluster.get("n", "")
+    copies, refill = cluster.get("n", ""), sections.get(REFILL[0], {}).get(REFILL[1])
     return Config(
         identity={key: _fingerprint(value) for key, value in shared.items() if value},
         copies=int(copies) if copies.isdecimal() else 3,
@@ -49,6 +49,7 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         ),
         uuid=uuid if re.fullmatch("[!-~]{1,128}", uuid) else "",
         unsaved=plain(sections.get(UNSAVED[0], {}).get(UNSAVED[1], ""), 40),
+        refill=next((mark for mark in RefillMark if mark == refill), None),
         common={
             plain(f"[{section}] {key}", 100): _fingerprint(value)
             for section in sections.keys() - OWN_SECTIONS

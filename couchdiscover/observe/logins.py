@@ -16,7 +16,7 @@ from couchdiscover.net.deadline import Clock
 from couchdiscover.observe.config import config_of
 
 LOGIN_TRIES = 3
-"""The refused logins after which one run gives up on a node. With a former login, each try has two,
+"""The refused logins after which one run gives up on a node. A former login gets one more try,
 so there can be four."""
 
 LOGIN_PAUSE = 1.0
@@ -30,14 +30,21 @@ LOCKOUT_SECONDS = 300.0
 class Logins(Struct):
     """The refused logins at one pod.
 
-    ``times`` are in seconds. ``last_refusal`` is valid until ``next_login_at``, which is infinite
-    if there will be no further login.
+    ``times`` are those of the present login, in seconds. ``last_refusal`` is valid until
+    ``next_login_at``, which is infinite if there will be no further login.
     """
 
     clock: Clock
     last_refusal: UnavailableNode | None = None
     next_login_at: float = -math.inf
     times: list[float] = field(default_factory=list)
+    _former_refused_at: float = -math.inf
+
+    @property
+    def has_refused_former(self) -> bool:
+        """Whether the former login has had its try. One is enough: only a node's first start makes
+        it refuse a right password, and then the node has the present one."""
+        return self.clock.now() - self._former_refused_at < LOCKOUT_SECONDS
 
     def refusal(self, pod: Pod) -> UnavailableNode | None:
         """Returns the last refusal if couchdiscover must not log in now, otherwise None."""
@@ -46,7 +53,7 @@ class Logins(Struct):
             return None
         # A pod without an address may only be unready, and return with the same address.
         if pod.addresses and refusal.address not in pod.addresses:
-            self.last_refusal, self.times = None, []
+            self.last_refusal, self.times, self._former_refused_at = None, [], -math.inf
             return None
         return refusal if self.clock.now() < self.next_login_at else None
 
@@ -59,13 +66,12 @@ class Logins(Struct):
         tries: int,
         rollout: bool,
     ) -> UnavailableNode:
-        """Records a refused login, and returns the result for the pod.
+        """Returns the result for a pod after ``count_refusal``.
 
         The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
         the password may change from pod to pod, so it is not final.
         """
         is_locked = failure.status == 403
-        self.count_refusal()
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
         message = f"to accept the login: {refusal.reason}"
         self.last_refusal = UnavailableNode(message, address, refusal=refusal)
@@ -77,13 +83,17 @@ class Logins(Struct):
             self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED, refusal)
         return self.last_refusal
 
-    def count_refusal(self) -> None:
+    def count_refusal(self, *, is_former: bool) -> None:
         """Records that a login was refused now."""
         now = self.clock.now()
-        self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
+        if is_former:
+            self._former_refused_at = now
+        else:
+            self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
 
     def allow_others(self) -> None:
         """Allows a login at once, because the credentials have changed."""
+        self._former_refused_at = -math.inf
         if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
             self.last_refusal = None
 

@@ -23,15 +23,19 @@ class NewDatabases(Struct):
         and so can a member outside the StatefulSet. Then no database counts as new."""
         files = observation.maps.files | observation.files
         has_unread_members = observation.members_without_pod & observation.connected
-        if self._old is None or has_unread_members or not _has_same_nodes(observation, previous):
+        if any(node.is_closed for node in observation.nodes):
+            has_unread_members = frozenset()  # all databases are compared after the opening
+        if self._old is None or has_unread_members or not has_same_nodes(observation, previous):
             self._old = files
         new = files.without_databases_of(self._old)
         return new.difference(*map(new.of_database, SYSTEM_DATABASES))
 
 
-def _has_same_nodes(observation: Observation, previous: Observation) -> bool:
+def has_same_nodes(observation: Observation, previous: Observation) -> bool:
+    """Whether no node has come or gone between two observations, as far as clients can tell."""
     return observation.names == previous.names and all(
-        (node.uuid, node.connected) == (before.uuid, before.connected)
+        (node.uuid, node.connected, node.members) == (before.uuid, before.connected, before.members)
+        and node.is_in_maintenance == before.is_in_maintenance
         and not has_restarted(node, before.uptime)
         for node, before in zip(observation.nodes, previous.nodes, strict=False)
     )

@@ -24,6 +24,7 @@ from couchdiscover.cluster.nodes import (
 from couchdiscover.cluster.observation import Observation, Unaware
 from couchdiscover.copies.watch import CopyWatch, Depth
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader, ReaderPool
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames
@@ -42,7 +43,8 @@ from couchdiscover.observe.logins import (
     possible_logins,
     wrong_login,
 )
-from couchdiscover.observe.new_databases import NewDatabases
+from couchdiscover.observe.missing_maps import MAPS_SECONDS, MissingMaps
+from couchdiscover.observe.new_databases import NewDatabases, has_same_nodes
 from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Policy
 
@@ -52,8 +54,8 @@ OLDEST = (3, 3)
 LEARNING_SECONDS = 2.0
 """Seconds after which a node is told of a member if replication has not told it."""
 
-MAPS_SECONDS = 600.0
-"""The longest time for reading the shard maps of a node. There can be a hundred thousand."""
+ActEarly = Callable[[Observation], bool]
+"""Gets an observation without files and shard maps. Returns whether it has changed a node."""
 
 
 class Observer(Struct):
@@ -61,13 +63,14 @@ class Observer(Struct):
 
     pool: ReaderPool
     copies: CopyWatch
+    missing_maps: MissingMaps
     _connector: Connector = field(default_factory=Connector)
     _new_databases: NewDatabases = field(default_factory=NewDatabases)
     _logins: dict[str, Logins] = field(default_factory=dict)
     _unaware_since: dict[Unaware, float] = field(default_factory=dict)
 
     def observe(
-        self, blank: Observation, previous: Observation | None, depth: Depth
+        self, blank: Observation, previous: Observation | None, depth: Depth, act_early: ActEarly
     ) -> Observation:
         """Fills an observation that has only the topology and the facts about the run.
 
@@ -76,6 +79,9 @@ class Observer(Struct):
         previous = previous or blank
         self.pool.refusals.clear()  # `Logins` decides whether a node gets another login now
         observation = self._ask_all(blank, previous, depth)
+        if act_early(observation):
+            observation = self._ask_all(blank, observation, depth)
+        observation = self._add_files(observation, depth)
         observation = self._add_maps(observation, previous)
         observation = self._connector.connect_members(Readers(observation, self.pool))
         observation = replace(
@@ -89,6 +95,7 @@ class Observer(Struct):
             overdue=self._find_overdue(observation),
         )
         observation = find_join_conflicts(Readers(observation, self.pool))
+        observation = self._add_missing_maps(observation, previous)
         copies = self.copies.read(Readers(observation, self.pool), depth)
         return replace(observation, copies=copies)
 
@@ -190,7 +197,12 @@ class Observer(Struct):
                 return self._with_any_login(pod, possible, ask)
             except ErrorAnswer as failure:
                 if failure.status in (401, 403):
-                    may_wait = self.pool.deadline.allows_waiting
+                    may_wait, present = (
+                        self.pool.deadline.allows_waiting,
+                        self.pool.access.credentials,
+                    )
+                    is_former = present in possible and self.pool.login_for(pod.name) != present
+                    logins.count_refusal(is_former=is_former)
                     return logins.refuse(
                         address,
                         failure,
@@ -208,7 +220,10 @@ class Observer(Struct):
     ) -> Node | UnavailableNode:
         """Asks with one login after the other, first with the one that the pod has last accepted.
         Raises the failure of the last one."""
-        accepted = self.pool.login_for(pod.name)
+        accepted, logins = self.pool.login_for(pod.name), self._logins[pod.name]
+        present = self.pool.access.credentials
+        if logins.has_refused_former and present in possible:
+            possible = [present]
         *first, last = sorted(possible, key=lambda login: login != accepted)
         for login in first:
             self.pool.logins[pod.name] = login
@@ -217,7 +232,7 @@ class Observer(Struct):
             except ErrorAnswer as failure:
                 if failure.status != 401:
                     raise
-                self._logins[pod.name].count_refusal()
+                logins.count_refusal(is_former=login != present)
         self.pool.logins[pod.name] = last
         return ask()
 
@@ -232,15 +247,13 @@ class Observer(Struct):
             return UnavailableNode(str(reader.version), address, Unavailability.TOO_OLD)
         if known is None and finds_rollback(reader):
             return _rolled_back(address)
-        node = self._read(reader, known, pod, policy, depth)
-        # The pod can have been replaced since the previous observation.
-        is_hidden = node.has_checksum_marker and reads_only_md5(node.version)
-        return _rolled_back(address) if is_hidden else node
+        return self._read(reader, known, pod, policy, depth)
 
     def _read(
         self, reader: NodeReader, known: Node | None, pod: Pod, policy: Policy, depth: Depth
     ) -> Node:
-        """Asks a node all questions. Raises CouchFailure if one is not answered."""
+        """Asks a node the questions whose time does not depend on the number of databases. Raises
+        CouchFailure if one is not answered."""
         membership = reader.membership()
         connected, members = membership.connected, membership.members
         config = config_of(reader.config())
@@ -253,7 +266,6 @@ class Observer(Struct):
             name = known.name
         else:
             name = min(connected) if len(connected) == 1 else reader.local_name()
-        files = reader.files()
         node = Node(
             pod=pod.name,
             address=reader.address,
@@ -265,13 +277,13 @@ class Observer(Struct):
             config=config,
             uptime=max(0.0, reader.server_time - int(info.instance_start_time) / 1e6),
             up=reader.up(),
-            files=files - {CHECKSUM_MARKER},
+            files=FileSet(),
             maps=ShardMaps(),
             uuid=info.uuid,
             edits=info.update_seq,
             marker=history.marker if is_own_marker else None,
-            has_checksum_marker=CHECKSUM_MARKER in files,
             traces=history.traces,
+            noted_behind=history.behind,
             has_former_login=self.pool.login_for(pod.name) != self.pool.access.credentials,
             features=known.features if known else None,
         )
@@ -282,16 +294,44 @@ class Observer(Struct):
             node = replace(node, unreadable=tuple(unreadable))
         if depth is Depth.THOROUGH and node.features is None and UUID in node.config.identity:
             node = replace(node, features=reader.welcome())
-        could_be_drained = not members <= connected
-        if config.placement or could_be_drained or depth is Depth.THOROUGH:
-            node = replace(node, member_settings=read_member_settings(reader))
         return node
 
     # --- what several nodes show together ---
 
+    def _add_files(self, observation: Observation, depth: Depth) -> Observation:
+        """Adds the files of all nodes, and their zones and drains if these can matter."""
+        has_placement = any(node.config.placement for node in observation.nodes)
+
+        def add(reader: NodeReader, node: Node) -> Node | UnavailableNode:
+            files = reader.files()
+            # The pod can have been replaced since `finds_rollback`.
+            if CHECKSUM_MARKER in files and reads_only_md5(reader.version):
+                return _rolled_back(node.address)
+            could_be_drained = not node.members <= node.connected
+            if has_placement or could_be_drained or depth is Depth.THOROUGH:
+                node = replace(node, member_settings=read_member_settings(reader))
+            has_marker = CHECKSUM_MARKER in files
+            return replace(node, files=files - {CHECKSUM_MARKER}, has_checksum_marker=has_marker)
+
+        return self._ask_more(observation, add)
+
+    def _ask_more(
+        self, observation: Observation, add: Callable[[NodeReader, Node], Node | UnavailableNode]
+    ) -> Observation:
+        """Replaces each node by what ``add`` returns. Without an answer, it is unavailable."""
+        readers = Readers(observation, self.pool)
+        answers = readers.ask(
+            observation.nodes,
+            lambda node: node.name,
+            lambda _, node: add(readers.of_pod(node.pod), node),  # two nodes can have one name
+            MAPS_SECONDS,
+        )
+        failed = {node: _unanswered(node, reason) for node, reason in answers.failures.items()}
+        return _with_nodes(observation, {**answers.values, **failed})
+
     def _add_maps(self, observation: Observation, previous: Observation) -> Observation:
         """Adds the shard maps of all nodes, and which databases were deleted, or are empty system
-        databases on one node only. A node that does not answer is unavailable.
+        databases on one node only.
 
         Maps are read only if a node's ``_dbs`` has changed, and from one node if all are equal:
         there can be thousands.
@@ -311,12 +351,10 @@ class Observer(Struct):
 
         def find_deleted(reader: NodeReader, maps: ShardMaps) -> frozenset[str]:
             unmapped = maps.unmapped(files)
-            return reader.deleted_databases(
-                [name for name in unmapped if not any(name in other for other in known_maps)]
-            )
+            names = [name for name in unmapped if not any(name in other for other in known_maps)]
+            return frozenset(reader.deleted_databases(names))
 
-        def add(_: NodeReader, node: Node) -> Node:
-            reader = readers.of_pod(node.pod)  # another node can have the same name
+        def add(reader: NodeReader, node: Node) -> Node:
             maps = known.get(_DbsVersion.of(node))
             if maps is None:
                 maps = reader.shard_maps() if node.edits else ShardMaps()
@@ -324,13 +362,19 @@ class Observer(Struct):
             deleted = find_deleted(reader, maps) if node.edits else frozenset()
             return replace(node, maps=maps, blank=blank, deleted=deleted)
 
-        answers = readers.ask(observation.nodes, lambda node: node.name, add, MAPS_SECONDS)
+        return self._ask_more(observation, add)
+
+    def _add_missing_maps(self, observation: Observation, previous: Observation) -> Observation:
+        """Adds ``Observation.missing_maps``. A node that does not answer is unavailable."""
+        readers, is_same = Readers(observation, self.pool), has_same_nodes(observation, previous)
+        answers = self.missing_maps.count(readers, has_same_nodes=is_same)
         failed = {
-            node.pod: UnavailableNode(f"to answer all questions: {reason}", node.address)
-            for node, reason in answers.failures.items()
+            node: _unanswered(node, answers.failures[node.name])
+            for node in observation.nodes
+            if node.name in answers.failures
         }
-        nodes = tuple(answers.values[node] for node in observation.nodes if node in answers.values)
-        return replace(observation, nodes=nodes, unavailable={**observation.unavailable, **failed})
+        counts = {observation.pods[name]: count for name, count in answers.values.items()}
+        return replace(_with_nodes(observation, failed), missing_maps=counts)
 
     def _read_other_volumes(
         self, observation: Observation, previous: Observation
@@ -388,6 +432,21 @@ class _DbsVersion(NamedTuple):
     @classmethod
     def of(cls, node: Node) -> "_DbsVersion":
         return cls(node.uuid, node.edits)
+
+
+def _unanswered(node: Node, failure: str) -> UnavailableNode:
+    reason = failure.removeprefix(f"failed to ask {node.pod}: ")
+    return UnavailableNode(f"to answer: {reason}", node.address)
+
+
+def _with_nodes(
+    observation: Observation, changes: Mapping[Node, Node | UnavailableNode]
+) -> Observation:
+    """Returns the observation in which some nodes are replaced, or have become unavailable."""
+    answers = {node.pod: changes.get(node, node) for node in observation.nodes}
+    failed = {pod: node for pod, node in answers.items() if isinstance(node, UnavailableNode)}
+    nodes = tuple(node for node in answers.values() if isinstance(node, Node))
+    return replace(observation, nodes=nodes, unavailable={**observation.unavailable, **failed})
 
 
 def _first_to_ask(blank: Observation, credentials: Credentials) -> Pod | None:

@@ -14,9 +14,9 @@ from couchdiscover.progress import Overall, Progress
 if TYPE_CHECKING:
     import rich.progress
 
-LINE_SECONDS = 15.0
+LINE_SECONDS = 10.0
 """Seconds after which the log repeats a line about the same work. That happens between requests and
-pauses, so the lines are at most 30 s apart."""
+pauses, which take up to 5 s, so the lines are at most 15 s apart."""
 
 QUIET_SECONDS = 2.0
 """Work that ends within so many seconds is not shown."""

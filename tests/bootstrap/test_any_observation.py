@@ -21,7 +21,7 @@ from couchdiscover.bootstrap.steps import (
     SyncSettings,
 )
 from couchdiscover.cluster.copy_states import Copies, CopyState
-from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node
+from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node, RefillMark
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.file_sets import FileSet
@@ -29,7 +29,7 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, ShardFile, Trace, VolumeMarker
 from couchdiscover.diagnose.problems import Role, find_problems
 from couchdiscover.engine.steps import Step
-from couchdiscover.engine.verdicts import Apply
+from couchdiscover.engine.verdicts import Apply, Done
 from couchdiscover.output.listing import LONGEST
 from couchdiscover.settings import ClusterState
 from tests.support.observations import (
@@ -98,8 +98,12 @@ class World:
             return found
         known, inside = lead.maps.values(), found.cluster_of(lead).nodes
         apart = [n for n in self.up if any(each not in known for each in n.maps.values())]
+        all_maps = ShardMaps.latest([member.maps for member in inside])
+        missing = {n.pod: len(all_maps.keys() - n.maps.keys()) for n in inside}
         return replace(
-            found, join_conflicts={n.pod: "it has others" for n in apart if n not in inside}
+            found,
+            join_conflicts={n.pod: "it has others" for n in apart if n not in inside},
+            missing_maps={n.pod: missing[n.pod] for n in found.target_nodes if missing.get(n.pod)},
         )
 
     def take(self, step: Step, own: int | None) -> None:
@@ -123,7 +127,7 @@ class World:
         self.nodes[step.pod] = replace(found, config=config)
 
     def wait(self) -> None:
-        """Late pods come, and members learn what any of them knows."""
+        """Late pods come, and members learn what any of them knows: one shard map at a time."""
         self.unavailable = {
             pod: left - (left < 9) for pod, left in self.unavailable.items() if left != 1
         }
@@ -132,10 +136,14 @@ class World:
             told = {
                 "members": members,
                 "connected": members & {each.name for each in self.up},
-                "maps": ShardMaps.latest([node.maps for node in group.nodes]),
             }
-            told |= {"state": SetupState.FINISHED} if group.finished else {}
-            self.nodes |= {each.pod: replace(each, **told) for each in group.nodes}
+            latest = ShardMaps.latest([node.maps for node in group.nodes])
+            for old in group.nodes:
+                lacking = [new for new in latest.values() if new not in old.maps.values()]
+                new = replace(old, maps=old.maps.with_maps(lacking[:1]), **told)
+                self.nodes[old.pod] = (
+                    replace(new, state=SetupState.FINISHED) if new.finished else new
+                )
 
 
 def checked(seen: Observation, step: Step) -> Step:
@@ -171,11 +179,12 @@ def test_the_stages_end(
     """One run for the whole set, or one in each pod, which take turns."""
     world = World(pods, finished, holding)
     refused, quiet, taken = False, 0, list[type[Step]]()
-    while quiet < len(pods) + 2:
+    while quiet < len(pods) + 5:
         quiet += 1
         for own in [int(each.pod[-1]) for each in world.up] if by_pod else [None]:
             seen = world.seen(own)
             verdict = plan_statefulset(seen) if own is None else may_start(seen)
+            assert not (isinstance(verdict, Done) and verdict.verified and seen.missing_maps)
             role = Role.RUN if own is None else Role.POD
             refused |= any(problem.effect.stops for problem in find_problems(seen, role))
             for step in verdict.steps if isinstance(verdict, Apply) else ():
@@ -221,6 +230,7 @@ NODE = facts(
     config=[
         Config({}, copies=1, single_node=True),
         Config({"admins/eve": "-pbkdf2- e"}, placement="a:1,b:2", maintenance="true"),
+        Config({}, maintenance="true", refill=RefillMark.CLOSED),
     ],
     uptime=[1.0],
     up=["seeding"],
@@ -239,7 +249,9 @@ LOOK = facts(
     others=[{ELSEWHERE: "0"}],
     copies=[Copies({Copy(name(0), ORDERS.file(RANGE)): state}) for state in CopyState],
     pods_by_former_name=[{DEAD: "couchdb-1"}],
+    missing_maps=[{"couchdb-0": 3}],
     rollout=[True],
+    starts_together=[True],
     secret_intended=[True],
     cluster_state=[ClusterState.EXISTING],
     sync_settings=[False],

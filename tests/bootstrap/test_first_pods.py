@@ -5,12 +5,15 @@ import pytest
 from tests.support.nodes import (
     Make,
     ask,
+    has_equal_copies,
     make_statefulset_old,
     put,
+    start_in_order,
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
+from tests.support.runs import form_cluster, run, start
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.proof
 
@@ -58,7 +61,7 @@ def test_the_option_lets_the_first_pod_start(make_sandbox: Make, has_address: bo
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_empty_pods_start_if_all_of_them_answer(make_sandbox: Make, size: int) -> None:
-    sandbox = make_sandbox(size)
+    sandbox = start_in_order(make_sandbox(size))
     make_statefulset_old(sandbox)
     sandbox.network.skip(60)  # former members have had time to connect
     assert [run(sandbox, pod=pod).code for pod in sandbox.pods] == [0] * size
@@ -71,7 +74,7 @@ def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
 
 
 def test_the_last_line_names_the_pod_that_is_missing(make_sandbox: Make) -> None:
-    sandbox = make_sandbox(3)
+    sandbox = start_in_order(make_sandbox(3))
     sandbox.delete("couchdb-2")  # it cannot be scheduled
     run(sandbox, pod="couchdb-0")
     for pod in ("couchdb-1", "couchdb-0"):
@@ -79,3 +82,43 @@ def test_the_last_line_names_the_pod_that_is_missing(make_sandbox: Make) -> None
         assert ended.code == 0
         assert "is not finished. These pods have not joined yet: couchdb-2." in ended.last_line
         assert ended.json["verified"] == []
+
+
+# --- a first installation with Parallel ---
+
+
+def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    first = start(sandbox, pod="couchdb-0")
+    wait_until(lambda: "couchdb-1, couchdb-2 to join the cluster" in first.read("err"))
+    second = start(sandbox, pod="couchdb-1")
+    wait_until(lambda: "Waiting for couchdb-2 to join the cluster" in second.read("err"))
+    assert (first.poll(), second.poll()) == (None, None)
+    results = [start(sandbox, pod="couchdb-2").wait(), second.wait(), first.wait()]
+    assert [ended.json["verified"][:1] for ended in results] == [["1 node"]] * 3
+    put(sandbox, "couchdb-0", "/orders")
+    assert has_equal_copies(sandbox, "orders")
+
+
+@pytest.mark.parametrize("timeout", ["0", "3s"])
+def test_at_the_timeout_the_pods_start_without_the_missing_one(
+    make_sandbox: Make, timeout: str
+) -> None:
+    sandbox = make_sandbox(3)
+    sandbox.delete("couchdb-2")  # it cannot be scheduled
+    run(sandbox, "--start-alone", pod="couchdb-1")
+    for pod in ("couchdb-1", "couchdb-0"):
+        ended = run(sandbox, f"--timeout={timeout}", pod=pod)
+        assert ended.code == 0, ended.last_line
+        assert "These pods have not joined yet: couchdb-2." in ended.last_line
+        assert "could get too few copies" in str(ended.json["warnings"])
+
+
+@pytest.mark.parametrize("way", ["--start-alone", "postStart"])
+def test_pods_that_do_not_wait_for_each_other(make_sandbox: Make, way: str) -> None:
+    sandbox, words = make_sandbox(3), [way] if way.startswith("--") else []
+    if way == "postStart":
+        sandbox.edit_container(lifecycle={"postStart": {"exec": {"command": ["/join.sh"]}}})
+    ended = run(sandbox, *words, pod="couchdb-0")
+    assert (ended.code, ended.json["warnings"]) == (0, [])
+    assert ended.json["elapsed_seconds"] < 10

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from couchdiscover_sandbox.http import Request, Response
 from tests.support.copies import write
-from tests.support.nodes import Make, ask, assert_ready, has_equal_copies, put
+from tests.support.nodes import Make, ask, assert_ready, has_equal_copies, intercept, put
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -99,3 +100,19 @@ def test_two_wrong_passwords_lock_no_account(make_sandbox: Make) -> None:
     wrong = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "a", "COUCHDB_FORMER_PASSWORD": "b"}
     assert run(sandbox, **wrong).code == 5
     assert has_equal_copies(sandbox, "orders")
+
+
+def test_a_former_password_does_not_use_up_the_tries(make_sandbox: Make) -> None:
+    """At its first start, a node refuses all logins for a moment."""
+    sandbox = form_cluster(make_sandbox(3))
+    accepts_at = sandbox.network.now() + 2.0
+    refused = Response(401, {"error": "unauthorized", "reason": "Name or password is incorrect."})
+
+    def refuse_at_first(pod: str, request: Request) -> Response | None:
+        is_early = pod == POD and sandbox.network.now() < accepts_at
+        return refused if is_early and "authorization" in request.headers else None
+
+    intercept(sandbox, refuse_at_first)
+    ended = run(sandbox, pod=POD, COUCHDB_FORMER_PASSWORD="of-last-year")
+    assert ended.code == 0, ended.last_line
+    assert refused_logins(ended) == 3

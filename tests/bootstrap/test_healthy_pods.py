@@ -57,7 +57,7 @@ def test_a_damaged_file_is_named(
     sandbox.pause_replication(POD)
     sandbox.start(POD)
     damage(sandbox, damaged, database)
-    subject = f"{damaged} (database {database}, file shards/00000000-ffffffff/{database}."
+    subject = f"{damaged} (file shards/00000000-ffffffff/{database}."
 
     started = run(sandbox, pod=POD)
     assert (started.code, subject in str(started.json["warnings"])) == (0, True), started.last_line
@@ -86,7 +86,7 @@ def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
 
     started = run(sandbox, pod=POD)
     assert started.code == 0, started.last_line
-    assert f"couchdb-1 (database orders, file {file.relative_to(peer.data)})" in started.err
+    assert f"couchdb-1 (file {file.relative_to(peer.data)})" in started.err
     checked = run(sandbox, "check")
     assert (checked.reason, "move the file" in checked.last_line) == ("copies_unreadable", True)
 

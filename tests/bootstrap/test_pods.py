@@ -11,6 +11,7 @@ from tests.support.nodes import (
     create_documents,
     fail_requests,
     intercept,
+    start_in_order,
 )
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
@@ -41,7 +42,7 @@ def test_all_at_once(any_sandbox: Make, order: tuple[int, ...]) -> None:
 
 def test_one_after_the_other(make_sandbox: Make) -> None:
     """OrderedReady creates each pod when the one before is Ready: nobody waits for it."""
-    sandbox = make_sandbox(3, running=False)
+    sandbox = start_in_order(make_sandbox(3, running=False))
     for pod in sandbox.pods:
         sandbox.delete(pod)
     for pod in sandbox.pods:

@@ -7,7 +7,7 @@ from couchdiscover_sandbox.http import Request
 from tests.support.copies import write
 from tests.support.nodes import Make, has_equal_copies, intercept, put
 from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
+from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 
 DATABASES = [f"db{number:02}" for number in range(20)]
@@ -78,13 +78,37 @@ def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None)
 @pytest.mark.proof
 def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
-    assert run(sandbox, "--timeout=3s", pod=POD).code == 4
     bring_writes_when_told(sandbox, seconds_a_read=2)
     ended = run(sandbox, "--timeout=60s", pod=POD)
     assert (ended.code, "outside the sample" in ended.last_line) == (0, True)
     assert "`couchdiscover run --all-copies`" in str(ended.json["warnings"])
     sandbox.intercept = None
     assert run(sandbox, "--all-copies").code == 0
+
+
+@pytest.mark.parametrize("pod", [POD, None])
+@pytest.mark.proof
+def test_a_copy_that_was_found_behind_stays_behind(sandbox: Sandbox, pod: str | None) -> None:
+    """Kubernetes repeats the container. A new sample can miss the one copy that is behind."""
+    sandbox.stop(POD)
+    for database in DATABASES:
+        write(sandbox, database, [0, 1] if database == "db07" else [0])
+    sandbox.pause_replication(POD)
+    sandbox.start(POD)
+
+    def bring_one_document_each() -> None:
+        sandbox.resume_replication(POD)
+        sandbox.pause_replication(POD, documents=1)
+
+    call_after_requests(sandbox, "/_sync_shards", bring_one_document_each, 0)
+    assert [run(sandbox, "--timeout=2s", pod=pod).code for _ in range(5)] == [4] * 5
+    assert run(sandbox, "check").reason == "copies_incomplete"
+    sandbox.resume_replication(POD)
+    sandbox.replace(POD)  # the note is on the volume
+    assert run(sandbox, pod=pod).json["not_checked"] == []
+    again = run(sandbox, pod=pod)
+    assert "outside the sample" in again.last_line
+    assert again.written == set()
 
 
 def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:

@@ -17,7 +17,16 @@ from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover_sandbox.couchdb.config import hash_password
 from couchdiscover_sandbox.real import RealNode
-from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put, start_pod, stop_pods
+from tests.support.nodes import (
+    Make,
+    ask,
+    assert_ready,
+    pretend_uptime,
+    put,
+    start_in_order,
+    start_pod,
+    stop_pods,
+)
 from tests.support.processes import MAX_SECONDS, Result
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -105,7 +114,7 @@ def test_another_administrator_is_changed_and_deleted_node_by_node(newest_or_rea
 
 @pytest.mark.parametrize("in_pods", [False, True], ids=["in a Job", "in pods"])
 def test_finishing_copies_no_other_administrator(make_sandbox: Make, in_pods: bool) -> None:
-    sandbox = make_sandbox(3)
+    sandbox = start_in_order(make_sandbox(3))
     set_backup(sandbox, LEAKED, "couchdb-0")
     set_backup(sandbox, NEW, "couchdb-1")
     for pod in sandbox.pods if in_pods else [None]:

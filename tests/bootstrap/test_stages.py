@@ -116,7 +116,12 @@ def short(stage: Stage[Step]) -> str:
             "",
         ),
         (observation(*cluster(0, 1), size=2, copies=LOST), "sync_shards 0 | wait 1"),
-        (observation(*cluster(0, 1), size=2, copies=LOST, synced_after_stalls=0), "wait 1"),
+        (
+            observation(
+                *cluster(0, 1), size=2, copies=LOST, synced_after_stalls=0, synced={"orders"}
+            ),
+            "wait 1",
+        ),
         (observation(*cluster(0, 1), size=2, copies=LOST, own_pod=0), ""),
     ],
 )

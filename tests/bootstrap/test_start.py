@@ -4,12 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap.start import OwnNode, may_start
-from couchdiscover.cluster.nodes import Config, Unavailability, UnavailableNode
+from couchdiscover.cluster.nodes import Config, RefillMark, Unavailability, UnavailableNode
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
 from couchdiscover.settings import ClusterState
 from tests.support.observations import (
+    SAME,
     cluster,
     database,
     incomplete,
@@ -23,6 +24,7 @@ TIMED_OUT = Wait({"couchdb-2": "to answer"})
 ORDERS = database("orders", 0, 1, 2)
 DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
 ONE_COPY = Config({}, single_node=True)
+CLOSED = Config(SAME, maintenance="true", refill=RefillMark.CLOSED)
 
 
 def short(verdict: Verdict[Step]) -> str:
@@ -96,6 +98,38 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         "add_node",
         "waits",
     ),
+    "the first pod of Parallel": (
+        observation(node(0), node(1), node(2), own_pod=0, starts_together=True),
+        "waits",
+        "starts, warns",
+    ),
+    "the second pod of Parallel, and the third is not scheduled": (
+        observation(node(0, 1), node(1, 0), own_pod=1, absent=(2,), starts_together=True),
+        "waits",
+        "starts, warns",
+    ),
+    "it lacks shard maps": (
+        observation(*cluster(0, 1, 2), own_pod=1, missing_maps={"couchdb-1": 5}),
+        "waits",
+        "waits",
+    ),
+    "it lacks shard maps, with --no-wait-for-copies": (
+        observation(
+            *cluster(0, 1, 2), own_pod=1, missing_maps={"couchdb-1": 5}, wait_for_copies=False
+        ),
+        "waits",
+        "starts, warns",
+    ),
+    "it is closed, and its copies are complete": (
+        observation(member(0, 1, config=CLOSED), member(1, 0), size=2, own_pod=0),
+        "open_node",
+        "waits",
+    ),
+    "it is closed, and its peer is down": (
+        observation(member(0, 1, config=CLOSED), size=2, own_pod=0),
+        "waits",
+        "waits",
+    ),
     "a member": (observation(*cluster(0, 1, 2), own_pod=1), "starts", "starts, warns"),
     "a member whose peers are down": (
         observation(member(0, 1, 2, connected=names(0)), own_pod=0),
@@ -115,6 +149,7 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
             own_pod=1,
             copies=incomplete(1, ORDERS),
             synced_after_stalls=0,
+            synced={"orders"},
         ),
         "waits",
         "waits",
@@ -125,6 +160,7 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
             own_pod=1,
             copies=incomplete(1, ORDERS),
             synced_after_stalls=0,
+            synced={"orders"},
             wait_for_copies=False,
         ),
         "starts, warns",

@@ -14,7 +14,7 @@ def contents(sandbox: Sandbox) -> list[object]:
     # CouchDB itself creates this design document soon after the database.
     found: list[object] = [row["id"] for row in documents if row["id"] != "_design/_auth"]
     for pod in sandbox.pods:
-        found.append(ask(sandbox, pod, "/_node/_local/_dbs")["update_seq"])
+        found.append(ask(sandbox, pod, "/_node/_local/_dbs/_changes")["results"])
         for database in (VOLUME, CLUSTER):
             rows = ask(sandbox, pod, f"{database}/_local_docs")["rows"]
             found += [row["id"] for row in rows if row["id"].startswith(PREFIX)]

@@ -183,6 +183,7 @@ def test_refused_logins(status: int, rollout: bool, tries: int) -> None:
     for clock.moment in map(float, range(900)):
         if logins.refusal(pod) is None:
             failure = ErrorAnswer("GET /", status, "unauthorized", "no")
+            logins.count_refusal(is_former=False)
             logins.refuse(address, failure, Refusal("wrong", ()), tries=3, rollout=rollout)
             times.append(clock.moment)
     assert len(times) == tries

@@ -12,11 +12,12 @@ from tests.support.nodes import (
     assert_ready,
     create_database_on,
     intercept,
+    put,
     separate,
 )
-from tests.support.runs import run
+from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.support.situations import make_cluster, pass_time
+from tests.support.situations import configure, make_cluster, pass_time
 
 pytestmark = pytest.mark.proof
 
@@ -97,3 +98,59 @@ def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
         ended = run(sandbox, *command)
         assert ended.code == code, ended.err
         assert "4369 and 9100" in ended.last_line
+
+
+# --- advice that would do harm, or cannot help ---
+
+
+@pytest.mark.parametrize(
+    ("error", "pods", "may_move"),
+    [
+        ("file_corruption", ["couchdb-1"], True),
+        ("emfile", ["couchdb-1"], False),
+        ("all_dbs_active", ["couchdb-1"], False),
+        ("file_corruption", ["couchdb-0", "couchdb-1"], False),
+    ],
+)
+def test_an_unreadable_file(
+    make_sandbox: Make, error: str, pods: list[str], may_move: bool
+) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    failure = Response(500, {"error": "error", "reason": error})
+    intercept(sandbox, lambda pod, r: failure if pod in pods and "orders." in r.path else None)
+    ended = run(sandbox, "check")
+    assert ended.reason == "copies_unreadable"
+    assert f".couch: error: {error})" in ended.last_line
+    assert ("move the file" in ended.last_line) is may_move
+    assert ("leave the file where it is" in ended.last_line) is not may_move
+
+
+@pytest.mark.parametrize("name", ["nonode@nohost", "couchdb@127.0.0.1", None])
+def test_one_node_on_purpose(make_sandbox: Make, name: str | None) -> None:
+    options = {"couchdb-0": {"name": name}} if name else {}
+    sandbox = make_sandbox(1, ini={"couchdb": {"single_node": "true"}}, pod_options=options)
+    put(form_cluster(sandbox), "couchdb-0", "/notes")
+    assert run(sandbox, "check").problems.keys() <= {"uuid_not_configured"}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    "words", ["scale --replicas=2", "drain --replicas=2", "drain --pod=couchdb-2"]
+)
+def test_a_run_that_needs_two_copies_does_not_advise_three(make_sandbox: Make, words: str) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    assert "set `[cluster] n` to 2" in run(sandbox, *words.split()).last_line
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    for options in (["--dry-run"], []):
+        ended = run(sandbox, *words.split(), *options)
+        assert "`[cluster] n` is low" not in ended.err
+    assert ended.code == 0
+
+
+def test_a_timeout_names_its_request(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    intercept(
+        sandbox, lambda _, r: sandbox.network.sleep(6) if "_cluster_setup" in r.path else None
+    )
+    assert "couchdb-0 to answer: GET /_cluster_setup timed out" in run(sandbox, "check").last_line

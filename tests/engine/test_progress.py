@@ -5,7 +5,6 @@ import sys
 
 import pytest
 
-from couchdiscover.copies.refills import Refills
 from couchdiscover.engine.watchdog import Watchdog
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
@@ -37,12 +36,12 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
     log.LOGGER.info("A line [with] brackets")
     display.close()
     text = output.getvalue()
-    assert f"Copying: {60 if stream is Terminal else 47} of 80 databases done" in text
+    assert f"Copying: {60 if stream is Terminal else 52} of 80 databases done" in text
     assert "A line [with] brackets" in text
     if stream is Terminal:
         assert "━" in text
     else:
-        assert text.count("Copying") == 4  # after 2 s, then every 15 s
+        assert text.count("Copying") == 6  # after 2 s, then every 10 s
 
 
 class Time:
@@ -83,14 +82,22 @@ def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
     assert [seconds_left_after(Work.COPYING, left) for left in (5, 5)] == [10, 9]
 
 
-def test_a_refill_is_not_done_because_its_node_is_down() -> None:
-    refills = Refills()
-    refills.note(received=5, left=40, now=0)
-    assert Progress(Work.REFILLING, 40, 40, "shard copies") in refills.progress(
-        None, is_partial=False
-    )
-    refills.note(received=5, left=0, now=1)
-    assert refills.progress(None, is_partial=True) == []
+def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.pause_replication("couchdb-2")
+    sandbox.lose_volume("couchdb-2")
+    stop_at = sandbox.network.now() + 4
+
+    def stop(_pod: str, _request: Request) -> None:
+        if sandbox.network.now() > stop_at and sandbox.node("couchdb-2").running:
+            sandbox.stop("couchdb-2")
+
+    intercept(sandbox, stop)
+    ended = run(sandbox, "--timeout=6s")
+    assert ended.code == 4
+    assert "Refilling: " in ended.err
+    assert ", 0 left" not in ended.err
 
 
 @pytest.mark.proof

@@ -12,7 +12,7 @@ from typer.core import TyperGroup
 
 from couchdiscover import errors
 from couchdiscover.adopt.steps import AdoptStep
-from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume
+from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume, NoteBehind
 from couchdiscover.cli.app import app
 from couchdiscover.cli.help import PREFIX
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
@@ -129,7 +129,7 @@ def test_problems_and_their_effects() -> None:
 
 def test_steps() -> None:
     steps = {step for union in (AdoptStep, ScaleStep) for step in get_args(union)}
-    steps -= {MarkChecksums, MarkVolume}
+    steps -= {MarkChecksums, MarkVolume, NoteBehind}
     assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
 

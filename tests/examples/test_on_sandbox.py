@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from tests.support.examples import EXAMPLES, container, containers, documents, find
-from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put
+from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put, start_in_order
 from tests.support.processes import PASSWORD, Result
 from tests.support.runs import fork_server, form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -36,7 +36,7 @@ def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
 
 @pytest.mark.parametrize("folder", ["job", "initcontainer"])
 def test_examples_that_form_a_cluster(make_sandbox: Make, folder: str) -> None:
-    sandbox = make_sandbox(3)
+    sandbox = start_in_order(make_sandbox(3))
     for pod in sandbox.pods if folder == "initcontainer" else [None]:
         assert play(sandbox, folder, pod).code == 0
     assert_ready(sandbox)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.nodes import Make
+from tests.support.nodes import Make, start_in_order
 from tests.support.runs import call_after_requests, run
 
 
@@ -40,7 +40,7 @@ def test_a_missing_permission(
 
 @pytest.mark.parametrize("pod", [None, "couchdb-0"])
 def test_the_role_of_the_predecessor(make_sandbox: Make, pod: str | None) -> None:
-    sandbox = make_sandbox(3)
+    sandbox = start_in_order(make_sandbox(3))
     sandbox.api.forbid("*", "*")
     for resource in ("statefulsets", "endpoints", "secrets", "configmaps"):
         sandbox.api.allow("get", resource)

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.following import assert_readable, succeed
-from tests.support.nodes import Make, ask, create_large_database, put
+from tests.support.nodes import Make, ask, create_large_database, put, start_in_order
 from tests.support.places import place, places_of
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -89,7 +89,7 @@ def test_older_databases_follow_the_placement(
 
 @pytest.mark.parametrize("in_pods", [False, True])
 def test_run_sets_the_zones_that_the_placement_names(any_sandbox: Make, in_pods: bool) -> None:
-    sandbox = any_sandbox(3, ini={"cluster": {"placement": "a:1,b:1"}})
+    sandbox = start_in_order(any_sandbox(3, ini={"cluster": {"placement": "a:1,b:1"}}))
     place(sandbox, "abc")
     for pod in sandbox.pods if in_pods else [None]:
         ended = run(sandbox, pod=pod)
@@ -115,3 +115,15 @@ def test_run_overwrites_no_zone_and_sets_no_placement(make_sandbox: Make) -> Non
     configure(sandbox, ["couchdb-2"], "cluster/placement", "a:1,b:1")
     succeed(sandbox, "run")
     assert zones_in_couchdb(sandbox) == ["a", "b", "b"]
+
+
+def test_the_first_pod_of_a_rollout_with_a_placement_can_create_databases(
+    make_sandbox: Make,
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    place(sandbox, "abc")
+    sandbox.replace("couchdb-2")
+    configure(sandbox, ["couchdb-2"], "cluster/placement", "a:1,b:1,c:1")
+    assert run(sandbox, pod="couchdb-2").code == 0
+    put(sandbox, "couchdb-2", "/orders")
+    assert places_of(sandbox, "abc") == {"abc"}

@@ -103,8 +103,12 @@ class Guard:
                 return self._check_member(node, name, request)
             case ["_node", "_local", "_config", "mem3.redirects" | "couchdiscover", _]:
                 return ""
+            case ["_node", "_local", "_config", "couchdb", "maintenance_mode"]:
+                return self._check_maintenance(node, request)
             case ["_node", "_local", "_config", section, key]:
                 return self._check_setting(node, section, key, request)
+            case ["_node", "_local", "_dbs", "_local", "couchdiscover-behind"]:
+                return ""
             case ["_node", "_local", "_dbs", "_local", _]:  # the volume marker
                 return self._check_marker(node)
             case ["_node", "_local", "_dbs", "_revs_limit"]:  # tests whether the volume has room
@@ -155,6 +159,14 @@ class Guard:
         databases = conflicting_databases(node, self._nodes[name])
         return f"it would hide {databases}" if databases else ""
 
+    def _check_maintenance(self, node: Node, request: Request) -> str:
+        """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
+        if node.config.get("couchdiscover", "refill") != "closed":
+            return "the mode is not marked as couchdiscover's"
+        if request.headers.get("x-couch-persist") != "false":
+            return "the mode would outlast a restart"
+        return self._check_marker(node) if request.json() == "false" else ""
+
     @staticmethod
     def _check_setting(node: Node, section: str, key: str, request: Request) -> str:
         value = request.json()
@@ -183,8 +195,10 @@ class Guard:
             drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
             old_files = [other.volume.file(path) for other in drained]
             late = {name for file in old_files if file for name in file.docs}
+            was_closed = node.config.get("couchdiscover", "refill")
             is_allowed = all(
-                d["_id"] in late or (d["_id"].startswith("_local/") and "_deleted" not in d)
+                d["_id"] in late
+                or (d["_id"].startswith("_local/") and (was_closed or "_deleted" not in d))
                 for d in request.json()["docs"]
             )
             return "" if is_allowed else "a shard map contains the file"

@@ -151,6 +151,12 @@ def make_statefulset_old(sandbox: Sandbox) -> None:
     sandbox.api.put(statefulset)
 
 
+def start_in_order(sandbox: Sandbox) -> Sandbox:
+    """Makes the StatefulSet ``OrderedReady``, so that its pods do not wait for each other."""
+    sandbox.edit_statefulset("spec", podManagementPolicy="OrderedReady")
+    return sandbox
+
+
 def pretend_uptime(sandbox: Sandbox, pods: Iterable[str], seconds: float = 3600.0) -> None:
     """Increases the uptime that simulated nodes report. Real nodes keep theirs."""
     for pod in pods:

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -111,6 +111,8 @@ class Running:
     returncode: int | None = None
     started: threading.Event = field(default_factory=threading.Event)
     over: threading.Event = field(default_factory=threading.Event)
+    check: Callable[[Result], Result] | None = None
+    """Judges the result, in addition to ``check_output``."""
 
     def poll(self) -> int | None:
         """Returns the exit code, None while the process runs."""
@@ -139,9 +141,10 @@ class Running:
             self.over.wait(10)
             raise AssertionError(f"did not end in {seconds} s\n{self.read('err')[-3000:]}")
         assert self.returncode is not None
-        return check_output(
+        ended = check_output(
             Result(self.returncode, self.read("out"), self.read("err"), self.read("termination"))
         )
+        return self.check(ended) if self.check else ended
 
     def read(self, name: str) -> str:
         """Returns the present content of an output: ``out``, ``err`` or ``termination``."""

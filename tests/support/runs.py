@@ -1,7 +1,8 @@
 """Runs the real command on a sandbox: ``run(sandbox, "check", "--wait")``.
 
 The result is JSON, and the log level is DEBUG. A traceback or a password in any output raises
-AssertionError.
+AssertionError. So does an exit code 0 on simulated nodes that is not true for clients: see
+``promises.py``.
 """
 
 import functools
@@ -13,6 +14,7 @@ from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.in_process import folder, run_here
 from tests.support.processes import ForkServer, Result, Running
+from tests.support.promises import Promises
 from tests.support.sandbox import Sandbox
 
 
@@ -25,14 +27,18 @@ def run(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: st
     if sandbox.needs_sockets:
         ended = start(sandbox, *words, pod=pod, **environment).wait()
     else:
-        ended = run_here(sandbox, words, sandbox.environment(pod) | environment)
+        promises = Promises(sandbox, pod)
+        ended = promises.check(run_here(sandbox, words, sandbox.environment(pod) | environment))
     return ended if sandbox.is_real else replace(ended, requests=sandbox.requests()[before:])
 
 
 def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: str) -> Running:
     """Starts the command in a separate process, and does not wait."""
     variables = sandbox.environment(pod) | environment
-    return fork_server().start(*words, environment=variables, real=sandbox.is_real)
+    check = None if sandbox.is_real else Promises(sandbox, pod).check
+    running = fork_server().start(*words, environment=variables, real=sandbox.is_real)
+    running.check = check
+    return running
 
 
 def form_cluster(sandbox: Sandbox) -> Sandbox:

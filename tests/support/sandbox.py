@@ -65,6 +65,18 @@ class Sandbox(sandbox.Sandbox):
         statefulset[part].update(fields)
         self.api.put(statefulset)
 
+    def edit_container(self, **fields: object) -> None:
+        """Sets fields of CouchDB's container in the StatefulSet that the API returns."""
+        names = self.deployment
+        statefulset = self.api.get("StatefulSet", names.namespace, names.statefulset)
+        statefulset["spec"]["template"]["spec"]["containers"][0].update(fields)
+        self.api.put(statefulset)
+
+    def slow_down_maps(self, seconds: float = 1.0) -> None:
+        """Has a node that lacks several shard maps get one after the other, with these pauses."""
+        self.network.replication.map_batch = 1
+        self.network.replication.map_rate = self.network.pace / seconds
+
     @property
     def needs_sockets(self) -> bool:
         """Whether clients in this process need sockets: for real nodes, and for https."""

@@ -136,7 +136,7 @@ def add_member(sandbox: Sandbox, pod: str, name: str) -> None:
     put(sandbox, pod, f"/_node/_local/_nodes/{name}", {})
 
 
-def set_zones(sandbox: Sandbox, zones: str) -> None:
+def set_zones(sandbox: Sandbox, zones: Iterable[str]) -> None:
     """Gives each pod's node a zone: "aab" for the zones a, a and b."""
     for pod, zone in zip(sandbox.pods, zones, strict=True):
         path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
@@ -805,6 +805,38 @@ def two_copies_among_three_nodes(make: Make) -> Iterator[Sandbox]:
     configure(sandbox, sandbox.pods, "cluster/n", "3")
 
 
+@situation("zone_missing", WARNS)
+def a_member_without_a_zone(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    set_zones(sandbox, ["a", "b", ""])
+    configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1")
+    yield sandbox
+    set_zones(sandbox, "abb")
+
+
+@situation("placement_broken", WARNS)
+def a_database_that_is_older_than_the_placement(make: Make) -> Iterator[Sandbox]:
+    """The zones are only in ``_nodes``: Kubernetes knows none."""
+    sandbox = make_cluster(make)
+    sandbox.scale(4)
+    set_zones(form_cluster(sandbox), "aabc")
+    configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1,c:1")
+    yield sandbox
+    assert run(sandbox, "rebalance").code == 0
+
+
+@situation("node_closed", (0, 0, 3, 4))
+def a_run_that_was_killed_during_a_refill(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    pass_time(sandbox)
+    sandbox.pause_replication("couchdb-1")
+    sandbox.lose_volume("couchdb-1")
+    assert run(sandbox, "--timeout=2s", pod="couchdb-1").code == 4
+    sandbox.resume_replication("couchdb-1")
+    pass_time(sandbox)
+    yield sandbox
+
+
 @situation("zone_too_small", WARNS)
 def two_copies_in_a_zone_with_one_node(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
@@ -898,7 +930,7 @@ def a_scale_up(make: Make) -> Iterator[Sandbox]:
     assert run(sandbox, "rebalance").code == 0
 
 
-@situation("nodes_empty", WARNS)
+@situation("zone_missing", WARNS)
 def a_scale_up_in_a_new_zone(make: Make) -> Iterator[Sandbox]:
     """``rebalance`` keeps copies in their zone, so it cannot help."""
     sandbox = make_cluster(make)

@@ -127,6 +127,11 @@ class Accounts:
             return {}
         return self._new_session(name)
 
+    def accepts_sessions_of(self, other: "Accounts", name: str) -> bool:
+        """Whether an administrator who logs in at another node can use the session at this one."""
+        has_secret = self._node.config.secret is not None
+        return has_secret and self._sign(name, "0") == other._sign(name, "0")
+
     def _new_session(self, name: str) -> dict[str, str]:
         time = f"{int(self._network.wall()):X}"
         return {"set-cookie": f"AuthSession={self._sign(name, time)}; Version=1; Path=/; HttpOnly"}

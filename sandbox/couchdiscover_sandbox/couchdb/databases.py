@@ -166,10 +166,9 @@ class Databases:
             case "POST", ["_purge"]:
                 return Response(201, {"purge_seq": None, "purged": self._purge(request, shards)})
             case _, ["_security" | "_revs_limit" | "_purged_infos_limit" as part]:
-                copies = [
-                    h.copy_of(shards, r) for r in shards.by_range for h in self._holders(shards, r)
-                ]
-                return setting(request, copies, part)
+                places = [(h, r) for r in shards.by_range for h in self._holders(shards, r)]
+                places.sort(key=lambda place: place[0] is not self._node)  # fabric_util:get_db
+                return setting(request, [h.copy_of(shards, r) for h, r in places], part)
             case "GET" | "HEAD", ["_local_docs"]:
                 files = [self._first_copy(shards, r) for r in shards.by_range]
                 rows = [row for file in files for row in local_docs(file, request.query)["rows"]]
@@ -267,8 +266,9 @@ class Databases:
         return copies
 
     def _first_copy(self, shards: ShardMap, hash_range: str) -> File:
-        """Returns the copy that CouchDB uses to count and list documents."""
-        holders = self._holders(shards, hash_range)
-        if not holders:
+        """Returns the copy that CouchDB uses to count and list documents: the first to answer. That
+        can be an empty one, which has nothing to read."""
+        copies = [node.copy_of(shards, hash_range) for node in self._holders(shards, hash_range)]
+        if not copies:
             raise shards_missing()
-        return holders[0].copy_of(shards, hash_range)
+        return next((copy for copy in copies if not copy.docs), copies[0])

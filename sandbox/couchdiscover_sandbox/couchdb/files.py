@@ -99,7 +99,7 @@ def _info(path: str, file: File) -> Json:
         "doc_del_count": len(file.docs) - count,
         "update_seq": file.update_seq,
         "purge_seq": len(file.purges),
-        "sizes": {"active": 100 * count, "external": 100 * count, "file": 4096 * file.update_seq},
+        "sizes": {"active": 100 * count, "external": 100 * count, "file": file.size},
         "uuid": file.uuid,
     }
 
@@ -130,7 +130,7 @@ def _bulk_docs(request: Request, network: Network, node: Member, path: str) -> l
         if document["_id"].startswith("_local/") and (file := node.volume.file(path)):
             name = document["_id"].partition("/")[2]
             if document.pop("_deleted", False):
-                file.local.pop(name, None)
+                file.delete_local(name)
             else:
                 file.put_local(name, document)
             continue

@@ -82,7 +82,7 @@ def setting(request: Request, files: Sequence[File], name: str) -> Response:
     """Answers ``_security`` or a limit."""
     if request.method == "PUT":
         for file in files:
-            file.settings[name] = request.json()
+            file.put_setting(name, request.json())
         return Response(200, OK)
     return Response(200, files[0].settings.get(name, SETTINGS[name]))
 
@@ -100,8 +100,9 @@ def local_docs(file: File, query: Mapping[str, str]) -> Json:
 
 
 def local_document(request: Request, files: Sequence[File], name: str) -> Response:
-    """Answers ``_local/{id}``. Raises a 404 or a 405."""
-    document = next((file.local[name] for file in files if name in file.local), None)
+    """Answers ``_local/{id}`` with the highest revision. Raises a 404 or a 405."""
+    found = (file.local[name] for file in files if name in file.local)
+    document = max(found, key=lambda body: int(body["_rev"].partition("-")[2]), default=None)
     match request.method:
         case "PUT":
             body = body_object(request)
@@ -113,6 +114,6 @@ def local_document(request: Request, files: Sequence[File], name: str) -> Respon
             return Response(200, document)
         case "DELETE":
             for file in files:
-                file.local.pop(name, None)
+                file.delete_local(name)
             return Response(200, {"ok": True, "id": f"_local/{name}", "rev": "0-0"})
     raise not_allowed("DELETE", "GET", "HEAD", "PUT")

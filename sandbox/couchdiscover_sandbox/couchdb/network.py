@@ -162,7 +162,8 @@ class Network(Clock):
                 if target.name not in source.members:
                     continue
                 members = set() if self._lost() else target.membership.absorb(source.membership)
-                dbs = target.dbs.absorb(source.dbs)
+                is_delayed = self.replication.delays_maps(source, target)
+                dbs = set() if is_delayed else target.dbs.absorb(source.dbs)
                 if members or dbs:
                     queue.extend(self._spread(target, members, dbs))
 

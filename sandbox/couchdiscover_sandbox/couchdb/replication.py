@@ -38,6 +38,9 @@ class Peers(Protocol):
     def linked(self, a: str, b: str) -> bool:
         """Whether two nodes are connected now."""
 
+    def exchange(self, pairs: Iterable[tuple[Member, Member]]) -> None:
+        """Replicates members and shard maps between pairs of nodes."""
+
     def later(self, seconds: float, action: Callable[[], None]) -> None:
         """Schedules an event."""
 
@@ -57,13 +60,18 @@ class Job(NamedTuple):
 class Replication:
     """Internal replication between the nodes of a network.
 
-    It copies ``batch`` documents at once, and ``fill_rate`` documents per second.
+    It copies ``batch`` documents at once, and ``fill_rate`` documents per second. A node that lacks
+    many shard maps gets ``map_batch`` at once, the oldest first, and ``map_rate`` per second.
     """
 
     def __init__(self, network: Peers) -> None:
         self._network = network
         self.fill_rate = 2300.0
         self.batch = 500
+        self.map_rate = 300.0
+        self.map_batch = 500
+        self._awaiting_maps: set[str] = set()
+        """The nodes whose next portion of shard maps is scheduled."""
         self._limits: dict[str, int] = {}
         """By node on hold, how many documents each copy may still receive."""
         self._received: dict[tuple[str, str], int] = {}
@@ -94,9 +102,36 @@ class Replication:
             names = sorted(linked & node.members)
             if names and node.dbs.update_seq:
                 target = self._network.nodes[names[bisect(names, node.name) % len(names)]]
+                if self.delays_maps(node, target):
+                    continue
                 before = target.dbs.update_seq
                 self._replicate(node, node.dbs, target, target.dbs, len(node.dbs.docs))
                 target.create_files([document.id for _, document in target.dbs.changes(before)])
+
+    def delays_maps(self, source: Member, target: Member) -> bool:
+        """Whether a node lacks too many shard maps to get all now. It gets them in portions."""
+        if source.dbs.checksum == target.dbs.checksum:
+            return False
+        if target.name in self._awaiting_maps:
+            return True
+        if len(source.dbs.docs) <= self.map_batch:
+            return False
+        lacking = (doc for doc in source.dbs.docs.values() if target.dbs.lacks(doc))
+        portion = [*islice(lacking, self.map_batch + 1)]
+        if len(portion) <= self.map_batch:
+            return False
+        portion.pop()
+        for document in portion:
+            target.dbs.merge(document)
+        target.create_files(document.id for document in portion)
+        self._awaiting_maps.add(target.name)
+        self._network.later(self.map_batch / self.map_rate, lambda: self._bring_maps(target))
+        return True
+
+    def _bring_maps(self, target: Member) -> None:
+        self._awaiting_maps.discard(target.name)
+        linked = self._network.links.get(target.name, set())
+        self._network.exchange((self._network.nodes[name], target) for name in sorted(linked))
 
     # -- copies of shards
 

@@ -13,6 +13,9 @@ from couchdiscover_sandbox.couchdb.documents import Document, Json, merge
 
 SHARD_PATH = re.compile(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/(.+)(\.[0-9]+)")
 
+BLOCK = 4096
+"""The bytes that a write appends to a file."""
+
 AUTH_DESIGN = Document.of(
     "_design/_auth", "1-625dc565328e800ce8dfe08fff750098", {"language": "javascript"}
 )
@@ -86,6 +89,8 @@ class File:
         """The ids of the documents that are not deleted."""
         self.checksum = 0
         self.update_seq = 0
+        self.size = 0
+        """In bytes. Each write makes the file longer."""
         self.purges: list[Purge] = []
         self.local: dict[str, Json] = {}
         """The local documents with ``_id`` and ``_rev``, by the id without ``_local/``."""
@@ -107,6 +112,7 @@ class File:
         """Stores a document, in place of any former version."""
         self._forget(document.id)
         self.update_seq += 1
+        self.size += BLOCK
         self.checksum ^= document.checksum
         self.docs[document.id] = document
         self._seqs[document.id] = self.update_seq
@@ -147,13 +153,16 @@ class File:
         names = tuple(other.docs if ids is None else ids)
         return {name for name in names if (doc := other.docs.get(name)) and self.merge(doc)}
 
+    def lacks(self, theirs: Document) -> bool:
+        """Whether a document of another file has a revision that this file does not know."""
+        mine = self.docs.get(theirs.id)
+        return mine is None or merge(mine, theirs).checksum != mine.checksum
+
     def merge(self, theirs: Document) -> bool:
         """Replicates a document, and returns whether this changed anything."""
-        mine = self.docs.get(theirs.id)
-        merged = merge(mine, theirs)
-        if mine is not None and merged.checksum == mine.checksum:
+        if not self.lacks(theirs):
             return False
-        self.put(merged)
+        self.put(merge(self.docs.get(theirs.id), theirs))
         return True
 
     def purge(self, doc_id: str, revisions: Iterable[str], uuid: str = "") -> list[str]:
@@ -183,7 +192,19 @@ class File:
         revision = f"0-{int(counter) + 1}"
         content = {key: value for key, value in body.items() if key not in ("_id", "_rev")}
         self.local[name] = {"_id": f"_local/{name}", "_rev": revision, **content}
+        self.size += BLOCK
         return revision
+
+    def delete_local(self, name: str) -> None:
+        """Deletes a local document. No trace of it is left."""
+        self.local.pop(name, None)
+        self.size += BLOCK
+
+    def put_setting(self, name: str, value: object) -> None:
+        """Stores ``_security`` or a limit."""
+        self.settings[name] = value
+        self.update_seq += 1
+        self.size += BLOCK
 
 
 class Volume:

@@ -1,0 +1,177 @@
+"""What a node needs before clients may use it: all shard maps, and complete copies. Pure.
+
+A node with a lost volume is *closed* meanwhile. CouchDB would let its empty copies answer, also for
+requests to the other nodes: views then return 200 with too few rows.
+"""
+
+from collections.abc import Iterator
+
+from couchdiscover.bootstrap.steps import (
+    BootstrapStep,
+    CloseNode,
+    CopyFileSettings,
+    NoteBehind,
+    OpenNode,
+    RefillCopies,
+)
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import Node, RefillMark
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import CopySet, FileSet, FrozenFileSet
+from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.engine.verdicts import TRY_AGAIN, Stage, Wait
+from couchdiscover.output.listing import join_names
+from couchdiscover.progress import Progress, Work
+
+MANY_MAPS = 500
+"""So many shard maps need over a second to arrive."""
+
+LONG_PAUSE = 2.0
+"""Seconds between two observations while CouchDB has much to do. Each takes time from it."""
+
+NOTED_DATABASES = 1000
+"""The most databases in a node's note. If there is a note, the next run reads all copies anyway."""
+
+BUSY_DATABASES = 200
+"""The most databases that are synchronized right before a node is opened."""
+
+
+def close_node(observation: Observation) -> list[CloseNode]:
+    """Closes the node of this pod if its volume was lost. It needs no files or shard maps.
+
+    Only this run will wait until it can open the node again, and Kubernetes repeats it until then.
+    """
+    node = observation.node(observation.own_pod)
+    if node is None or node.name not in lost_volumes(observation):
+        return []
+    if not observation.policy.wait_for_copies or observation.topology.restarts_in_maintenance:
+        return []
+    has_maintenance = node.config.maintenance in ("true", "nolb")
+    is_refilled = node.config.refill is RefillMark.OPENED
+    return [] if has_maintenance or is_refilled else [CloseNode(node.pod)]
+
+
+def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
+    """Waits until the nodes of this run have the shard maps of the other members."""
+    missing = observation.missing_maps
+    nodes = [node for node in observation.target_nodes if node.pod in missing]
+    return _wait_for(observation, nodes, "all shard maps", sum(missing.values()) > MANY_MAPS)
+
+
+def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Stage[BootstrapStep]]:
+    """Completes the copies of nodes that were away or have lost their volumes, and waits until that
+    is verified. CouchDB serves clients from incomplete copies."""
+    copies, policy = observation.copies, observation.policy
+    nodes = [node for node in observation.target_nodes if copies.incomplete.on(node.name)]
+    yield wait_for_shard_maps(observation)
+    if nodes and (databases := _databases_to_refill(observation)):
+        yield Stage([RefillCopies(coordinator.pod, databases, copies.stalls)])
+    if policy.wait_for_copies or not observation.memory.has_copied_settings:
+        for node in nodes:  # one after the other, because each step reads from all nodes
+            lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
+            yield Stage([CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else [])
+    if copies.is_searching:
+        unread = copies.tally.unread
+        reason = f"Not all shard copies are read yet ({unread:,} left)."
+        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.SEARCHING, unread)))
+    if policy.wait_for_copies:
+        yield _wait_for(observation, nodes, "complete shard copies", copies.awaits_couchdb)
+
+
+def _databases_to_refill(observation: Observation) -> tuple[str, ...]:
+    """Returns the databases for which CouchDB needs a reminder: once, and again after a stall."""
+    copies, memory = observation.copies, observation.memory
+    if copies.is_recent and observation.policy.wait_for_copies:
+        return ()
+    behind = copies.incomplete if copies.to_refill is None else CopySet(copies.to_refill)
+    files = FileSet().union(
+        *(
+            behind.on(node.name) & copies.incomplete.on(node.name)
+            for node in observation.target_nodes
+        )
+    )
+    synced = memory.synced if memory.synced_after_stalls == copies.stalls else ()
+    return tuple(database for database in files.databases if database not in synced)
+
+
+def _wait_for(
+    observation: Observation, nodes: list[Node], what: str, takes_long: bool
+) -> Stage[BootstrapStep]:
+    def task(node: Node) -> str:
+        """Without a connection, a node gets nothing."""
+        for name in sorted(node.connection_errors.keys() & observation.names):
+            peer, error = observation.pods[name], node.connection_errors[name]
+            return f"to connect to {peer} and get {what}: {error}"
+        return f"to have {what}"
+
+    is_closed = any(node.is_closed for node in nodes)
+    advice = f"The node stays closed to clients. {TRY_AGAIN}" if is_closed else TRY_AGAIN
+    pause = LONG_PAUSE if takes_long else None
+    wait = Wait({node.pod: task(node) for node in nodes}, pause=pause, advice=advice)
+    return Stage(wait=wait if nodes else None)
+
+
+def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
+    """Opens the nodes that a run has closed, once their copies are complete. Then they are compared
+    again, because they have missed what clients wrote meanwhile."""
+    steps = list[BootstrapStep]()
+    for node in observation.target_nodes:
+        is_incomplete = observation.copies.incomplete.on(node.name)
+        if node.config.refill is not RefillMark.CLOSED or is_incomplete:
+            continue
+        if not (absent := _absent_sources(observation, node)):
+            busy = observation.copies.busy.on(node.name) | observation.new_files
+            files = busy & observation.named_on(node.name)
+            steps.append(OpenNode(node.pod, tuple(files.databases[:BUSY_DATABASES])))
+        elif observation.policy.wait_for_copies:
+            reason = (
+                f"{node.pod} stays closed to clients, because the other copies of some ranges are "
+                f"on unavailable nodes: {join_names(absent, shown=2)}."
+            )
+            return Stage(wait=Wait(reason=reason, advice=_how_to_start(observation, absent)))
+    return Stage(steps)
+
+
+def _absent_sources(observation: Observation, node: Node) -> list[str]:
+    """Returns the pods and members without which it is unknown what a node's copies lack. A copy
+    that exists nowhere else is no reason to wait: nothing can refill it."""
+    if observation.unavailable and observation.cluster_of(node).nodes == (node,):
+        return [*observation.unavailable]  # it could lack all shard maps
+    unchecked = observation.copies.files_on(node.name, CopyState.NOT_CHECKED)
+    absent = node.members - observation.names - observation.others.keys()
+    return [
+        observation.pods.get(name, name)
+        for name in absent
+        if unchecked & observation.named_on(name)
+    ]
+
+
+def _how_to_start(observation: Observation, absent: list[str]) -> str:
+    if observation.unavailable.keys().isdisjoint(absent):
+        return "Start these nodes. If they are gone for good, delete their documents in _nodes."
+    if observation.own_pod is None or observation.topology.starts_together:
+        return "Start these nodes."
+    return "Start these nodes. With OrderedReady, create the StatefulSet again with Parallel."
+
+
+def note_behind(observation: Observation) -> list[NoteBehind]:
+    """Notes the incomplete copies on their volumes, so that they stay incomplete for the next run.
+    A lost volume needs no note: each run verifies all its copies."""
+    copies, steps = observation.copies, []
+    for node in observation.target_nodes:
+        if copies.incomplete.on(node.name) and node.name not in lost_volumes(observation):
+            files = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
+            databases = tuple(files.databases[:NOTED_DATABASES])
+            if not {*node.noted_behind}.issuperset(databases):
+                steps.append(NoteBehind(node.pod, databases))
+    return steps
+
+
+def delete_notes(observation: Observation) -> list[NoteBehind]:
+    """Deletes the notes of the nodes whose copies have caught up."""
+    doubts = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
+    return [
+        NoteBehind(node.pod)
+        for node in observation.target_nodes
+        if node.noted_behind and not observation.copies.files_on(node.name, *doubts)
+    ]

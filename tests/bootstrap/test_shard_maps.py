@@ -1,0 +1,131 @@
+"""A node is verified only when it has the shard maps that the other nodes had."""
+
+import itertools
+import re
+
+import pytest
+
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.nodes import Make, ask, intercept, put, send_request
+from tests.support.refills import clone_databases, count_maps
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+NEW = "couchdb-3"
+DATABASES = [f"db{number}" for number in range(8)]
+
+
+def with_databases(make: Make, seconds_a_map: float = 1.0) -> Sandbox:
+    sandbox = form_cluster(make(3))
+    for database in DATABASES:
+        put(sandbox, "couchdb-0", f"/{database}?q=1")
+    sandbox.slow_down_maps(seconds_a_map)
+    return sandbox
+
+
+def knows(sandbox: Sandbox, pod: str) -> list[str]:
+    return [name for name in ask(sandbox, pod, "/_all_dbs") if name in DATABASES]
+
+
+@pytest.mark.parametrize("pod", [NEW, pytest.param(None, marks=pytest.mark.proof)])
+def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(
+    make_sandbox: Make, pod: str | None
+) -> None:
+    sandbox = with_databases(make_sandbox)
+    sandbox.scale(4)
+    ended = run(sandbox, "--timeout=3s", pod=pod)
+    assert ended.code == 0, ended.last_line
+    assert knows(sandbox, NEW) == DATABASES
+    assert "Receiving shard maps: 10 of 10 shard maps done" in ended.err
+
+
+@pytest.mark.proof
+def test_maps_that_do_not_arrive(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox, seconds_a_map=100)
+    sandbox.scale(4)
+    run(sandbox, "--timeout=1s", pod=NEW)
+    sandbox.network.skip(250)  # it has the system databases now
+    for words, pod, code in [("run", NEW, 4), ("run", None, 4), ("check --wait", None, 4)]:
+        ended = run(sandbox, *words.split(), "--timeout=2s", pod=pod)
+        assert ended.code == code
+        assert f"{NEW} to have all shard maps" in ended.last_line
+    assert run(sandbox, "check").code == 3
+    hook = run(sandbox, "--timeout=2s", "--no-wait-for-copies", pod=NEW)
+    assert hook.code == 0
+    assert "to have all shard maps" in str(hook.json["warnings"])
+    member = run(sandbox, pod="couchdb-0")
+    assert member.json["elapsed_seconds"] < 3, "another node's maps keep no pod out"
+
+
+@pytest.mark.proof
+def test_a_returning_node_learns_of_deletions(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox)
+    sandbox.stop("couchdb-2")
+    for database in DATABASES[1:]:
+        ask(sandbox, "couchdb-0", f"/{database}", "DELETE")
+    sandbox.start("couchdb-2")
+    assert send_request(sandbox, "couchdb-2", f"/{DATABASES[-1]}").ok
+    assert run(sandbox, pod="couchdb-2").code == 0
+    assert knows(sandbox, "couchdb-2") == DATABASES[:1]
+
+
+@pytest.mark.proof
+def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox)
+    sandbox.scale(4)
+
+    def fail_peers(pod: str, _request: Request) -> Response | None:
+        is_late = len(sandbox.node(NEW).dbs.docs) > 4
+        return Response(500, {"error": "busy"}) if is_late and pod in sandbox.pods[:3] else None
+
+    intercept(sandbox, fail_peers)
+    assert run(sandbox, pod=NEW).code == 0
+    assert knows(sandbox, NEW) == DATABASES
+
+
+@pytest.mark.proof
+def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox: Make) -> None:
+    """The new node lacks the latest database at each moment."""
+    sandbox, numbers = with_databases(make_sandbox, 0.1), itertools.count()
+    sandbox.scale(4)
+
+    def churn(pod: str, request: Request) -> None:
+        if pod == NEW and request.path.endswith(("/_all_dbs", "/_dbs/_all_docs")):
+            number = next(numbers)
+            sandbox.ask("couchdb-0", "PUT", f"/temporary{number}?q=1")
+            sandbox.ask("couchdb-0", "DELETE", f"/temporary{number - 3}")
+
+    intercept(sandbox, churn)
+    ended = run(sandbox, "--timeout=10s", pod=NEW)
+    assert ended.code == 0, ended.last_line
+    assert "timeout" not in ended.last_line
+
+
+@pytest.mark.proof
+def test_the_only_other_member_is_in_another_statefulset(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox)
+    other = make_sandbox(1, statefulset="zone-b", beside=sandbox)
+    put(other, "zone-b-0", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
+    sandbox.network.skip(2.5)
+    is_relayed = re.compile("/_node/couchdb@.*/_dbs/_all_docs").match
+    intercept(other, lambda _, r: Response(500, {"error": "busy"}) if is_relayed(r.path) else None)
+    assert run(other, "--timeout=1s", pod="zone-b-0").code == 4
+    other.intercept = None
+    assert run(other, pod="zone-b-0").code == 0
+    assert knows(other, "zone-b-0") == DATABASES
+
+
+def test_equal_maps_need_no_request(make_sandbox: Make) -> None:
+    ended = run(with_databases(make_sandbox))
+    assert not [request for request in ended.requests if request.path.endswith("/_dbs/_revs_diff")]
+
+
+@pytest.mark.proof
+def test_a_new_real_node_beside_many_databases(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
+    names = clone_databases(sandbox, 2000, ranges=1, documents=1)
+    sandbox.scale(4)
+    ended = run(sandbox, pod=NEW)
+    assert count_maps(sandbox, NEW) == count_maps(sandbox, "couchdb-0"), ended.last_line
+    assert ended.code == 0
+    assert send_request(sandbox, NEW, f"/{names[-1]}/d0").ok

@@ -1,0 +1,173 @@
+"""The check behind all tests can fail, and commands end while clients keep working."""
+
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pytest
+from hypothesis import given, note, settings
+from hypothesis import strategies as st
+
+from couchdiscover.bootstrap import copies, plan
+from couchdiscover.copies.file_settings import Refill
+from couchdiscover.diagnose import problems
+from couchdiscover.engine.verdicts import Stage
+from couchdiscover_sandbox.http import Request
+from tests.support.guard import DRAWS
+from tests.support.nodes import Make, ask, create_documents, intercept, pretend_uptime, put
+from tests.support.processes import PASSWORD
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+POD = "couchdb-2"
+
+
+def with_data(sandbox: Sandbox) -> Sandbox:
+    form_cluster(sandbox)
+    for number in range(5):
+        put(sandbox, "couchdb-0", f"/db{number}?q=1")
+        put(sandbox, "couchdb-0", f"/db{number}/_local/old", {})
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    sandbox.slow_down_maps()
+    sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 1, 0.1
+    return sandbox
+
+
+# --- events: each returns the pod that starts afterwards ---
+
+
+def add_pod(sandbox: Sandbox) -> str:
+    sandbox.scale(4)
+    return "couchdb-3"
+
+
+def restart(sandbox: Sandbox) -> str:
+    sandbox.restart(POD)
+    return POD
+
+
+def lose_volume(sandbox: Sandbox) -> str:
+    sandbox.lose_volume(POD)
+    return POD
+
+
+def miss_writes(sandbox: Sandbox) -> str:
+    sandbox.stop(POD)
+    for number in range(12):
+        put(sandbox, "couchdb-0", f"/orders/late{number}", {})
+    sandbox.start(POD)
+    return POD
+
+
+def miss_deletions(sandbox: Sandbox) -> str:
+    sandbox.stop(POD)
+    for number in range(5):
+        ask(sandbox, "couchdb-0", f"/db{number}", "DELETE")
+    sandbox.start(POD)
+    return POD
+
+
+Event = Callable[[Sandbox], str]
+
+
+@pytest.mark.parametrize("is_in_pod", [True, False])
+@pytest.mark.parametrize(
+    ("stage", "event", "objection"),
+    [
+        ("wait_for_shard_maps", add_pod, "lacks the shard map of"),
+        ("wait_for_shard_maps", miss_deletions, "still has the deleted database"),
+        ("complete_copies", miss_writes, r"lacks \d+ documents"),
+        ("sync_settings", restart, "refuses a session from"),
+        ("open_nodes", lose_volume, "is in maintenance mode"),
+    ],
+)
+def test_the_check_objects_without_a_stage(
+    make_sandbox: Make,
+    monkeypatch: pytest.MonkeyPatch,
+    stage: str,
+    event: Event,
+    objection: str,
+    is_in_pod: bool,
+) -> None:
+    """Without the table of problems, too: a reported problem is an excuse."""
+    sandbox = with_data(make_sandbox(3))
+    pod = event(sandbox)
+    if stage == "open_nodes":
+        assert run(sandbox, "--timeout=0.5s", pod=pod).code == 4
+    nothing: Any = () if stage in ("complete_copies", "sync_settings") else Stage()
+    for module in (plan, copies):
+        monkeypatch.setattr(module, stage, lambda *_: nothing, raising=False)
+    monkeypatch.setattr(problems, "PROBLEMS", ())
+    with pytest.raises(AssertionError, match=f"(?s)Exit code 0 is not true.*{objection}"):
+        run(sandbox, pod=pod if is_in_pod else None)
+
+
+def test_the_check_objects_if_a_new_volume_lacks_local_documents(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox = with_data(make_sandbox(3))
+    sandbox.network.replication.batch = 500
+    monkeypatch.setattr(Refill, "is_done", True)
+    with pytest.raises(AssertionError, match="couchdb-2 lacks old in shards/"):
+        run(sandbox, pod=lose_volume(sandbox))
+
+
+def test_the_check_objects_if_a_node_has_not_joined(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox = with_data(make_sandbox(3))
+    for stage in ("add_nodes", "wait_for_connections", "wait_for_system_databases"):
+        monkeypatch.setattr(plan, stage, lambda *_: Stage())
+    with pytest.raises(AssertionError, match="couchdb-3 lacks the shard map of"):
+        run(sandbox, pod=add_pod(sandbox))
+
+
+# --- clients keep working ---
+
+
+def act(sandbox: Sandbox, action: str, number: int) -> None:
+    requests: dict[str, Sequence[str]] = {
+        "create": [f"/new{number}?q=1", f"/new{number}/first", f"/new{number}/_local/first"],
+        "write": [f"/orders/new{number}"],
+        "new local": [f"/orders/_local/device{number}"],
+        "same local": ["/orders/_local/cursor"],
+    }
+    for path in requests[action]:
+        sandbox.ask("couchdb-0", "PUT", path, {"number": number})
+
+
+@settings(max_examples=12 * DRAWS)
+@given(
+    st.sampled_from(["run in the pod", "run", "check", "check --wait", "adopt"]),
+    st.sampled_from([add_pod, restart, lose_volume, miss_writes, miss_deletions]),
+    st.sets(st.sampled_from(["create", "write", "new local", "same local"]), min_size=1),
+    st.sampled_from([7, 19, 43]),
+)
+def test_commands_end_while_clients_keep_working(
+    command: str, event: Event, actions: set[str], every: int
+) -> None:
+    """The clients act before every so many requests, so also within each observation."""
+    with Sandbox(3, pace=0.1, password=PASSWORD) as sandbox:
+        pod, requests = event(with_data(sandbox)), itertools.count()
+        sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 5, 5.0
+        if command == "adopt":
+            form_cluster(sandbox).rename(namespace="restored")
+            pretend_uptime(sandbox, sandbox.pods)
+        elif command.startswith("check"):
+            form_cluster(sandbox)
+
+        def work(_pod: str, _request: Request) -> None:
+            number = next(requests)
+            assert number < 20_000, "the command does not end"
+            # A database that is created before the adoption gets copies on the old names.
+            is_adopted = sandbox.node("couchdb-0").members == sandbox.node("couchdb-0").connected
+            for action in sorted(actions) if number % every == 0 and is_adopted else ():
+                act(sandbox, action, number)
+
+        intercept(sandbox, work)
+        words = command.removesuffix(" in the pod").split()
+        ended = run(sandbox, *words, "--timeout=30s", pod=pod if "pod" in command else None)
+        note(ended.last_line)
+        assert ended.code == 0
+        assert "timeout" not in ended.last_line

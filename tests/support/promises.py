@@ -1,0 +1,313 @@
+"""The check behind all tests: what would a client get after exit code 0?
+
+``runs.py`` applies it to each command on simulated nodes. Through each node that the command has
+let start or has called verified:
+
+* each database from before the command can be opened, and no deleted one;
+* the node's copies have each document from before the command, and on a new volume also the local
+  documents and the settings of the other copies;
+* a session from another verified node is accepted.
+
+It looks at the simulator's volumes, and trusts nothing that the program has read. The only excuses
+are those in the command's result: a warning, or something that it has not checked.
+"""
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Flag, auto
+from weakref import WeakKeyDictionary
+
+from couchdiscover.diagnose.problems import PROBLEMS
+from couchdiscover_sandbox.couchdb import Node, Volume
+from couchdiscover_sandbox.couchdb.documents import Document, merge
+from couchdiscover_sandbox.couchdb.volume import File, ShardMap, has_hash
+from tests.support.processes import Result
+from tests.support.sandbox import Sandbox
+
+
+class Promise(Flag):
+    """The parts of the check."""
+
+    MAPS = auto()
+    """The node has the shard map of each database, and of no deleted one."""
+    OPEN = auto()
+    """A copy of each range answers through the node."""
+    DOCUMENTS = auto()
+    SETTINGS = auto()
+    """A new volume has the settings and local documents of the other copies."""
+    SESSIONS = auto()
+
+
+ALL = ~Promise(0)
+
+EXCUSED_BY_WARNING = {
+    "copies_incomplete": Promise.DOCUMENTS | Promise.SETTINGS,
+    "copies_unreadable": Promise.DOCUMENTS | Promise.SETTINGS,
+    "security_differs": Promise.SETTINGS,
+    "node_closed": Promise.OPEN,
+    "maintenance_mode": Promise.OPEN,
+    "members_stale": Promise.OPEN,
+    "shards_lost": Promise.OPEN,
+    "files_unmapped": Promise.OPEN,
+    "replications_held": Promise.OPEN,
+    "nodes_disconnected": Promise.OPEN,
+    "settings_differ": Promise.SESSIONS,
+    "session_secret_missing": Promise.SESSIONS,
+    "session_secrets_differ": Promise.SESSIONS,
+    "administrators_differ": Promise.SESSIONS,
+    "versions_differ": Promise.SESSIONS,
+    "two_clusters": Promise.SESSIONS,
+}
+"""What the warning about a problem tells the user not to rely on."""
+
+EXCUSED_BY_PHRASE = {
+    "whether it can serve clients": ALL,
+    "whether its shard copies have caught up": ALL,
+    "whether it has all settings and connections": Promise.OPEN | Promise.SESSIONS,
+    "to have all shard maps": Promise.MAPS,
+    "(unavailable)": Promise.OPEN,
+}
+"""The same for phrases in ``not_checked``, and in the warning about a timeout."""
+
+CLOSED_PODS = re.compile(r"(?:Maintenance mode is on|lost volumes are refilled): ([^.]+)")
+
+UNCHECKED_COPIES = re.compile(r"([\d,]+) shard cop\w+ (?:outside the sample|without another copy)")
+
+
+MARKER, CHECKPOINTS = "couchdiscover", ("shard-sync-", "purge-")
+
+Settings = Mapping[str, object]
+"""The settings of a file that are not the default, and the local documents of clients, by name."""
+
+
+@dataclass(frozen=True)
+class Claims:
+    """What a command says: the ``pods`` that clients may use, and the exceptions."""
+
+    pods: Sequence[str]
+    are_verified: bool
+    """False if a pod has only been let start."""
+    unavailable: Sequence[str]
+    excused: Promise
+    unchecked_copies: int
+    closed: Sequence[str]
+    """The pods that a warning names because of their maintenance mode."""
+
+    @classmethod
+    def of(cls, result: Result, all_pods: Sequence[str], own_pod: str | None) -> "Claims":
+        """Reads the JSON, or else the text."""
+        text = " ".join((result.out + result.err).split())
+        verified = text.rpartition("Verified: ")[2] if "Verified: " in text else ""
+        is_run = own_pod is not None and "Checking " in text
+        unavailable = [pod for pod in all_pods if re.search(rf"{pod}[^;.]*\(unavailable", text)]
+        with suppress(ValueError, KeyError):
+            report = json.loads(result.out)
+            text = " ".join([*report["warnings"], *report["not_checked"]])
+            verified, is_run = " ".join(report["verified"]), report["command"] == "run"
+            all_pods = report["expected_pods"]
+            answered = {node["pod"] for node in report["nodes"] if node["state"]}
+            unavailable = [pod for pod in all_pods if pod not in answered]
+        are_verified = bool(re.match(r"\d+ nodes?\b", verified))
+        pods = all_pods if are_verified else []
+        if own_pod is not None and is_run and not re.match(r"\d+ nodes", verified):
+            pods = [own_pod]
+        excused = Promise(0)
+        for problem in PROBLEMS:
+            if problem.text.partition("{")[0] in text:
+                excused |= EXCUSED_BY_WARNING.get(problem.key, Promise(0))
+        for phrase, promises in EXCUSED_BY_PHRASE.items():
+            excused |= promises if phrase in text else Promise(0)
+        copies = sum(int(number.replace(",", "")) for number in UNCHECKED_COPIES.findall(text))
+        closed = re.findall(r"[\w-]+", " ".join(CLOSED_PODS.findall(text)))
+        return cls(pods, are_verified, unavailable, excused, copies, closed)
+
+
+@dataclass(frozen=True)
+class _Content:
+    """The documents that a volume had at some time, by file. They are immutable."""
+
+    volume: Volume
+    maps: Mapping[str, Document]
+    files: Mapping[str, Sequence[Document]]
+    settings: Mapping[str, Settings]
+    is_marked: bool
+
+    @classmethod
+    def of(cls, volume: Volume) -> "_Content":
+        files = {path: [*file.docs.values()] for path, file in volume.shards.items() if file.docs}
+        settings = {path: _settings_of(file) for path, file in volume.shards.items()}
+        return cls(volume, {**volume.dbs.docs}, files, settings, MARKER in volume.dbs.local)
+
+
+def _settings_of(file: File) -> Settings:
+    local = {name: body for name, body in file.local.items() if not name.startswith(CHECKPOINTS)}
+    return {**file.settings, **local}
+
+
+_verified = WeakKeyDictionary[Node, object]()
+"""The nodes that any command has verified, each with its ``_identity`` at that time."""
+
+
+def _identity(node: Node) -> object:
+    return node.config.secret, {**node.config.admins}
+
+
+class Promises:
+    """Remembers what the volumes have before a command, and checks the result against it."""
+
+    def __init__(self, sandbox: Sandbox, own_pod: str | None) -> None:
+        self._sandbox, self._own_pod = sandbox, own_pod
+        with sandbox.network.lock:
+            sandbox.network.settle()
+            nodes = sandbox.network.nodes.items()
+            self._before = {name: _Content.of(node.volume) for name, node in nodes}
+
+    @property
+    def _nodes(self) -> dict[str, Node]:
+        return {pod: self._sandbox.node(pod) for pod in self._sandbox.nodes}
+
+    def check(self, result: Result) -> Result:
+        """Returns the result. Raises AssertionError if it promises what a client would not get."""
+        if result.code == 0:
+            claims = Claims.of(result, self._sandbox.pods, self._own_pod)
+            with self._sandbox.network.lock:
+                broken = [*self._find_broken(claims)]
+            assert not broken, "\n".join(["Exit code 0 is not true:", *broken[:10], result.out])
+        return result
+
+    def _find_broken(self, claims: Claims) -> Iterator[str]:
+        nodes = {pod: node for pod, node in self._nodes.items() if pod in claims.pods}
+        incomplete = list[str]()
+        for pod, node in nodes.items():
+            sources = self._sources(node, claims)
+            maps = _merged_maps(sources)
+            if Promise.MAPS not in claims.excused:
+                yield from (f"{pod} {text}" for text in _find_wrong_maps(node, maps))
+            if node.maintenance == "true" and pod not in claims.closed and claims.excused != ALL:
+                yield f"{pod} is in maintenance mode"
+            if Promise.OPEN not in claims.excused:
+                yield from (f"{pod} {text}" for text in _find_closed(node, maps))
+            if Promise.DOCUMENTS not in claims.excused:
+                incomplete += (f"{pod} {text}" for text in _find_incomplete(node, maps, sources))
+            if Promise.SETTINGS not in claims.excused and not claims.unavailable:
+                yield from (f"{pod} {text}" for text in _find_unequal(node, sources))
+        if len(incomplete) > claims.unchecked_copies:
+            yield from incomplete
+        if Promise.SESSIONS not in claims.excused:
+            _verified.update({n: _identity(n) for n in nodes.values() if claims.are_verified})
+            yield from self._find_refused_sessions(nodes, claims)
+
+    def _sources(self, node: Node, claims: Claims) -> dict[str, _Content]:
+        """Returns by node name what the volumes had that the command has read, and that no test has
+        replaced since. Nodes of another cluster count only for an empty node."""
+        unavailable = {self._nodes[pod].name for pod in claims.unavailable if pod in self._nodes}
+        own_set = {other.name for other in self._nodes.values()}
+        # A member in another StatefulSet can only be read through a connection.
+        peers = node.members & (own_set | node.connected)
+        if not node.dbs.live:
+            peers |= {other.name for other in self._nodes.values() if not _is_new(other)}
+        present = node.network.nodes
+        return {
+            name: self._before[name]
+            for name in ({node.name} | peers) - unavailable
+            if name in self._before and name in present
+            if self._before[name].volume is present[name].volume
+        }
+
+    def _find_refused_sessions(self, nodes: Mapping[str, Node], claims: Claims) -> Iterator[str]:
+        user = self._sandbox.deployment.user
+        for pod, node in nodes.items():
+            for other_pod, other in self._nodes.items():
+                is_peer = other is not node and other.name in node.members
+                is_verified = _verified.get(other) == _identity(other)
+                is_asked = is_peer and is_verified and other_pod not in claims.unavailable
+                if is_asked and not node.accounts.accepts_sessions_of(other.accounts, user):
+                    yield f"{pod} refuses a session from {other_pod}"
+
+
+def _is_new(node: Node) -> bool:
+    """Whether a node is alone, and has no more than the system databases that it has created."""
+    documents = (name for file in node.volume.shards.values() for name in file.docs)
+    has_data = any(not name.startswith("_") for name in (*node.volume.dbs.docs, *documents))
+    return len(node.members) == 1 and not has_data
+
+
+def _merged_maps(sources: Mapping[str, _Content]) -> dict[str, Document]:
+    """Returns the shard maps that all nodes would have after replicating to each other."""
+    maps = dict[str, Document]()
+    for content in sources.values():
+        for name, document in content.maps.items():
+            maps[name] = merge(maps.get(name), document)
+    return maps
+
+
+def _find_wrong_maps(node: Node, maps: Mapping[str, Document]) -> Iterator[str]:
+    """A later revision is no fault: clients and moves go on changing shard maps."""
+    for name, document in maps.items():
+        if not node.dbs.lacks(Document(name, (document.winner,))):
+            continue
+        if not document.winner.deleted:
+            yield f"lacks the shard map of {name}"
+        elif node.map_of(name) is not None:
+            yield f"still has the deleted database {name}"
+
+
+def _find_closed(node: Node, maps: Mapping[str, Document]) -> Iterator[str]:
+    for name in maps:
+        if node.map_of(name) is not None and not node.databases.openable(name):
+            yield f"cannot open {name}"
+
+
+def _find_incomplete(
+    node: Node, maps: Mapping[str, Document], sources: Mapping[str, _Content]
+) -> Iterator[str]:
+    """Yields a line for each of a node's copies that lacks a revision which was not purged."""
+    for name, document in maps.items():
+        before, now = ShardMap.of(document), node.map_of(name)
+        if now is None or now.suffix != before.suffix:
+            continue
+        for range_ in (range_ for range_, names in now.by_range.items() if node.name in names):
+            own = node.volume.shards.get(now.path(range_))
+            purged = _purged(node, now, range_)
+            for holder, path in before.near(range_):
+                wanted = sources[holder].files.get(path, ()) if holder in sources else ()
+                lacking = [
+                    doc.id
+                    for doc in wanted
+                    if has_hash(range_, doc.id) and doc.id not in purged
+                    if own is None or own.lacks(doc)
+                ]
+                if lacking:
+                    yield f"lacks {len(lacking)} documents in {path}, such as {lacking[0]}"
+                    break
+
+
+def _find_unequal(node: Node, sources: Mapping[str, _Content]) -> Iterator[str]:
+    """Yields what a new volume lacks, although all kept copies had it before, and still have."""
+    kept = {name: content for name, content in sources.items() if content.is_marked}
+    if node.name in kept:
+        return
+    for shard_map in node.volume.maps():
+        for range_, names in shard_map.by_range.items():
+            path, holders = shard_map.path(range_), kept.keys() & names
+            files = [kept[name].volume.shards.get(path) for name in holders]
+            others = [kept[name].settings.get(path, {}) for name in holders]
+            others += [_settings_of(file) if file else {} for file in files]
+            own = node.volume.shards.get(path) if node.name in names else None
+            for name, value in others[0].items() if own and others else ():
+                is_agreed = all(other.get(name) == value for other in others)
+                if own and is_agreed and name not in _settings_of(own):
+                    yield f"lacks {name} in {path}"
+
+
+def _purged(node: Node, shard_map: ShardMap, range_: str) -> set[str]:
+    nodes = node.network.nodes
+    files = (
+        nodes[holder].volume.shards.get(path)
+        for holder, path in shard_map.near(range_)
+        if holder in nodes
+    )
+    return {purge.doc_id for file in files if file for purge in file.purges}

@@ -1,0 +1,150 @@
+"""Real clusters with many databases, and clients that read and write while a pod starts."""
+
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from itertools import count
+from urllib.parse import quote
+
+import requests
+
+from couchdiscover_sandbox.real import RealNode
+from tests.support.copies import of_copies, paths_by_pod
+from tests.support.nodes import ask, put, send_request
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+VIEWED = ("app", "orders", "zones")
+"""Databases with a view. CouchDB refills in the order of the names, so at different times."""
+
+COUNTING = {"views": {"all": {"map": "function (doc) { emit(doc._id) }", "reduce": "_count"}}}
+
+CLIENT_PAUSE = 0.2
+"""Seconds between two requests of a client."""
+
+
+def clone_databases(sandbox: Sandbox, number: int, *, ranges: int, documents: int) -> list[str]:
+    """Creates equal databases on three real nodes, and returns their names. It copies the files of
+    one database with their checkpoints, because creating each would take very long."""
+    first, names = sandbox.pods[0], [f"db{index:05}" for index in range(number)]
+    put(sandbox, first, f"/model?q={ranges}")
+    content = [{"_id": f"d{index}", "text": "x" * 300} for index in range(documents)]
+    ask(sandbox, first, "/model/_bulk_docs?w=3", "POST", {"docs": content})
+    ask(sandbox, first, "/model/_sync_shards", "POST")
+    wait_until(lambda: all(map(_has_checkpoints, of_copies(sandbox, "model", "_local_docs"))))
+    for node in sandbox.nodes.values():
+        assert isinstance(node, RealNode)
+        for file in node.data.glob("shards/*/model.*.couch"):
+            data = file.read_bytes()
+            for name in names:
+                file.with_name(file.name.replace("model", name)).write_bytes(data)
+    model = ask(sandbox, first, "/_node/_local/_dbs/model")
+    del model["_rev"]
+    maps = [model | {"_id": name} for name in names]
+    ask(sandbox, first, "/_node/_local/_dbs/_bulk_docs", "POST", {"docs": maps})
+    wait_until(lambda: len({count_maps(sandbox, pod) for pod in sandbox.pods}) == 1)
+    return names
+
+
+def _has_checkpoints(local_documents: object) -> bool:
+    """Whether a copy has those from and to both other copies."""
+    return str(local_documents).count("'id': '_local/shard-sync-") >= 4
+
+
+def count_maps(sandbox: Sandbox, pod: str) -> int:
+    """Returns the number of shard maps that a pod's node has."""
+    return int(ask(sandbox, pod, "/_node/_local/_dbs")["doc_count"])
+
+
+def files_of(sandbox: Sandbox, pod: str, clone: str) -> list[str]:
+    """Returns the paths of a pod's copies of a database from ``clone_databases``."""
+    paths = (path for holder, path in paths_by_pod(sandbox, "model") if holder == pod)
+    return [path.replace("model", quote(clone)) for path in paths]
+
+
+def create_viewed(sandbox: Sandbox, documents: int) -> None:
+    """Creates the ``VIEWED`` databases, and builds their indexes."""
+    first = sandbox.pods[0]
+    for name in VIEWED:
+        put(sandbox, first, f"/{name}")
+        content = [{"_id": f"d{index}"} for index in range(documents)]
+        ask(sandbox, first, f"/{name}/_bulk_docs?w=3", "POST", {"docs": content})
+        put(sandbox, first, f"/{name}/_design/app?w=3", COUNTING)
+        put(sandbox, first, f"/{name}/_local/cursor", {"at": 0})
+        ask(sandbox, first, f"/{name}/_design/app/_view/all")
+
+
+@dataclass
+class Clients:
+    """What the clients of the ``VIEWED`` databases have seen. Times are monotonic seconds."""
+
+    counts: dict[str, int]
+    """The acknowledged documents of each database."""
+    cursors: dict[str, int] = field(default_factory=dict)
+    """The acknowledged value of each database's local document."""
+    reads: int = 0
+    failed: list[float] = field(default_factory=list)
+    wrong: list[tuple[float, str, int]] = field(default_factory=list)
+    """When a view has lacked acknowledged documents, of which database, and how many."""
+
+    def wrong_after(self, moment: float) -> list[tuple[float, str, int]]:
+        """Returns the wrong answers after a moment, each with the seconds since then."""
+        return [(at - moment, name, lacking) for at, name, lacking in self.wrong if at > moment]
+
+
+@contextmanager
+def using_views(sandbox: Sandbox, pods: Sequence[str], *, writes: bool) -> Iterator[Clients]:
+    """Reads views through these pods. With ``writes``, another client writes documents and local
+    documents. A view must have all that was acknowledged a second before: also in a healthy
+    cluster, one copy gets a write after the answer."""
+    clients = Clients({name: ask(sandbox, pods[0], f"/{name}")["doc_count"] - 1 for name in VIEWED})
+    history = [(0.0, {**clients.counts})]
+
+    def read(number: int) -> None:
+        name, began = random.choice(VIEWED), time.monotonic()
+        expected = next(counts for at, counts in reversed(history) if at < began - 1)[name]
+        answer = send_request(sandbox, pods[number % len(pods)], f"/{name}/_design/app/_view/all")
+        clients.reads += 1
+        if not answer.ok or "rows" not in answer.json():
+            clients.failed.append(began)
+        elif (found := sum(row["value"] for row in answer.json()["rows"])) < expected:
+            clients.wrong.append((began, name, expected - found))
+
+    def write(number: int) -> None:
+        name, pod = VIEWED[number % len(VIEWED)], pods[number % len(pods)]
+        if send_request(sandbox, pod, f"/{name}", "POST", {}).ok:
+            clients.counts[name] += 1
+            history.append((time.monotonic(), {**clients.counts}))
+        cursor = ask(sandbox, pod, f"/{name}/_local/cursor") | {"at": number}
+        if send_request(sandbox, pod, f"/{name}/_local/cursor", "PUT", cursor).ok:
+            clients.cursors[name] = number
+
+    with _repeating([read, write] if writes else [read], clients.failed):
+        yield clients
+
+
+@contextmanager
+def _repeating(actions: Sequence[Callable[[int], None]], failed: list[float]) -> Iterator[None]:
+    over = threading.Event()
+
+    def repeat(action: Callable[[int], None]) -> None:
+        for number in count():
+            try:
+                action(number)
+            except (requests.RequestException, AssertionError):
+                failed.append(time.monotonic())
+            if over.wait(CLIENT_PAUSE):
+                return
+
+    threads = [threading.Thread(target=repeat, args=[action]) for action in actions]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        for thread in threads:
+            thread.join()
