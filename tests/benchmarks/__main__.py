@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover_sandbox.release import chosen_homes
-from tests.benchmarks import clusters, databases, startup, versions
+from tests.benchmarks import clusters, databases, starts, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
 from tests.support.many import Work
@@ -124,6 +124,8 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
     return {
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "many-real": lambda: databases.read_real(turns, size or 5000, home()),
+        "refill": lambda: starts.refill(turns, size or 1500, home()),
+        "catch-up": lambda: starts.catch_up(turns, size or 5000, home()),
         "many-adopt": lambda: change(Work.ADOPT),
         "many-drain": lambda: change(Work.DRAIN),
         "many-rebalance": lambda: change(Work.REBALANCE),

@@ -125,7 +125,7 @@ def read_simulated(turns: Turns, databases: int) -> list[Row]:
 def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
     """Measures how long ``run`` and ``check`` take on three real nodes."""
     rows = []
-    with _real_cluster(3, home) as sandbox:
+    with real_cluster(3, home) as sandbox:
         create_empty(sandbox, databases)
         time.sleep(CALM_SECONDS)
         for work, title in TITLES.items():
@@ -138,7 +138,7 @@ def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
 
 
 @contextmanager
-def _real_cluster(nodes: int, home: Path, folder: Path = HERE) -> Iterator[Sandbox]:
+def real_cluster(nodes: int, home: Path, folder: Path = HERE) -> Iterator[Sandbox]:
     """Forms a cluster with the version in ``folder``."""
     # With the default, hashing the password would dominate the time of each request.
     ini = {"chttpd_auth": {"iterations": "10"}}
@@ -182,16 +182,16 @@ def _change(databases: int, work: Work, folder: Path) -> Change:
             restarts.append(pod)
         return proceed()
 
-    with cluster_for(work, databases, folder=folder) as sandbox, _log_file() as log:
+    with cluster_for(work, databases, folder=folder) as sandbox, log_file() as log:
         sandbox.intercept = intercept
         started = sandbox.network.now()
         usage = measure(sandbox, work.words, folder=folder, log=log)
         waits = max(0.0, sandbox.network.now() - started - usage.cost.seconds)
-        return Change(usage, waits, len(restarts), _longest_silence(log))
+        return Change(usage, waits, len(restarts), longest_silence(log))
 
 
 @contextmanager
-def _log_file() -> Iterator[IO[str]]:
+def log_file() -> Iterator[IO[str]]:
     """Yields a file for the log of a command. It says its name, and keeps it after a failure."""
     with tempfile.NamedTemporaryFile("w+", prefix="couchdiscover-", delete=False) as log:
         sys.stderr.write(f"log: {log.name}\n")
@@ -199,7 +199,7 @@ def _log_file() -> Iterator[IO[str]]:
     Path(log.name).unlink()
 
 
-def _longest_silence(log: IO[str]) -> float:
+def longest_silence(log: IO[str]) -> float:
     """Returns the longest time between two lines of a log, in whole seconds."""
     log.seek(0)
     times = map(datetime.fromisoformat, LOGGED_AT.findall(log.read()))
@@ -266,18 +266,18 @@ def _slow_slowdown(drain: Drain) -> float:
 
 
 def _drain(databases: int, home: Path, has_index: bool, folder: Path) -> Drain:
-    with _real_cluster(4, home, folder) as sandbox, _log_file() as log:
+    with real_cluster(4, home, folder) as sandbox, log_file() as log:
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(partial(_create, sandbox, has_index), range(databases)))
         wait_until(lambda: not ask(sandbox, sandbox.pods[0], "/_active_tasks"))
         time.sleep(CALM_SECONDS)
         with _reading(sandbox, databases) as before:
             time.sleep(CALM_SECONDS)
-        used = _processor_seconds_of(sandbox)
+        used = processor_seconds_of(sandbox)
         with _reading(sandbox, databases) as during:
             usage = measure(sandbox, Work.DRAIN.words, folder=folder, log=log)
-        used = _processor_seconds_of(sandbox) - used
-        return Drain(usage, before, during, _longest_silence(log), used)
+        used = processor_seconds_of(sandbox) - used
+        return Drain(usage, before, during, longest_silence(log), used)
 
 
 @dataclass(frozen=True)
@@ -306,7 +306,7 @@ def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
 
 
 def _up_and_down(databases: int, home: Path, folder: Path) -> list[Resize]:
-    with _real_cluster(3, home, folder) as sandbox, _log_file() as log:
+    with real_cluster(3, home, folder) as sandbox, log_file() as log:
         written = {f"db{number}": [f"d{n}" for n in range(100)] for number in range(databases)}
         for database, names in written.items():
             ask(sandbox, sandbox.pods[0], f"/{database}", "PUT")
@@ -357,7 +357,7 @@ def _using_views(sandbox: Sandbox, written: dict[str, list[str]]) -> Iterator[Re
         thread.join()
 
 
-def _processor_seconds_of(sandbox: Sandbox) -> float:
+def processor_seconds_of(sandbox: Sandbox) -> float:
     """Returns the processor time of all real nodes. A restart by CouchDB keeps the process."""
     nodes = [node for node in sandbox.nodes.values() if isinstance(node, RealNode)]
     return sum(processor_seconds(node.pid) for node in nodes if node.pid)

@@ -1,0 +1,137 @@
+"""Measures how long a pod with an empty or outdated volume needs to become Ready, on real nodes.
+
+Times are by the wall clock, from the node's first answer.
+"""
+
+import random
+import time
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from tests.benchmarks.databases import (
+    Results,
+    Turns,
+    log_file,
+    longest_silence,
+    processor_seconds_of,
+    real_cluster,
+)
+from tests.benchmarks.measure import Row
+from tests.support.many import measure
+from tests.support.nodes import ask, put, send_request
+from tests.support.refills import clone_databases, create_viewed, files_of, using_views
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+POD = "couchdb-2"
+
+DOCUMENTS = 30
+"""The documents in each small database."""
+
+SHARE_BEHIND = 0.05
+
+CLOSING_SECONDS = 5.0
+"""Seconds after the start of ``run`` from which no answer may be wrong."""
+
+
+@dataclass(frozen=True)
+class Start:
+    """The seconds until ``run`` has exited, and until CouchDB had brought all documents."""
+
+    seconds: float
+    caught_up: float
+    silence: float
+    wrong_views: int = 0
+
+
+def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
+    """A pod has lost its volume, while a client reads views through the other pods."""
+    with real_cluster(3, home) as sandbox:
+        names = clone_databases(sandbox, databases, ranges=1, documents=DOCUMENTS)
+        create_viewed(sandbox, 3000)
+        results = turns.take(partial(_refill, sandbox, dict.fromkeys(names, DOCUMENTS)))
+    title = f"`run` in a pod with a lost volume, {databases:,} databases"
+    wrong = results.rows(title, "wrong views", lambda start: start.wrong_views, "", limit=0)
+    return [*_rows(results, title, goal=0.6), *wrong]
+
+
+def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
+    _wait_until_idle(sandbox)
+    sandbox.replace(POD, data=False)
+    began = time.monotonic()
+    with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
+        start = _start(sandbox, counts, folder)
+    wrong = clients.wrong_after(began + CLOSING_SECONDS)
+    return Start(start.seconds, start.caught_up, start.silence, len(wrong))
+
+
+def catch_up(turns: Turns, databases: int, home: Path) -> list[Row]:
+    """A pod restarts, and has missed a document in some databases."""
+    with real_cluster(3, home) as sandbox:
+        names = clone_databases(sandbox, databases, ranges=2, documents=DOCUMENTS)
+        results = turns.take(partial(_catch_up, sandbox, names))
+    title = f"`run` in a restarted pod, {databases:,} databases, {SHARE_BEHIND:.0%} behind"
+    return _rows(results, title, goal=None)
+
+
+def _catch_up(sandbox: Sandbox, names: list[str], folder: Path) -> Start:
+    _wait_until_idle(sandbox)
+    sandbox.stop(POD)
+    counts = {}
+    for name in sorted(random.sample(names, round(SHARE_BEHIND * len(names)))):
+        put(sandbox, "couchdb-0", f"/{name}/{time.time_ns()}", {})
+        counts[name] = ask(sandbox, "couchdb-0", f"/{name}")["doc_count"]
+    _wait_until_idle(sandbox)
+    sandbox.replace(POD)
+    return _start(sandbox, counts, folder)
+
+
+def _start(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
+    """Runs the version in ``folder``. The pod's copies must get these numbers of documents."""
+    began = time.monotonic()
+    with log_file() as log, _meanwhile(partial(_catching_up, sandbox, counts)) as caught_up:
+        measure(sandbox, ["run"], pod=POD, folder=folder, log=log)
+        seconds, silence = time.monotonic() - began, longest_silence(log)
+    return Start(seconds, caught_up.result() - began, silence)
+
+
+def _catching_up(sandbox: Sandbox, counts: Mapping[str, int]) -> float:
+    """Returns when the last of these databases is complete on the pod. To add little load, it asks
+    only for the last ones: CouchDB pushes in the order of the names."""
+    for name in sorted(counts, reverse=True)[:20]:
+        paths = files_of(sandbox, POD, name)
+        while counts[name] > sum(
+            send_request(sandbox, POD, path).json().get("doc_count", 0) for path in paths
+        ):
+            time.sleep(1)
+    return time.monotonic()
+
+
+@contextmanager
+def _meanwhile(work: Callable[[], float]) -> Iterator[Future[float]]:
+    with ThreadPoolExecutor(1) as pool:
+        yield pool.submit(work)
+
+
+def _wait_until_idle(sandbox: Sandbox) -> None:
+    """Waits for the replications of the turn before. CouchDB starts them up to 10 s late."""
+
+    def is_idle() -> bool:
+        before = processor_seconds_of(sandbox)
+        time.sleep(10)
+        return processor_seconds_of(sandbox) - before < 2
+
+    wait_until(is_idle, 900)
+
+
+def _rows(results: Results[Start], title: str, goal: float | None) -> list[Row]:
+    compare = partial(results.rows, title)
+    return [
+        *compare("time until exit code 0", lambda start: start.seconds, "s", ratio=goal),
+        *compare("time until CouchDB has caught up", lambda start: start.caught_up, "s"),
+        *compare("longest silence of the log", lambda start: start.silence, "s", limit=15),
+    ]
