@@ -14,6 +14,7 @@ from couchdiscover.bootstrap.steps import (
     BootstrapStep,
     CloseNode,
     CopyFileSettings,
+    CopyShardMaps,
     CreateDatabase,
     DeleteEmptyDatabases,
     EnableCluster,
@@ -201,6 +202,9 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
             writer.create_database(step.database)
         case AddCopies():
             _add_copies(writer, step.database, step.nodes)
+        case CopyShardMaps():
+            for source in step.sources:
+                writer.copy_maps(readers.of_pod(source), step.stalled.databases)
         case RefillCopies():
             for database in step.databases:
                 writer.sync_shards(database)

@@ -10,6 +10,7 @@ from couchdiscover.bootstrap.steps import (
     BootstrapStep,
     CloseNode,
     CopyFileSettings,
+    CopyShardMaps,
     NoteBehind,
     OpenNode,
     RefillCopies,
@@ -55,7 +56,19 @@ def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
     """Waits until the nodes of this run have the shard maps of the other members."""
     missing = observation.missing_maps
     nodes = [node for node in observation.target_nodes if node.pod in missing]
-    return _wait_for(observation, nodes, "all shard maps", sum(missing.values()) > MANY_MAPS)
+    stage = _wait_for(observation, nodes, "all shard maps", sum(missing.values()) > MANY_MAPS)
+    return Stage(steps) if (steps := copy_stalled_maps(observation)) else stage
+
+
+def copy_stalled_maps(observation: Observation) -> list[CopyShardMaps]:
+    """Copies the shard maps that CouchDB's replication has stopped bringing to a member."""
+    steps = []
+    for node in observation.target_nodes:
+        members = observation.cluster_of(node).nodes
+        sources = tuple(other.pod for other in members if node.name in other.members - {other.name})
+        if sources and node.name in observation.stalled_maps:
+            steps.append(CopyShardMaps(node.pod, sources, observation.stalled_maps[node.name]))
+    return steps
 
 
 def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Stage[BootstrapStep]]:

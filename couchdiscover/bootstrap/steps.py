@@ -6,7 +6,7 @@ from typing import ClassVar
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import UUID
-from couchdiscover.cluster.observation import Memory
+from couchdiscover.cluster.observation import Memory, StalledMaps
 from couchdiscover.couch.file_sets import FrozenFileSet
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.steps import Description, Step, Verb
@@ -286,6 +286,23 @@ def _replacement_warning(pod: str, keys: Sequence[str]) -> str:
     )
 
 
+class CopyShardMaps(SetupStep, frozen=True):
+    """Gives a member the shard maps of the ``sources``, which are pods, as replication would."""
+
+    key = "copy_shard_maps"
+    symptom = "got all shard maps"
+
+    sources: tuple[str, ...]
+    stalled: StalledMaps
+
+    def describe(self) -> Description:
+        return Description(Verb.COPY, f"shard maps to {self.pod}", "they have stopped arriving")
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return self.stalled.databases
+
+
 class RefillCopies(SetupStep, frozen=True):
     """Starts the internal replication of databases."""
 
@@ -413,6 +430,7 @@ BootstrapStep = (
     | EnablePeruser
     | SyncSettings
     | RestoreUuid
+    | CopyShardMaps
     | RefillCopies
     | CopyFileSettings
     | CloseNode

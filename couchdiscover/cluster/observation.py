@@ -73,6 +73,13 @@ class Unaware(NamedTuple):
     member: str
 
 
+class StalledMaps(NamedTuple):
+    """A node has got none of these shard maps ``since`` a time on the program's clock."""
+
+    databases: tuple[str, ...]
+    since: float
+
+
 class Observation(Struct, frozen=True, eq=False, dict=True):
     """What was observed of all expected pods at one time. Its properties are pure."""
 
@@ -107,6 +114,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     """The files of databases that clients have created during this run (``new_databases.py``)."""
     missing_maps: Mapping[str, int] = {}
     """By pod of this run, how many shard maps its node still lacks (``missing_maps.py``)."""
+    stalled_maps: Mapping[str, StalledMaps] = {}
+    """By node name, those of them that replication has not brought for a while."""
     overdue: frozenset[Unaware] = frozenset()
     """Members of which replication should have told a node by now."""
 

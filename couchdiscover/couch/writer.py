@@ -33,7 +33,7 @@ from couchdiscover.couch.reader import (
     path_of,
 )
 from couchdiscover.couch.sessions import expiring_session
-from couchdiscover.couch.shards import Copy, ShardFile, VolumeMarker
+from couchdiscover.couch.shards import DBS, Copy, ShardFile, VolumeMarker
 from couchdiscover.couch.wire import Request
 from couchdiscover.net.workers import batches
 
@@ -168,6 +168,13 @@ class NodeWriter(NodeReader):
                 raise CouchFailure(
                     f"failed to update the shard map of {row.id}: {plain(row.error, 80)}"
                 )
+
+    def copy_maps(self, source: NodeReader, databases: Sequence[str]) -> None:
+        """Writes another node's revisions of shard maps, as replication would. This creates no new
+        revision, so it cannot cause a conflict."""
+        versions = source.map_versions(databases)
+        revisions = {database: [revision] for database, revision in versions.items() if revision}
+        self.put_revisions(DBS, source.file_documents_at(DBS, self.file_lacks(DBS, revisions)))
 
     def delete_map(self, database: str, revision: str) -> None:
         """Deletes a revision of a shard map."""

@@ -4,6 +4,7 @@ from collections.abc import Sequence, Sized
 from functools import partial
 
 from couchdiscover.asking import Readers
+from couchdiscover.bootstrap.copies import copy_stalled_maps
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.copies.watch import Depth
 from couchdiscover.couch.file_sets import CopySet
@@ -127,6 +128,7 @@ class Mover(Planner[MoveStep]):
         if verdict := (
             refusal(observation, problems)
             or self._delete_again(readers)
+            or next_stage([Stage[MoveStep](copy_stalled_maps(observation))], problems)
             or wait_until_ready(observation, problems)
         ):
             return verdict

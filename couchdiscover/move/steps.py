@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from couchdiscover.bootstrap.steps import CopyShardMaps
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer
 from couchdiscover.engine.steps import Description, Step, Verb
 from couchdiscover.output.listing import counted, describe_size
@@ -224,5 +225,6 @@ MoveStep = (
     | DeleteFile
     | CopyLateWrites
     | DeleteAgain
+    | CopyShardMaps
 )
 """All steps of a move. If you add one here, mypy demands it in ``apply/``."""

@@ -12,6 +12,7 @@ from msgspec import Struct, field
 
 from couchdiscover.asking import Answers, Readers
 from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import StalledMaps
 from couchdiscover.couch.answers import Revisions
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shard_maps import ShardMaps
@@ -22,6 +23,11 @@ from couchdiscover.progress import Progress, Report, Work
 
 MAPS_SECONDS = 600.0
 """The longest time for reading the shard maps of a node. There can be a hundred thousand."""
+
+RING_SECONDS = 20.0
+"""Seconds after which a node that has got no shard map gets them directly. CouchDB passes ``_dbs``
+from each node to the next, so one stuck push keeps a map from all later nodes: twice for over five
+minutes, with CouchDB 3.3.1."""
 
 
 class MissingMaps(Struct):
@@ -37,6 +43,21 @@ class MissingMaps(Struct):
     _total: int = 0
     """What the nodes that lacked anything must have together."""
     _has_goal: bool = False
+    _arrivals: dict[str, tuple[int, float]] = {}
+    """By node name, how many maps it lacks, and since when."""
+
+    def find_stalled(self, counts: Mapping[str, int], now: float) -> dict[str, StalledMaps]:
+        """Returns by node name some maps that have not arrived for ``RING_SECONDS``, once in that
+        time. ``counts`` is the last result of ``count``."""
+        arrivals, stalled = dict[str, tuple[int, float]](), dict[str, StalledMaps]()
+        for name, count in counts.items():
+            earlier, since = self._arrivals.get(name, (0, now))
+            is_stalled = count == earlier and now - since >= RING_SECONDS
+            if is_stalled and (databases := self._lacking.get(name)):
+                stalled[name] = StalledMaps(tuple(databases[:MAPS_AT_ONCE]), since)
+            arrivals[name] = count, since if count == earlier and not is_stalled else now
+        self._arrivals = arrivals
+        return stalled
 
     def count(self, readers: Readers, *, has_same_nodes: bool) -> Answers[str, int]:
         """Returns by node name how many shard maps and deletions are missing, and which nodes have

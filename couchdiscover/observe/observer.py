@@ -374,7 +374,8 @@ class Observer(Struct):
             if node.name in answers.failures
         }
         counts = {observation.pods[name]: count for name, count in answers.values.items()}
-        return replace(_with_nodes(observation, failed), missing_maps=counts)
+        stalled = self.missing_maps.find_stalled(answers.values, self.pool.runtime.clock.now())
+        return replace(_with_nodes(observation, failed), missing_maps=counts, stalled_maps=stalled)
 
     def _read_other_volumes(
         self, observation: Observation, previous: Observation

@@ -58,6 +58,25 @@ def test_maps_that_do_not_arrive(make_sandbox: Make) -> None:
 
 
 @pytest.mark.proof
+@pytest.mark.parametrize(
+    ("command", "pod"), [("run", "couchdb-2"), ("run", None), ("rebalance", None)]
+)
+def test_maps_are_copied_if_replication_is_stuck(
+    make_sandbox: Make, command: str, pod: str | None
+) -> None:
+    """Seen on real nodes of 3.3.1, for over five minutes."""
+    sandbox = with_databases(make_sandbox, seconds_a_map=1e6)
+    sandbox.stop("couchdb-2")
+    ask(sandbox, "couchdb-0", f"/{DATABASES[0]}", "DELETE")
+    put(sandbox, "couchdb-0", "/new?q=1")
+    sandbox.start("couchdb-2")
+    ended = run(sandbox, command, pod=pod)
+    assert (ended.code, "copy_shard_maps" in ended.step_kinds) == (0, True), ended.last_line
+    assert knows(sandbox, "couchdb-2") == DATABASES[1:]
+    assert send_request(sandbox, "couchdb-2", "/new").ok
+
+
+@pytest.mark.proof
 def test_a_returning_node_learns_of_deletions(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox)
     sandbox.stop("couchdb-2")

@@ -10,8 +10,10 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
+from couchdiscover.bootstrap.steps import CopyShardMaps
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.loop import SPREAD_SECONDS
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
@@ -76,7 +78,13 @@ def apply_moves(
 
 def _apply_one(
     work: Workplace,
-    step: CordonNode | UncordonNode | RestartNode | FinishMoves | CopyLateWrites | DeleteAgain,
+    step: CordonNode
+    | UncordonNode
+    | RestartNode
+    | FinishMoves
+    | CopyLateWrites
+    | DeleteAgain
+    | CopyShardMaps,
 ) -> None:
     match step:
         case CordonNode() | UncordonNode():
@@ -96,6 +104,10 @@ def _apply_one(
         case DeleteAgain():
             work.first_node.delete_map(step.database, step.revision)
             work.clock.sleep(SPREAD_SECONDS)
+        case CopyShardMaps():
+            writer = NodeWriter(work.readers.of_pod(step.pod))
+            for source in step.sources:
+                writer.copy_maps(work.readers.of_pod(source), step.stalled.databases)
         case _:
             assert_never(step)
 

@@ -3,19 +3,15 @@
 from collections.abc import Callable, Collection, Sequence
 
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
-from couchdiscover.couch.shards import DBS, ShardMap
+from couchdiscover.couch.shards import ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.journal import map_digest
 from couchdiscover.move.observe import find_undeleted
+from couchdiscover.observe.missing_maps import RING_SECONDS
 
 LEARN = "to use the new shard maps"
-
-RING_SECONDS = 20.0
-"""Seconds after which members that lack a shard map get it directly. CouchDB passes ``_dbs`` from
-each node to the next, so one stuck push keeps a map from all later nodes: once for over five
-minutes, with CouchDB 3.3.1."""
 
 
 def edit_maps(
@@ -101,18 +97,9 @@ def _wait_for_maps(
         nonlocal copy_at
         behind = find_behind()
         if behind and work.clock.now() >= copy_at:
-            _copy_maps(work, databases, behind)
+            for name in behind:
+                work.writer(name).copy_maps(work.first_node, databases)
             copy_at = work.clock.now() + RING_SECONDS
         return work.pending(behind, LEARN, len(behind))
 
     work.wait(poll)
-
-
-def _copy_maps(work: Workplace, databases: Sequence[str], names: Collection[str]) -> None:
-    """Writes the first node's revisions to these nodes, as replication would. This creates no new
-    revision, so it cannot cause a conflict."""
-    versions = work.first_node.map_versions(databases)
-    revisions = {database: [revision] for database, revision in versions.items() if revision}
-    for writer in map(work.writer, names):
-        missing = writer.file_lacks(DBS, revisions)
-        writer.put_revisions(DBS, work.first_node.file_documents_at(DBS, missing))
