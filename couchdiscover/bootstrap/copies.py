@@ -147,7 +147,7 @@ def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
 
 def _absent_sources(observation: Observation, node: Node) -> list[str]:
     """Returns the pods and members without which it is unknown what a node's copies lack. A copy
-    that exists nowhere else is no reason to wait: nothing can refill it."""
+    that exists nowhere else is not worth waiting for: nothing can refill it."""
     if observation.unavailable and observation.cluster_of(node).nodes == (node,):
         return [*observation.unavailable]  # it could lack all shard maps
     unchecked = observation.copies.files_on(node.name, CopyState.NOT_CHECKED)

@@ -197,7 +197,7 @@ def suitable_copies(observation: Observation) -> int:
 
 
 def zone_missing(observation: Observation) -> Subjects:
-    """Members that stay, and to which ``[cluster] placement`` gives no copies."""
+    """Members that stay, but get no copies from ``[cluster] placement``."""
     if not observation.nodes or not (domains := domains_of(observation)).placement:
         return {}
     if zone_empty(observation):  # that is the same mistake

@@ -39,7 +39,7 @@ class MissingMaps(Struct):
     _deletions: dict[str, str] = {}
     """The revisions that delete shard maps, by database."""
     _lacking: dict[str, list[str]] = {}
-    """By node name, the databases of which the node could lack a revision."""
+    """By node name, the databases whose shard maps could be missing or outdated there."""
     _total: int = 0
     """What the nodes that lacked anything must have together."""
     _has_goal: bool = False

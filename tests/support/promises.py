@@ -245,7 +245,7 @@ def _merged_maps(sources: Mapping[str, _Content]) -> dict[str, Document]:
 
 
 def _find_wrong_maps(node: Node, maps: Mapping[str, Document]) -> Iterator[str]:
-    """A later revision is no fault: clients and moves go on changing shard maps."""
+    """A later revision is fine: clients and moves keep changing shard maps."""
     for name, document in maps.items():
         if not node.dbs.lacks(Document(name, (document.winner,))):
             continue

@@ -88,7 +88,7 @@ class Clients:
     reads: int = 0
     failed: list[float] = field(default_factory=list)
     wrong: list[tuple[float, str, int]] = field(default_factory=list)
-    """When a view has lacked acknowledged documents, of which database, and how many."""
+    """For each view that lacked acknowledged documents: the time, database and count."""
 
     def wrong_after(self, moment: float) -> list[tuple[float, str, int]]:
         """Returns the wrong answers after a moment, each with the seconds since then."""
