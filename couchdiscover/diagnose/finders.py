@@ -580,6 +580,9 @@ MACHINE_FAULTS = re.compile(
 )
 """Words in CouchDB's errors that concern the machine or the process: POSIX errors, and limits."""
 
+QUOTED_PATH = re.compile(r',?\s*"[^"]*\.couch"')
+"""The path of a shard file in one of CouchDB's reasons."""
+
 REASON_LENGTH = 50
 """The characters of CouchDB's reason in a message that also has the path of a file."""
 
@@ -593,7 +596,8 @@ def copies_unreadable(is_wanted: Unreadable) -> Finder:
         for copy, reason in observation.copies.unreadable.items():
             is_named = observation.copies.states.get(copy) is CopyState.UNREADABLE
             if is_named and is_wanted(observation, copy):
-                quoted = f": {clip(reason, REASON_LENGTH)}" if reason else ""
+                cause = QUOTED_PATH.sub("", reason)  # the path would crowd out the cause
+                quoted = f": {clip(cause, REASON_LENGTH)}" if cause else ""
                 text = f"file {copy.file.path}.couch{quoted}"
                 files.setdefault(observation.pods[copy.node], []).append(text)
         return {pod: join_names(files[pod], shown=1) for pod in sorted(files)}

@@ -21,6 +21,7 @@ from tests.support.nodes import (
     put,
     remove_member,
     send_request,
+    start_in_order,
 )
 from tests.support.processes import REAL_PASSWORD
 from tests.support.runs import form_cluster, run
@@ -83,7 +84,7 @@ def new_nodes(make: Make) -> Iterator[object]:
 
 
 def one_pod_after_the_other(make: Make) -> Iterator[object]:
-    sandbox = make(2)
+    sandbox = start_in_order(make(2))
     for pod in sandbox.pods:
         yield outcome(sandbox, "run", pod=pod)
     yield answers(sandbox)

@@ -86,7 +86,8 @@ def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
 
     started = run(sandbox, pod=POD)
     assert started.code == 0, started.last_line
-    assert f"couchdb-1 (file {file.relative_to(peer.data)})" in started.err
+    assert f"couchdb-1 (file {file.relative_to(peer.data)}" in str(started.json["warnings"])
+    assert str(peer.data) not in str(started.json["warnings"])
     checked = run(sandbox, "check")
     assert (checked.reason, "move the file" in checked.last_line) == ("copies_unreadable", True)
 
