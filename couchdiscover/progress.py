@@ -34,6 +34,8 @@ class Work(Enum):
     MEASURING = "Measuring"
     COPYING = "Copying"
     INDEXING = "Waiting for indexes"
+    BUILDING = "Building indexes"
+    NAMING = "Updating shard maps"
     OLD_REQUESTS = "Waiting for old requests"
     RESTARTING = "Restarting"
     FINISHING = "Finishing"
@@ -64,9 +66,11 @@ class Progress(Struct, frozen=True):
 
 
 class Overall(Struct, frozen=True):
-    """How far a whole command is that has several kinds of work. ``share`` is from 0 to 1."""
+    """Where a command with several phases is, and what is ``left`` of the present phase, in words.
+    ``share`` is how much of that phase is done, from 0 to 1."""
 
     title: str
+    left: str
     share: float
 
 

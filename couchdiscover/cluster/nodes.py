@@ -33,6 +33,9 @@ UUID = "couchdb/uuid"
 UNSAVED = ("couchdiscover", "unsaved")
 """Section and key of a note in a node's memory: why CouchDB could not write its ini file."""
 
+LEAVING = ("couchdiscover", "leaving")
+"""A setting in a node's memory. With "true", a drain has set ``maintenance_mode`` to nolb."""
+
 REFILL = ("couchdiscover", "refill")
 """Section and key of the ``RefillMark`` in a node's memory."""
 
@@ -56,8 +59,9 @@ class Config(Struct, frozen=True):
     ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
     is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
     ``[couchdb] write_xxhash_checksums``. ``uuid`` is ``[couchdb] uuid`` if it is short and
-    printable. ``unsaved`` is the note ``UNSAVED``, and ``refill`` the note ``REFILL``. ``common``
-    has fingerprints of the other settings that should be the same on all nodes, by section and key.
+    printable. ``unsaved``, ``refill`` and ``is_leaving`` are the notes ``UNSAVED``, ``REFILL`` and
+    ``LEAVING``. ``common`` has fingerprints of the other settings that should be the same on all
+    nodes, by section and key.
     """
 
     identity: Mapping[str, str]
@@ -72,6 +76,7 @@ class Config(Struct, frozen=True):
     uuid: str = ""
     unsaved: str = ""
     refill: RefillMark | None = None
+    is_leaving: bool = False
     common: Mapping[str, str] = {}
 
     @property

@@ -234,6 +234,9 @@ class ActiveTask(Struct):
     pid: str = ""
     database: str | None = None
     """None for a replication that ``POST /_replicate`` has started."""
+    design_document: str = ""
+    index: str = ""
+    """The name of a search index. All views of a design document are built together."""
     changes_done: int = 0
     total_changes: int = 0
     started_on: int = 0
@@ -300,6 +303,8 @@ class MissingRevisions(Struct):
     """The answer of ``_revs_diff`` for a document."""
 
     missing: list[str]
+    possible_ancestors: list[str] = []
+    """The file's own leaves that are older than a missing revision."""
 
 
 def valid_names(values: Iterable[str], path: str) -> frozenset[str]:

@@ -63,6 +63,9 @@ from couchdiscover.net.runtime import Runtime
 from couchdiscover.net.workers import batches
 from couchdiscover.settings import DEFAULT_DATABASES
 
+SINGLE_READS = 100
+"""The most documents of a file that are read one by one. For more, CouchDB's push is faster."""
+
 INDEX_KINDS = ("views", "indexes", "nouveau")
 """The keys of a design document that define indexes."""
 
@@ -373,6 +376,13 @@ class NodeReader:
         answer = self._read(f"{path_of(file)}/_revs_diff", dict[str, MissingRevisions], revisions)
         return {document: difference.missing for document, difference in answer.items()}
 
+    def file_ancestors(self, file: ShardFile, revisions: Revisions) -> Revisions:
+        """Returns the leaves in a file that could be ancestors of these revisions, if it lacks
+        them. Both are by document id."""
+        answer = self._read(f"{path_of(file)}/_revs_diff", dict[str, MissingRevisions], revisions)
+        found = {name: difference.possible_ancestors for name, difference in answer.items()}
+        return {name: leaves for name, leaves in found.items() if leaves}
+
     def file_info(self, file: ShardFile) -> FileInfo:
         """Returns UUID and counts of a file on this node. Raises ErrorAnswer with status 404 if it
         does not exist."""
@@ -417,19 +427,21 @@ class NodeReader:
 
     def file_documents(self, file: ShardFile, limit: int) -> list[Document] | None:
         """Returns all leaf revisions in a file like ``file_documents_at``, None if the file has
-        more than ``limit`` documents."""
+        more than ``limit`` documents, or more than ``SINGLE_READS`` that each need a request."""
         path = f"{path_of(file)}/_changes?limit={limit + 1}&style=all_docs&include_docs=true"
         rows = self._read(path, Changes).results
         if len(rows) > limit:
             return None
-        documents = list[Document]()
+        documents, single = list[Document](), dict[str, list[str]]()
         for row in rows:
             revisions = [change.rev for change in row.changes]
             if row.doc and revisions == [row.doc.get("_rev")] and _is_plain(row.doc):
                 documents.append(row.doc)
             else:
-                documents += self.file_documents_at(file, {row.id: revisions})
-        return documents
+                single[row.id] = revisions
+        if len(single) > SINGLE_READS:
+            return None
+        return documents + self.file_documents_at(file, single)
 
     def is_deleted(self, database: str, name: str) -> bool:
         """Whether a document in this node's ``_nodes`` or ``_dbs`` was deleted."""
@@ -511,6 +523,12 @@ class NodeReader:
             for document in rows.documents
             if any(map(document.get, INDEX_KINDS)) and document.get("autoupdate") is not False
         ]
+
+    def opened_views(self, file: ShardFile) -> set[str]:
+        """Returns the ids of the design documents whose views CouchDB has opened for a file."""
+        keys = {"startkey": '"_local/purge-mrview-"', "endkey": '"_local/purge-mrview."'}
+        rows = self._pages(f"{path_of(file)}/_local_docs", include_docs="true", **keys)
+        return {str(row.doc["ddoc_id"]) for row in rows if row.doc and "ddoc_id" in row.doc}
 
     def build_view(self, file: ShardFile, design: str, view: str) -> bool:
         """Reads a view of one file, so that CouchDB builds all views of its design document.

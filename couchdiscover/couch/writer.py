@@ -18,6 +18,7 @@ from couchdiscover.couch.answers import (
     ErrorAnswer,
     MoveNote,
     RestartNote,
+    Revisions,
     Written,
     local_revision,
     plain,
@@ -58,6 +59,14 @@ class NodeWriter(NodeReader):
         except ErrorAnswer as failure:
             if failure.status != ignore:
                 raise
+
+    def _write_all(self, request: Request, action: str) -> None:
+        """Sends a request to ``_bulk_docs``, which reports failures with the status 201."""
+        for row in self._connection.fetch(request, list[Written]):
+            if row.error:
+                raise CouchFailure(
+                    f"failed to {action} {plain(row.id, 80)}: {plain(row.error, 80)}"
+                )
 
     def _expiring_login(self) -> Mapping[str, str]:
         """Returns the headers of a login that this node refuses after ``LOGIN_SECONDS``."""
@@ -117,6 +126,11 @@ class NodeWriter(NodeReader):
         """Notes that this node is about to be restarted for its shard maps up to a sequence."""
         self._write("PUT", RESTART_NOTE, to_builtins(RestartNote(seq, self.server_time)))
 
+    def try_a_write(self) -> None:
+        """Deletes a local document that does not exist. CouchDB's disk monitor refuses that too."""
+        body = {"docs": [{"_id": "_local/couchdiscover-probe", "_deleted": True}]}
+        self._write_all(Request("POST", "/_node/_local/_dbs/_bulk_docs", body), "delete")
+
     # --- members ---
 
     def add_member(self, name: str, document: Document) -> None:
@@ -163,11 +177,7 @@ class NodeWriter(NodeReader):
         """Updates shard maps. Their documents contain the present revisions. Raises CouchFailure if
         an update fails."""
         path, body = "/_node/_local/_dbs/_bulk_docs", {"docs": list(documents)}
-        for row in self._connection.fetch(Request("POST", path, body, patient=True), list[Written]):
-            if row.error:
-                raise CouchFailure(
-                    f"failed to update the shard map of {row.id}: {plain(row.error, 80)}"
-                )
+        self._write_all(Request("POST", path, body, patient=True), "update the shard map of")
 
     def copy_maps(self, source: NodeReader, databases: Sequence[str]) -> None:
         """Writes another node's revisions of shard maps, as replication would. This creates no new
@@ -220,23 +230,28 @@ class NodeWriter(NodeReader):
         refused = self._connection.send(Request("POST", path, body, patient=True, headers=login))
         return not refused.content
 
+    def purge(self, file: ShardFile, revisions: Revisions) -> None:
+        """Purges revisions, by document id, from a file. CouchDB passes that on to other copies."""
+        login = self._expiring_login()  # a client could create a purged revision again
+        self._connection.send(Request("POST", f"{path_of(file)}/_purge", revisions, headers=login))
+
     def put_file_settings(
         self, file: ShardFile, wanted: FileSettings, present: FileSettings, *, expires: bool = True
     ) -> None:
         """Gives a file other settings. Without ``expires``, CouchDB also accepts a late request,
         and the node needs no session secret."""
 
-        def send(method: str, name: str, body: object) -> None:
+        def request(method: str, name: str, body: object) -> Request:
             login = self._expiring_login() if expires else {}
-            self._connection.send(Request(method, f"{path_of(file)}/{name}", body, headers=login))
+            return Request(method, f"{path_of(file)}/{name}", body, headers=login)
 
         if present.security != wanted.security:
-            send("PUT", "_security", wanted.security)
+            self._connection.send(request("PUT", "_security", wanted.security))
         if present.revs_limit != wanted.revs_limit:
-            send("PUT", "_revs_limit", wanted.revs_limit)
+            self._connection.send(request("PUT", "_revs_limit", wanted.revs_limit))
         changes = _local_changes(wanted.local_documents, present.local_documents)
         for documents in batches(changes, PAGE):
-            send("POST", "_bulk_docs", {"docs": documents})
+            self._write_all(request("POST", "_bulk_docs", {"docs": documents}), "write")
 
 
 def _local_changes(

@@ -374,7 +374,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.MAINTENANCE_MODE,
-        pods_where(lambda node: node.up == "nolb"),
+        pods_where(lambda node: node.up == "nolb" and not node.config.is_leaving),
         "`maintenance_mode` is nolb: {}. /_up returns 404, so these pods are not Ready and get no "
         "requests. Set it to false when the work is done.",
         FAILS,

@@ -13,6 +13,7 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Generic, TypeVar
 
 from msgspec.structs import replace
@@ -132,10 +133,13 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
 
 
 def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
-    """Repeats a question while it raises NotReadyYet, without asking any node.
+    """Repeats a question while it raises NotReadyYet, without asking any node. A dry run asks only
+    twice, and then ends like ``inspect``.
 
     Raises TimedOut, and the other errors of the question.
     """
+    if session.settings.dry_run:
+        return _ask_twice(session, question)
     session.watchdog.start(session.settings.timeout)
     patience = _Patience(session)
     while True:
@@ -152,11 +156,27 @@ def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
                 raise TimedOut(f"Timed out: {missing}") from None
 
 
+def _ask_twice(session: Session, question: Callable[[], Answer]) -> Answer:
+    with suppress(NotReadyYet):
+        return question()
+    session.deadline.sleep(SPREAD_SECONDS)
+    session.stop_if_interrupted()
+    try:
+        return question()
+    except NotReadyYet as missing:
+        raise _not_ready(session, _wait_for(missing)) from None
+
+
 # --- what both ways share ---
 
 
 class _Blind(Wait, frozen=True):
     """The Kubernetes API has not answered, so nothing is known about the cluster."""
+
+
+def _wait_for(missing: NotReadyYet) -> Wait:
+    kind = _Blind if isinstance(missing, ApiUnavailable) else Wait
+    return kind(reason=str(missing), pause=missing.retry_after)
 
 
 def _ask_planner(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep]:
@@ -185,8 +205,7 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
     except NotReadyYet as missing:
         if isinstance(missing, DeniedForNow) and session.deadline.passed:
             return Refuse(missing.denial)
-        kind = _Blind if isinstance(missing, ApiUnavailable) else Wait
-        return kind(reason=str(missing), pause=missing.retry_after)
+        return _wait_for(missing)
     except CouchFailure as failure:
         return Wait(reason=str(failure), pause=RETRY_SECONDS)
     return verdict

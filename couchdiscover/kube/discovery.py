@@ -116,6 +116,7 @@ class Discovery(Confidential, Struct):
             starts_together=statefulset.spec.pod_management_policy == "Parallel"
             and not images.has_post_start_hook(container),
             restarts_in_maintenance=images.restarts_in_maintenance(container),
+            unready_after=images.unready_after(container),
         )
 
     def _warn(self, text: str) -> None:

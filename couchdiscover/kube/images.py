@@ -167,3 +167,12 @@ def _write_obstacle(
             if volume_at(volumes, file.path) is None and sets(file.variable):
                 return f"cannot write {file.path}. {_USE_IMAGE_USER}"
     return ""
+
+
+def unready_after(container: Container) -> int | None:
+    """Returns the most seconds that a pod stays Ready while ``/_up`` fails, None if the readiness
+    probe does not ask it. The defaults are those of Kubernetes."""
+    probe = container.readiness_probe
+    period, failures = probe.get("periodSeconds", 10), probe.get("failureThreshold", 3)
+    is_known = "/_up" in str(probe) and isinstance(period, int) and isinstance(failures, int)
+    return period * failures if is_known else None

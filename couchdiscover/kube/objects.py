@@ -130,6 +130,7 @@ class Container(Object):
     restart_policy: str = ""
     security_context: Json = {}
     liveness_probe: Json = {}
+    readiness_probe: Json = {}
     lifecycle: Json = {}
 
     @property

@@ -72,7 +72,8 @@ class Topology(Struct, frozen=True):
 
     ``starts_together`` is true if the pods can wait for each other: Kubernetes creates all at once
     (``Parallel``), and no postStart hook hides their addresses. ``restarts_in_maintenance`` is true
-    if CouchDB's liveness probe fails in maintenance mode.
+    if CouchDB's liveness probe fails in maintenance mode. ``unready_after`` is the most seconds
+    that a pod stays Ready in that mode, None if it always does.
     """
 
     namespace: str
@@ -96,6 +97,7 @@ class Topology(Struct, frozen=True):
     named_namespaces: frozenset[str] = frozenset()
     starts_together: bool = False
     restarts_in_maintenance: bool = False
+    unready_after: int | None = None
 
     @property
     def pod_names(self) -> list[str]:

@@ -8,6 +8,7 @@ from couchdiscover.bootstrap.copies import copy_stalled_maps
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.copies.watch import Depth
 from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import NodeNames
 from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.engine.loop import converge, inspect
@@ -51,6 +52,7 @@ from couchdiscover.move.plan import (
     refuse_immovable,
     refuse_other_drain,
     refuse_unknown_file,
+    resume_traffic,
     save_late_writes,
     wait_until_ready,
 )
@@ -105,7 +107,8 @@ class Mover(Planner[MoveStep]):
         self._goal = goal
         self._journal = journal
         self._moves_seen_at = session.runtime.clock.now()
-        self._course = Course()
+        self._first_maps: ShardMaps | None = None
+        self._course = Course(session.runtime.clock.now)
 
     def summarize(self, progress: Progress) -> Overall | None:
         return self._course.summarize(progress)
@@ -130,6 +133,7 @@ class Mover(Planner[MoveStep]):
             or self._delete_again(readers)
             or next_stage([Stage[MoveStep](copy_stalled_maps(observation))], problems)
             or wait_until_ready(observation, problems)
+            or resume_traffic(observation)
         ):
             return verdict
         cordoned, emptied = scope = find_scope(observation, self._goal)
@@ -158,12 +162,26 @@ class Mover(Planner[MoveStep]):
         """Returns all moves that have not begun, and warns of what a drain costs."""
         session, journal, observation = self.session, self._journal, readers.observation
         read_sizes(readers, journal.sizes, session.watchdog.report)
-        rules = Rules(scope.emptied, scope.cordoned, blocked=journal.kept)
+        later = self._find_later_databases(observation) if isinstance(self._goal, Rebalance) else ()
+        rules = Rules(scope.emptied, scope.cordoned, blocked=journal.kept, ignored=later)
         moves = needed_moves(observation, self._goal, journal.sizes, rules, journal.planned)
         if scope.emptied:
             session.warn([*warn_of_drops(moves), *warn_of_narrower_spread(observation, moves)])
             session.warn(warn_of_lost_work(readers, [observation.pods[n] for n in scope.emptied]))
         return moves
+
+    def _find_later_databases(self, observation: Observation) -> set[str]:
+        """Returns the databases that clients have created since the first plan. A rebalance that
+        followed them would never end."""
+        if self._first_maps is None:
+            self._first_maps = observation.maps
+        first, maps = self._first_maps, observation.maps
+        return {
+            database
+            for database in maps.differences(first)
+            if database in maps
+            if database not in first or first[database].suffix != maps[database].suffix
+        }
 
     def _delete_again(self, readers: Readers) -> Apply[MoveStep] | None:
         """Respects deletions before all else: a database that came back could lack copies."""

@@ -35,6 +35,11 @@ INDEX_SECONDS = 65.0
 """Seconds after which CouchDB has begun to index the last changes of a copy, also of one that no
 shard map names (src/ken/src/ken_server.erl)."""
 
+INDEX_CHANNELS = 80
+"""Builds of fewer than 1,000 changes that a node begins at once, also while it runs long ones
+(``[ken] incremental_channels``). A new index leaves a local document in its file
+(src/couch_mrview/src/couch_mrview_index.erl, ``maybe_create_local_purge_doc``)."""
+
 QUORUM_RANGE = "ca58923f-ca58923f"
 """The hash (crc32) of ``_design/foo``. CouchDB counts the copies of its range to decide how many
 answers any read or write needs (src/mem3/src/mem3.erl, ``n``)."""

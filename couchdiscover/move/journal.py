@@ -90,6 +90,13 @@ class Journal(Struct):
     """The copies from which it did, with the UUIDs of their files."""
     copied: dict[Transfer, Digest] = field(default_factory=dict)
     """The ``TransferState`` of each transfer when its target got everything."""
+    copied_values: dict[Transfer, dict[str, Digest]] = field(default_factory=dict)
+    """The settings and local documents that each source had when they were last copied, by name."""
+    single_source: dict[Transfer, bool] = field(default_factory=dict)
+    """The fills whose targets have got all revisions from this source, and whether they have the
+    mark that says so (``apply/outdated.py``)."""
+    indexed: dict[tuple[str | None, ...], int] = field(default_factory=dict)
+    """The most changes that a build of each index has done."""
     kept: set[Copy] = field(default_factory=set)
     """Old files with documents that other copies lack. They stay, and block new copies there."""
     late_writes_copied: set[CopyLateWrites] = field(default_factory=set)

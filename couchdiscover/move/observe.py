@@ -34,10 +34,11 @@ down, and could lock the account after a change of the password."""
 SMALL_BYTES = 1_000_000
 """The size of a shard copy below which the size of one range tells that of the others."""
 
-FEW = 20
-"""The most documents in a file that couchdiscover copies itself."""
+FEW = 500
+"""The most documents in a file that couchdiscover copies itself, in one write. Below 1,000, CouchDB
+indexes them without delay."""
 
-TINY_BYTES = 100_000
+TINY_BYTES = 200_000
 """The largest size of such a file."""
 
 CLOCK_SECONDS = 600.0

@@ -21,6 +21,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
 from couchdiscover.engine.verdicts import Stage, Wait
+from couchdiscover.kube.topology import Topology
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.steps import FinishMoves, Move, MoveStep, RestartNode
 from couchdiscover.progress import Progress, Work
@@ -31,6 +32,9 @@ REQUEST_SECONDS = 60.0
 RESTART_SECONDS = 40.0
 """Seconds of that wait after which drained sources restart, so that they are back when it ends. No
 acknowledged write depends on a request that the restart ends: the source has not confirmed it."""
+
+SERVICE_SECONDS = 3.0
+"""Seconds in which all machines stop sending new connections to a pod that is not Ready."""
 
 
 class Phase(IntEnum):
@@ -56,6 +60,14 @@ class BegunMove(Struct, frozen=True):
     phase: Phase
 
 
+def seconds_to_leave(topology: Topology) -> float:
+    """Returns how long a pod stays in the Service after ``/_up`` has begun to fail. 0 if that would
+    not take it out, or if Kubernetes would restart it."""
+    if topology.unready_after is None or topology.restarts_in_maintenance:
+        return 0.0
+    return topology.unready_after + SERVICE_SECONDS
+
+
 def find_begun_moves(
     observation: Observation, to_restart: NodeNames, seconds_since_change: float
 ) -> list[BegunMove]:
@@ -69,13 +81,14 @@ def find_begun_moves(
         if node.uptime < seconds_since_change - REQUEST_SECONDS / 2
     }
     not_restarted = (to_restart & observation.names) - restarted
+    leaves_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
 
     def phase_of(note: NewCopy, owners: Collection[str]) -> Phase:
         if note.target not in owners:
             return Phase.FILLING
         if not note.removes_source:
             return Phase.FINISHING  # no copy leaves the map, so no request can miss one
-        if note.source in not_restarted and seconds_since_change >= RESTART_SECONDS:
+        if note.source in not_restarted and seconds_since_change >= leaves_after:
             return Phase.RESTARTING_SOURCE
         if seconds_since_change < REQUEST_SECONDS:
             return Phase.WAITING_FOR_REQUESTS

@@ -53,6 +53,8 @@ class Rules(Struct, frozen=True):
     domains: Domains = Domains()
     blocked: Collection[Copy] = ()
     """The copies that a node cannot get."""
+    ignored: Collection[str] = ()
+    """These databases do not move, and do not count."""
     pinned: Collection[str] = ()
     """Copies of these databases move only off emptied nodes."""
     may_drop: bool = False
@@ -158,7 +160,7 @@ def needed_moves(
         if shard_map.moving is None
         else replace(shard_map, by_range=without_old_copies(shard_map, (), rules.cordoned).by_range)
         for database, shard_map in observation.maps.items()
-        if database not in immovable_databases(observation)
+        if database not in immovable_databases(observation) and database not in rules.ignored
     )
     return plan_moves(maps, sizes, names, rules, planned)
 

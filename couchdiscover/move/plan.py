@@ -18,7 +18,15 @@ from couchdiscover.diagnose.finders import members_scaled_away, way_back, withou
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import FoundProblem, sentence
 from couchdiscover.engine.steps import Step
-from couchdiscover.engine.verdicts import Refuse, Stage, Verdict, Wait, final_check, waiting_for
+from couchdiscover.engine.verdicts import (
+    Apply,
+    Refuse,
+    Stage,
+    Verdict,
+    Wait,
+    final_check,
+    waiting_for,
+)
 from couchdiscover.errors import Incomplete
 from couchdiscover.move.goals import CancelDrain, Goal, Rebalance, chosen_pods
 from couchdiscover.move.journal import Departure, Journal
@@ -31,12 +39,19 @@ from couchdiscover.move.steps import (
     DropCopy,
     Move,
     MoveStep,
+    ResumeTraffic,
     UncordonNode,
 )
 from couchdiscover.output.listing import join_names
 
 REPORTED_LAST = frozenset({ProblemKey.FILES_UNMAPPED, ProblemKey.SHARDS_LOST})
 """Problems that do not stop the moves, but end the command with an error afterwards."""
+
+
+def resume_traffic(observation: Observation) -> Apply[MoveStep] | None:
+    """Takes back what a killed run has prepared for a restart, which then starts over."""
+    steps = [ResumeTraffic(n.pod, n.name) for n in observation.nodes if n.config.is_leaving]
+    return Apply(steps) if steps else None
 
 
 def wait_until_ready(

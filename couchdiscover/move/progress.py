@@ -1,6 +1,7 @@
 """Divides the work of a move into batches of databases, and says how far it has come."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from couchdiscover.couch.shards import ShardFile
@@ -11,25 +12,23 @@ from couchdiscover.progress import Overall, Progress, Report, Work, report_batch
 DATABASES = 100
 """Databases whose copies are read, filled, named or finished at once."""
 
+BYTES = "bytes"
+"""The unit of a progress that is shown as a size."""
+
 Item = TypeVar("Item")
 
-
-SHARES: Mapping[Work, tuple[float, float]] = {
-    Work.COPYING: (0.0, 0.6),
-    Work.INDEXING: (0.0, 0.6),  # batches take turns at both, so they count together
-    Work.OLD_REQUESTS: (0.6, 0.9),
-    Work.FINISHING: (0.9, 0.97),
-}
-"""From where to where each kind of work brings a round. The rest is for verifying it."""
+RATE_SECONDS = 5.0
+"""Seconds of copying after which the rate is shown."""
 
 
 class Course:
-    """The one measure of a whole ``rebalance`` or ``drain``: a share that only grows."""
+    """Puts the progress of a phase into words, with its round. ``now`` returns seconds."""
 
-    def __init__(self) -> None:
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
         self._subject = "the remaining shard copies"  # of a run that was stopped
         self._round = self._rounds = 0
-        self._share = 0.0
+        self._copying_since: float | None = None
 
     def note_plan(
         self, finished: int, rounds: Sequence[Sequence[Move]], *, has_begun: bool
@@ -42,16 +41,29 @@ class Course:
             self._subject = f"{copies} ({describe_size(sum(sizes))})"
         self._rounds = finished + has_begun + len(rounds)
         self._round = min(finished + 1, self._rounds)
+        self._copying_since = None
 
     def summarize(self, part: Progress) -> Overall | None:
-        """Returns the progress of the whole for that of a part, None if this run moves nothing."""
+        """Returns the round, the phase and what is left of it, None if this run moves nothing."""
         if not self._round:
             return None
-        start, end = SHARES.get(part.work, (0.0, 0.0))
-        of_round = start + (end - start) * part.share
-        self._share = max(self._share, (self._round - 1 + of_round) / self._rounds)
         title = f"Moving {self._subject}, round {self._round} of {self._rounds}"
-        return Overall(f"{title}, {part.work.value.lower()}", self._share)
+        left = f"{math.ceil(part.left):,} {part.unit} left"
+        if part.unit == BYTES:
+            left = f"{describe_size(part.left)} left{self._describe_rate(part)}"
+        return Overall(f"{title}, {part.work.value.lower()}", left, part.share)
+
+    def _describe_rate(self, part: Progress) -> str:
+        """Returns for example ", 1.8 MB/s, about 3 min", from the average of this round."""
+        if part.work is not Work.COPYING:
+            return ""
+        if self._copying_since is None:
+            self._copying_since = self._now()
+        seconds = self._now() - self._copying_since
+        if seconds < RATE_SECONDS or part.done <= 0 or part.left <= 0:
+            return ""
+        rate = part.done / seconds
+        return f", {describe_size(rate)}/s, about {math.ceil(part.left / rate / 60):,} min"
 
 
 def group_by_database(

@@ -125,6 +125,23 @@ class RestartNode(Step, frozen=True):
         return [self.name]
 
 
+class ResumeTraffic(Step, frozen=True):
+    """Takes a pod into the Service again that was about to be restarted."""
+
+    key = "resume_traffic"
+
+    name: str
+
+    def describe(self) -> Description:
+        return Description(
+            Verb.RESUME, f"sending clients to {self.pod}", "a drain was stopped before its restart"
+        )
+
+    @property
+    def subjects(self) -> Sequence[str]:
+        return [self.name]
+
+
 class FinishMoves(Step, frozen=True):
     """Takes old copies and dead nodes out of shard maps, once the new copies have everything."""
 
@@ -221,6 +238,7 @@ MoveStep = (
     | CopyShard
     | DropCopy
     | RestartNode
+    | ResumeTraffic
     | FinishMoves
     | DeleteFile
     | CopyLateWrites

@@ -6,7 +6,7 @@ import re
 import secrets
 from collections.abc import Mapping
 
-from couchdiscover.cluster.nodes import REFILL, SECRET, UNSAVED, UUID, Config, RefillMark
+from couchdiscover.cluster.nodes import LEAVING, REFILL, SECRET, UNSAVED, UUID, Config, RefillMark
 from couchdiscover.couch.answers import plain
 
 OWN_SECTIONS = {"admins", "couchdiscover", "mem3.redirects"}
@@ -41,6 +41,7 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         placement=cluster.get("placement", ""),
         seeds=frozenset(filter(None, cluster.get("seedlist", "").split(","))),
         maintenance=couchdb.get("maintenance_mode", ""),
+        is_leaving=sections.get(LEAVING[0], {}).get(LEAVING[1]) == "true",
         single_node=couchdb.get("single_node") == "true",
         peruser=sections.get("couch_peruser", {}).get("enable", ""),
         xxhash=couchdb.get("write_xxhash_checksums", ""),

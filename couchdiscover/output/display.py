@@ -31,7 +31,7 @@ class _Line(Struct, frozen=True):
     @classmethod
     def of(cls, progress: Progress | Overall) -> "_Line":
         if isinstance(progress, Overall):
-            return cls(progress.title, f"{int(1000 * progress.share) / 10:g} % done")
+            return cls(progress.title, progress.left)
         left, total = math.ceil(progress.left), progress.total or 0
         numbers = f"{total - left:,} of {total:,} {progress.unit} done, {left:,} left"
         return cls(progress.work.value, numbers)

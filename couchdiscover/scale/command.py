@@ -87,6 +87,7 @@ class Scaler:
         self._session = session
         self._settings = session.settings
         self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
+        self._release = session.settings.environment.get(RELEASE_VARIABLE) or None
         self._unused_claims: Sequence[str] = ()
         self._balance = ""
         self.after_dry_run = "Run the command without --dry-run."
@@ -99,6 +100,7 @@ class Scaler:
         if change.new > change.old:
             self._grow(change)
         elif change.new < change.old:
+            self._try_to_cancel_drains(change)
             self._shrink(change)
         self._settle(rebalance=self._settings.rebalance and change.new >= change.old)
         topology = session.history.topology
@@ -152,7 +154,7 @@ class Scaler:
         return self._describe()
 
     def _explain_timeout(self, state: str) -> None:
-        if self._settings.environment.get(RELEASE_VARIABLE):
+        if self._release:
             introduce(IF_HELM_GIVES_UP.format(state=state))
 
     # --- Kubernetes ---
@@ -160,7 +162,7 @@ class Scaler:
     def _find_statefulset(self) -> StatefulSet | None:
         """Returns None before the first installation. Raises InvalidConfig for a wrong name."""
         discovery = self._session.discovery
-        statefulset, release = None, self._settings.environment.get(RELEASE_VARIABLE) or None
+        statefulset, release = None, self._release
         with contextlib.suppress(Missing):
             statefulset = discovery.read_statefulset()
         if statefulset is None or release is not None:
@@ -174,7 +176,7 @@ class Scaler:
         name = discovery.target.statefulset
         claims = discovery.kube.claims(discovery.target.namespace)
         others = discovery.kube.statefulsets(discovery.target.namespace)
-        if error := refuse_orphans(name, replicas, claims, others):
+        if error := refuse_orphans(name, self._release, replicas, claims, others):
             raise error
         return f"No drain is needed: StatefulSet {name} does not exist yet."
 

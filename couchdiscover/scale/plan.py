@@ -176,20 +176,29 @@ def refuse_other_name(
 
 
 def refuse_orphans(
-    name: str, replicas: int, claims: Sequence[Claim], others: Sequence[StatefulSet]
+    name: str,
+    release: str | None,
+    replicas: int,
+    claims: Sequence[Claim],
+    others: Sequence[StatefulSet],
 ) -> Unsafe | None:
-    """Refuses to create a StatefulSet again with fewer pods than have claims. After `kubectl delete
-    --cascade=orphan`, it would adopt the other pods, and remove them without a drain."""
+    """Refuses to create a StatefulSet again without the highest ordinal that has a volume. After
+    `kubectl delete --cascade=orphan`, it would adopt that pod, and remove it without a drain."""
     foreign = {claim for other in others for claim in _ordinals_by_claim(other, claims)}
     pattern = re.compile(rf".+-{re.escape(name)}-([0-9]+)")
-    names = {claim.metadata.name for claim in claims if not claim.is_empty} - foreign
-    pods = {match[1] for claim in names if (match := pattern.fullmatch(claim))}
-    if len(pods) <= replicas:
+    left_out = {
+        match[0]: int(match[1])
+        for claim in claims
+        if (match := pattern.fullmatch(claim.metadata.name)) and int(match[1]) >= replicas
+        if not claim.is_empty and match[0] not in foreign
+        if release is None or release_name(claim.metadata) in (None, release)
+    }
+    if not left_out:
         return None
     return Unsafe(
-        f"StatefulSet {name} does not exist, but {len(pods)} of its pods have claims. With "
-        f"{replicas} replicas, their data could be lost. Use {len(pods)} replicas first, or delete "
-        "the claims of pods that were drained."
+        f"StatefulSet {name} does not exist. With {replicas} replicas, the data in these claims "
+        f"could be lost: {join_names(left_out, shown=2)}. Use {max(left_out.values()) + 1} "
+        "replicas first, or delete the claims of pods that were drained."
     )
 
 

@@ -46,6 +46,7 @@ from couchdiscover.scale.removal import (
     may_go,
     outside_of_drain,
     plan_removal,
+    refuse_loss,
     removal_warnings,
     unavailable_members,
     with_advice,
@@ -189,6 +190,9 @@ class Shrink(_Resize):
         if isinstance(verdict, Wait):
             self._drained = frozenset()  # it is verified again after the wait
             return verdict
+        deletes = bool(self._unread) and self.session.discovery.read_statefulset().deletes_claims
+        if refused := refuse_loss(observation, reasons, deletes_claims=deletes):
+            return refused
         self.session.warn(removal_warnings(observation, reasons))
         if observation.nodes:
             readers = move_readers(self.session, observation)

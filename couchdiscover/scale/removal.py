@@ -10,9 +10,10 @@ from enum import Enum, auto
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.nodes import Node, host_of
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.engine.verdicts import Apply, Done, Verdict, Wait, unconfirmed
+from couchdiscover.engine.verdicts import Apply, Done, Refuse, Verdict, Wait, unconfirmed
+from couchdiscover.errors import Unsafe
 from couchdiscover.kube.objects import Claim
 from couchdiscover.move.plan import has_moves
 from couchdiscover.move.steps import CordonNode, MoveStep
@@ -75,7 +76,7 @@ def plan_removal(
         return with_advice(observation, Wait(silent), reasons)
     members = _members_among(observation, reasons)
     absent = unavailable_members(observation, reasons)
-    if None in reasons.values() or absent.keys() & observation.named.keys():
+    if None in reasons.values() or _with_unread_copies(observation, reasons):
         # The drain cordons the other members, after it has checked that enough nodes remain.
         return None if observation.policy.dry_run else _cordon(observation, absent)
     # A database could just have been created on one of them, and a pod could just be starting.
@@ -87,6 +88,45 @@ def plan_removal(
     )
 
 
+def refuse_loss(
+    observation: Observation, reasons: Mapping[str, Reason | None], *, deletes_claims: bool
+) -> Refuse | None:
+    """Refuses what pods that go without a drain must not take with them: their claims, or the last
+    but one copy of a range."""
+    unread = [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]
+    if unread and deletes_claims:
+        text = (
+            f"Kubernetes would delete the claims of these unread pods: {join_names(unread)}. Set "
+            "`whenScaled: Retain` in the StatefulSet's persistentVolumeClaimRetentionPolicy first."
+        )
+        return Refuse(Unsafe(text))
+    going = _with_unread_copies(observation, reasons)
+    single = observation.maps.where(
+        lambda layout: (
+            layout.count_copies(layout.names.difference(going)) == 1
+            and layout.count_copies(layout.names) > 1
+        )
+    )
+    if single and not observation.policy.allow_one_copy:
+        text = (
+            f"Without {join_names(going.values(), shown=2)}, these databases would have a range "
+            f"with one copy: {join_names(single, shown=2)}. Start the pods, or use "
+            "--allow-one-copy."
+        )
+        return Refuse(Unsafe(text))
+    return None
+
+
+def _with_unread_copies(
+    observation: Observation, reasons: Mapping[str, Reason | None]
+) -> dict[str, str]:
+    """Returns, by node name, the pods that may go without having answered although shard maps name
+    them. They need not be members any more."""
+    absent = sorted(observation.named.keys() - observation.names - observation.others.keys())
+    pods = {name: observation.pods.get(name, host_of(name).partition(".")[0]) for name in absent}
+    return {name: pod for name, pod in pods.items() if reasons.get(pod)}
+
+
 def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | None]) -> list[str]:
     """Returns what the user must know about pods that go without a drain."""
     warnings = []
@@ -95,8 +135,7 @@ def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | No
             f"These pods are removed unread: {join_names(unread)}. They could have documents that "
             "no other pod has. Keep their claims."
         )
-    absent = unavailable_members(observation, [pod for pod in reasons if reasons[pod]])
-    if named := [pod for name, pod in absent.items() if name in observation.named]:
+    if named := [*_with_unread_copies(observation, reasons).values()]:
         warnings.append(
             f"Databases lose their copies on these pods: {join_names(named)}. Run `couchdiscover "
             "rebalance` afterwards to create new copies."

@@ -130,6 +130,7 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
         "many-drain": lambda: change(Work.DRAIN),
         "many-rebalance": lambda: change(Work.REBALANCE),
         "scale-views": lambda: databases.scale_real(turns, size or 10, home()),
+        "scale-large": lambda: databases.scale_large(turns, size or 300_000, home()),
         "drain-indexes": lambda: databases.drain_real(turns, size or 600, home(), has_index=True),
         "drain-small": lambda: databases.drain_real(turns, size or 60, home(), has_index=False),
     }

@@ -18,10 +18,12 @@ from datetime import datetime
 from functools import partial
 from itertools import cycle, pairwise
 from pathlib import Path
+from secrets import token_urlsafe
 from typing import IO, Generic, TypeVar
 
 import requests
 
+from couchdiscover.net.workers import batches
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.testbed import Proceed
@@ -215,6 +217,8 @@ class Reads:
 
     times: list[float] = field(default_factory=list)
     failed: int = 0
+    unindexed: int = 0
+    """Further reads with ``update=false`` that lacked rows from before the command."""
 
     @property
     def median(self) -> float:
@@ -292,7 +296,7 @@ class Resize:
 def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
     """Measures ``scale`` from three real nodes to five, and back. Each database has a view."""
     results, rows = turns.take(partial(_up_and_down, databases, home)), list[Row]()
-    for at, (title, goal) in enumerate((("3 to 5", 0.4), ("5 to 3", 0.6))):
+    for at, (title, goal) in enumerate((("3 to 5", 0.65), ("5 to 3", 0.75))):
         one = Results([pair[at] for pair in results.this], [pair[at] for pair in results.other])
         compare = partial(
             one.rows, f"`scale` from {title} nodes, {databases} databases with a view"
@@ -300,6 +304,7 @@ def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
         rows += compare("time", lambda r: r.seconds, "s", ratio=goal)
         rows += compare("reads of a view", lambda r: len(r.views.times), "")
         rows += compare("of these, failed or lacking old rows", lambda r: r.views.failed, "")
+        rows += compare("reads with `update=false` that lack rows", lambda r: r.views.unindexed, "")
         rows += compare("slowest read", lambda r: max(r.views.times), "ms")
         rows += compare("lost writes", lambda r: r.lost_writes, "", limit=0)
     return rows
@@ -326,6 +331,51 @@ def _up_and_down(databases: int, home: Path, folder: Path) -> list[Resize]:
         return resizes
 
 
+def scale_large(turns: Turns, documents: int, home: Path) -> list[Row]:
+    """Measures ``scale`` from three real nodes to four, with one database that has a view, four
+    ranges, and documents of 1 kB."""
+    results = turns.take(partial(_scale_large, documents, home))
+    compare = partial(results.rows, f"`scale` from 3 to 4 nodes, {documents:,} documents")
+    return [
+        *compare("time", lambda r: r.seconds, "s", ratio=0.75),
+        *compare("longest silence in the log", lambda r: r.silence, "s", limit=30),
+        *compare("reads of the view with `update=false`", lambda r: len(r.counts), ""),
+        *compare("of these, lacking rows", lambda r: sum(n < documents for n in r.counts), ""),
+    ]
+
+
+@dataclass(frozen=True)
+class LargeMove:
+    """The seconds of a command and of its longest ``silence``. ``counts`` are the numbers of rows
+    in the view that a client has read meanwhile."""
+
+    seconds: float
+    silence: float
+    counts: Sequence[int]
+
+
+def _scale_large(documents: int, home: Path, folder: Path) -> LargeMove:
+    with real_cluster(3, home, folder) as sandbox, log_file() as log:
+        pod, view = sandbox.pods[0], "/big/_design/app/_view/all?limit=0"
+        ask(sandbox, pod, "/big?q=4", "PUT")
+        for numbers in batches(range(documents), 5000):
+            docs = [{"_id": f"d{number:07}", "text": token_urlsafe(750)} for number in numbers]
+            ask(sandbox, pod, "/big/_bulk_docs", "POST", {"docs": docs})
+        ask(sandbox, pod, "/big/_bulk_docs", "POST", {"docs": [VIEW]})
+        time.sleep(CALM_SECONDS)
+        wait_until(lambda: not ask(sandbox, pod, "/_active_tasks"), 1800)
+        counts = list[int]()
+        with ThreadPoolExecutor(1) as thread:
+            running = thread.submit(
+                measure, sandbox, ["scale", "--replicas=4"], folder=folder, log=log
+            )
+            while not running.done():
+                answer = send_request(sandbox, pod, f"{view}&update=false")
+                counts.append(answer.json().get("total_rows", 0))
+                time.sleep(0.5)
+        return LargeMove(running.result().cost.seconds, longest_silence(log), counts)
+
+
 def _ids(sandbox: Sandbox, path: str, pod: int = 0) -> set[str]:
     rows = send_request(sandbox, f"couchdb-{pod}", path).json().get("rows", ())
     return {row["id"] for row in rows}
@@ -336,14 +386,17 @@ def _using_views(sandbox: Sandbox, written: dict[str, list[str]]) -> Iterator[Re
     """Writes a document, and reads a view, through the first three pods. A view may lack the newest
     document, as without a move."""
     reads, over = Reads(), threading.Event()
+    before = {database: {*names} for database, names in written.items()}
 
     def work() -> None:
         for database, pod in zip(cycle(written), cycle(range(3))):
             older, name = {*written[database]}, f"d{time.time_ns()}"
             if send_request(sandbox, f"couchdb-{pod}", f"/{database}/{name}", "PUT", {}).ok:
                 written[database].append(name)
+            view = f"/{database}/_design/app/_view/all"
+            reads.unindexed += not before[database] <= _ids(sandbox, f"{view}?update=false", pod)
             started = time.monotonic()
-            reads.failed += not older <= _ids(sandbox, f"/{database}/_design/app/_view/all", pod)
+            reads.failed += not older <= _ids(sandbox, view, pod)
             reads.times.append(1000 * (time.monotonic() - started))
             if over.wait(0.2):
                 return

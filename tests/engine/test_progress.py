@@ -76,7 +76,7 @@ def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
         assert deadline.seconds_left == 10
     clock.sleep(1)
     display.show(Progress(Work.COPYING, 1, 5))
-    display.show(Overall("Moving", 0.9))
+    display.show(Overall("Moving", "1 s left", 0.9))
     assert deadline.seconds_left == 9  # drawing is not progress
     watchdog.complete_all()
     assert [seconds_left_after(Work.COPYING, left) for left in (5, 5)] == [10, 9]

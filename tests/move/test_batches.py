@@ -5,6 +5,8 @@ from itertools import pairwise
 
 import pytest
 
+from couchdiscover.move import observe
+from couchdiscover.move.apply import indexes
 from couchdiscover.move.internals import INDEX_SECONDS
 from couchdiscover.move.phases import REQUEST_SECONDS
 from couchdiscover.output.log import LOGGER
@@ -31,6 +33,8 @@ def indexed(make: Make, nodes: int = 4) -> Sandbox:
     for name in NAMES:
         put(sandbox, "couchdb-0", f"/{name}?q=2")
         put(sandbox, "couchdb-0", f"/{name}/_design/app", {"views": {"all": {"map": "..."}}})
+        documents = [{"_id": f"d{number}"} for number in range(8)]
+        ask(sandbox, "couchdb-0", f"/{name}/_bulk_docs", "POST", {"docs": documents})
     return sandbox
 
 
@@ -84,6 +88,60 @@ def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox: Make) -> 
     intercept(sandbox, build)
     assert run(sandbox, *DRAIN).code == 0
     assert min(timeline.named[name] for name in NAMES) - INDEX_SECONDS >= ends_at > 0
+
+
+def opened(request: Request, design: str = "_design/app") -> Response | None:
+    """Answers that CouchDB has opened the views of a design document for each file."""
+    if "purge-mrview" not in request.target:
+        return None
+    return Response(200, {"rows": [{"id": "_local/purge-mrview-1", "doc": {"ddoc_id": design}}]})
+
+
+@pytest.mark.parametrize(
+    "case", ["built", "another design document", "pushed", "search index", "too many"]
+)
+def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+    design = "_design/other" if case == "another design document" else "_design/app"
+    if case == "pushed":
+        monkeypatch.setattr(observe, "FEW", -1)
+    if case == "too many":
+        monkeypatch.setattr(indexes, "INDEX_CHANNELS", 1)
+    for name in NAMES if case == "search index" else ():
+        put(sandbox, "couchdb-0", f"/{name}/_design/text", {"indexes": {"all": {"index": "..."}}})
+    intercept(sandbox, lambda pod, request: timeline.note(pod, request) or opened(request, design))
+    began = timeline.now()
+    assert run(sandbox, *DRAIN).code == 0
+    waited = max(timeline.named.values()) - began
+    assert waited >= indexes.START_SECONDS
+    assert (waited < INDEX_SECONDS) is (case == "built")
+
+
+@pytest.mark.parametrize("began_after_the_fill", [True, False])
+def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, began_after_the_fill: bool
+) -> None:
+    """An earlier build covers only a part, and CouchDB begins the next one up to a minute later."""
+    monkeypatch.setattr(observe, "FEW", -1)
+    timeline = Timeline(sandbox := indexed(make_sandbox))
+    began = timeline.now()
+    first, last = began + (30 if began_after_the_fill else 0), began + 45
+    build = {"type": "indexer", "design_document": "_design/app", "updated_on": 9}
+    files = ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs")
+    tasks = [build | {"node": n.name, "database": f} for n in sandbox.nodes.values() for f in files]
+
+    def answer(pod: str, request: Request) -> Response | None:
+        timeline.note(pod, request)
+        is_building = request.path == "/_active_tasks" and first <= timeline.now() < last
+        return Response(200, tasks) if is_building else None
+
+    intercept(sandbox, answer)
+    assert run(sandbox, *DRAIN).code == 0
+    waited = max(timeline.named.values()) - last
+    assert min(timeline.named[name] for name in NAMES) - last >= indexes.RETRY_SECONDS
+    assert (waited < INDEX_SECONDS) is began_after_the_fill
 
 
 def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Make) -> None:

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 import requests
 
+from couchdiscover.move.observe import FEW
 from tests.support.guard import random_for
 from tests.support.moves import send_slowly
 from tests.support.nodes import Make, ask, create_database_on, send_request
@@ -30,14 +31,15 @@ pytestmark = pytest.mark.proof
 OLD = "couchdb-3"
 """The pod that is emptied."""
 
-FILLED, NAMED, MOVED = PHASES = (
-    "the new copy is being filled",
-    "the shard map names both copies",
-    "the old copy has left the shard map",
-)
+FILLED, NAMED, RESTARTING, MOVED = PHASES = range(4)
+"""The new copy is being filled. The shard map names both copies. The node of the old copy is down.
+The old copy has left the shard map."""
 
 STRICT = 6
 """The number of documents in databases that would refuse one of them now."""
+
+SIZES = (5, FEW + 10, STRICT, FEW + 10, 30)
+"""The numbers of documents in the databases. CouchDB fills the copies of those with many."""
 
 REFUSE = "function (doc) { if (doc._id == 'd1') throw({forbidden: 'no longer valid'}) }"
 
@@ -189,8 +191,7 @@ def create_databases(sandbox: Sandbox) -> dict[str, Database]:
     ask(sandbox, "couchdb-0", f"{path}/_bulk_docs", "POST", {"docs": docs})
     wait_until(lambda: len(ask(sandbox, OLD, "/_node/_local/_all_dbs")) > len(names))
     databases = [
-        Database(sandbox, name, (5, 30, STRICT, 30)[number % 4])
-        for number, name in enumerate(names)
+        Database(sandbox, name, SIZES[number % len(SIZES)]) for number, name in enumerate(names)
     ]
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(Database.create, databases))
@@ -203,6 +204,9 @@ def watch(sandbox: Sandbox, databases: Mapping[str, Database]) -> Iterator[None]
     over = threading.Event()
 
     def look() -> None:
+        is_down = (
+            sandbox.nodes[OLD].name not in ask(sandbox, "couchdb-2", "/_membership")["all_nodes"]
+        )
         files = "".join(
             path
             for pod in sandbox.pods
@@ -212,9 +216,9 @@ def watch(sandbox: Sandbox, databases: Mapping[str, Database]) -> Iterator[None]
         rows = ask(sandbox, "couchdb-2", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
         for name, document in ((row["id"], row["doc"]) for row in rows if row["id"] in databases):
             pods = {host.split("@")[1].split(".")[0] for host in document["by_node"]}
-            phase = 0 if f"/{name}." in files else -1
+            phase = FILLED if f"/{name}." in files else -1
             if pods & {*sandbox.pods} - {OLD}:
-                phase = 1 if OLD in pods else 2
+                phase = (RESTARTING if is_down else NAMED) if OLD in pods else MOVED
             databases[name].phase = max(databases[name].phase, phase)
 
     def work() -> None:
@@ -269,7 +273,7 @@ def freeze_command(sandbox: Sandbox, reach: Callable[[int], None]) -> None:
 
 def kill_nodes(sandbox: Sandbox, reach: Callable[[int], None]) -> None:
     process = drain(sandbox)
-    for phase, pod in enumerate(("couchdb-0", OLD, "couchdb-1")):
+    for phase, pod in ((FILLED, "couchdb-0"), (NAMED, OLD), (MOVED, "couchdb-1")):
         reach(phase)
         sandbox.stop(pod, kill=True)
         sandbox.start(pod)

@@ -652,5 +652,6 @@ def test_progress_is_shown_before_all_copies_are_filled(
     sandbox.scale(5)
     form_cluster(sandbox).pause_replication("couchdb-3")
     ended = run(sandbox, "rebalance", "--timeout=45s")
-    share = re.findall(r"copying: ([\d.]+) % done", ended.err)[-1]
-    assert (ended.code, 0 < float(share) < 30) == (4, True)  # filling is 30 % of a round
+    lines = re.findall(r"copying: (\d+) kB left(, \d+ kB/s, about \d+ min)?", ended.err)
+    (first, _), *_, (last, rate) = lines
+    assert (ended.code, 0 < int(last) < int(first), bool(rate)) == (4, True, True)

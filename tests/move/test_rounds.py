@@ -58,18 +58,18 @@ def on_both_leaving_pods(make: Make) -> tuple[Sandbox, str]:
     return sandbox, database
 
 
-def test_two_rounds_share_one_wait_and_one_measure(make_sandbox: Make) -> None:
+def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> None:
     sandbox, _ = on_both_leaving_pods(make_sandbox)
     documents = stored_documents(sandbox)
     ended = run(sandbox, "scale", "--replicas=3")
     assert (ended.code, ended.err.count(FINISHED), index_waits(ended)) == (0, 2, 1)
     assert_readable(sandbox, documents)
-    lines = re.findall(r"Moving .*, round (\d) of 2, ([a-z ]+): ([\d.]+) % done", ended.err)
-    shares = [float(share) for *_, share in lines]
-    assert (shares == sorted(shares), shares[-1] > 90) == (True, True)
-    assert {("1", "copying"), ("1", "waiting for indexes"), ("2", "waiting for old requests")} < {
-        (number, phase) for number, phase, _ in lines
-    }
+    lines = re.findall(r"Moving .*, round (\d) of 2, ([a-z ]+): [\d.,]+ (\w+) left", ended.err)
+    assert {
+        ("1", "copying", "kB"),
+        ("1", "waiting for indexes", "s"),
+        ("2", "waiting for old requests", "s"),
+    } < {*lines}
     assert not re.search(r"\d of \d+ databases", ended.err)
 
 

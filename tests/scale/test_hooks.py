@@ -3,7 +3,9 @@
 import pytest
 
 from couchdiscover.scale.plan import SAFE_PROBE, is_rollback
-from tests.support.nodes import Make
+from couchdiscover_sandbox.http import Response
+from couchdiscover_sandbox.testbed import API
+from tests.support.nodes import Make, intercept
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.scaling import assert_data_on, put_claim, with_data
@@ -206,3 +208,25 @@ def test_a_rollback_that_would_hide_documents(make_sandbox: Make) -> None:
     unknown = run(careful, *rollback)
     assert unknown.code == 6
     assert "Cannot tell" in unknown.last_line
+
+
+def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(5)
+    sandbox.api.remove("StatefulSet", "default", "couchdb")
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod, "Pending" if pod == "couchdb-3" else "Bound")
+    other = {"name": "data-other-couchdb-7", "labels": {"release": "other"}}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": other})
+    ended = run(sandbox, *BEFORE, "--replicas=4", COUCHDISCOVER_RELEASE="db")
+    assert (ended.code, ": data-couchdb-4. Use 5 replicas" in ended.last_line) == (6, True)
+    assert run(sandbox, *BEFORE, "--replicas=5", COUCHDISCOVER_RELEASE="db").code == 0
+
+
+@pytest.mark.parametrize(("name", "code"), [("typo", 3), ("couchdb", 4)])
+def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox: Make, name: str, code: int) -> None:
+    sandbox = make_sandbox(3)
+    if code == 4:
+        intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
+    started = sandbox.network.now()
+    ended = run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}")
+    assert (ended.code, sandbox.network.now() - started < 40) == (code, True)  # simulated time

@@ -5,7 +5,17 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.nodes import Make, ask, assert_ready, intercept, put, start_pod, stop_pods
+from tests.support.nodes import (
+    Make,
+    ask,
+    assert_ready,
+    create_database_on,
+    intercept,
+    put,
+    start_pod,
+    stop_pods,
+)
+from tests.support.places import layout
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.scaling import (
@@ -16,6 +26,7 @@ from tests.support.scaling import (
     put_claim,
     with_data,
 )
+from tests.support.situations import configure, make_cluster
 
 BEFORE, AFTER = ("scale", "--phase=before", "--replicas=3"), ("scale", "--phase=after")
 UNREAD = "--remove-unread=couchdb-3"
@@ -300,3 +311,42 @@ def test_an_old_file_of_a_database_that_was_created_again(
     add_data(sandbox)
     add_late_writes(sandbox, "couchdb-3", late_writes)
     assert run(sandbox, *BEFORE).code == code
+
+
+def test_no_pod_goes_unread_if_its_claim_goes_with_it(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    with_own_database(sandbox)
+    sandbox.edit_statefulset("spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
+    assert (ended.code, sandbox.replicas, "whenScaled: Retain" in ended.last_line) == (6, 4, True)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("is_member", [True, False])
+@pytest.mark.parametrize(("copies", "refused", "allowed"), [(1, 3, 3), (2, 6, 0), (3, 0, 0)])
+def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
+    make_sandbox: Make, is_member: bool, copies: int, refused: int, allowed: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(4))
+    names = [sandbox.nodes[pod].name for pod in sandbox.pods[-copies:]]
+    database = create_database_on(sandbox, {*names})
+    stop_pods(sandbox, "couchdb-3")
+    if not is_member:
+        path = f"/_node/_local/_nodes/{names[-1]}"
+        ask(sandbox, "couchdb-0", f"{path}?rev={ask(sandbox, 'couchdb-0', path)['_rev']}", "DELETE")
+    words = *BEFORE, UNREAD, "--timeout=20s"
+    ended = run(sandbox, *words)
+    assert (ended.code, database in ended.last_line) == (refused, refused != 0), ended.last_line
+    assert run(sandbox, *words, "--allow-one-copy").code == allowed
+    owners = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{database}")["by_node"]
+    assert (names[-1] in owners) == (allowed != 0)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("copies", ["3", "2"])
+def test_a_drained_pod_that_stays_counts(make_sandbox: Make, copies: str) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    assert run(sandbox, "drain", "--pod=couchdb-1").code == 0
+    configure(sandbox, sandbox.pods, "cluster/n", copies)
+    ended = run(sandbox, "scale", "--replicas=3")
+    assert (ended.code, layout(sandbox, "orders")) == (0, [[0, 1, 2]] * 2), ended.last_line

@@ -161,11 +161,12 @@ class Guard:
 
     def _check_maintenance(self, node: Node, request: Request) -> str:
         """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
-        if node.config.get("couchdiscover", "refill") != "closed":
+        is_leaving = node.config.get("couchdiscover", "leaving") == "true"
+        if node.config.get("couchdiscover", "refill") != "closed" and not is_leaving:
             return "the mode is not marked as couchdiscover's"
         if request.headers.get("x-couch-persist") != "false":
             return "the mode would outlast a restart"
-        return self._check_marker(node) if request.json() == "false" else ""
+        return self._check_marker(node) if request.json() == "false" and not is_leaving else ""
 
     @staticmethod
     def _check_setting(node: Node, section: str, key: str, request: Request) -> str:

@@ -8,6 +8,8 @@ let start or has called verified:
   documents and the settings of the other copies;
 * a session from another verified node is accepted.
 
+``moved.py`` adds the promises of a move.
+
 It looks at the simulator's volumes, and trusts nothing that the program has read. The only excuses
 are those in the command's result: a warning, or something that it has not checked.
 """
@@ -24,6 +26,7 @@ from couchdiscover.diagnose.problems import PROBLEMS
 from couchdiscover_sandbox.couchdb import Node, Volume
 from couchdiscover_sandbox.couchdb.documents import Document, merge
 from couchdiscover_sandbox.couchdb.volume import File, ShardMap, has_hash
+from tests.support.moved import BeforeMove
 from tests.support.processes import Result
 from tests.support.sandbox import Sandbox
 
@@ -76,6 +79,8 @@ CLOSED_PODS = re.compile(r"(?:Maintenance mode is on|lost volumes are refilled):
 
 UNCHECKED_COPIES = re.compile(r"([\d,]+) shard cop\w+ (?:outside the sample|without another copy)")
 
+
+MOVING_COMMANDS = {"scale", "drain", "rebalance"}
 
 MARKER, CHECKPOINTS = "couchdiscover", ("shard-sync-", "purge-")
 
@@ -158,12 +163,14 @@ def _identity(node: Node) -> object:
 class Promises:
     """Remembers what the volumes have before a command, and checks the result against it."""
 
-    def __init__(self, sandbox: Sandbox, own_pod: str | None) -> None:
+    def __init__(self, sandbox: Sandbox, words: Sequence[str], own_pod: str | None) -> None:
         self._sandbox, self._own_pod = sandbox, own_pod
         with sandbox.network.lock:
             sandbox.network.settle()
             nodes = sandbox.network.nodes.items()
             self._before = {name: _Content.of(node.volume) for name, node in nodes}
+            can_move = not MOVING_COMMANDS.isdisjoint(words) and sandbox.pods
+            self._before_move = BeforeMove(sandbox.node(sandbox.pods[0])) if can_move else None
 
     @property
     def _nodes(self) -> dict[str, Node]:
@@ -175,6 +182,8 @@ class Promises:
             claims = Claims.of(result, self._sandbox.pods, self._own_pod)
             with self._sandbox.network.lock:
                 broken = [*self._find_broken(claims)]
+                if self._before_move is not None:
+                    broken += self._before_move.find_broken(result.out + result.err)
             assert not broken, "\n".join(["Exit code 0 is not true:", *broken[:10], result.out])
         return result
 

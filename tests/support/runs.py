@@ -27,7 +27,7 @@ def run(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: st
     if sandbox.needs_sockets:
         ended = start(sandbox, *words, pod=pod, **environment).wait()
     else:
-        promises = Promises(sandbox, pod)
+        promises = Promises(sandbox, words, pod)
         ended = promises.check(run_here(sandbox, words, sandbox.environment(pod) | environment))
     return ended if sandbox.is_real else replace(ended, requests=sandbox.requests()[before:])
 
@@ -35,7 +35,7 @@ def run(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: st
 def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: str) -> Running:
     """Starts the command in a separate process, and does not wait."""
     variables = sandbox.environment(pod) | environment
-    check = None if sandbox.is_real else Promises(sandbox, pod).check
+    check = None if sandbox.is_real else Promises(sandbox, words, pod).check
     running = fork_server().start(*words, environment=variables, real=sandbox.is_real)
     running.check = check
     return running

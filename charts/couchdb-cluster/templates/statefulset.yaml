@@ -103,6 +103,10 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 5
             failureThreshold: 6
+          lifecycle: # until no machine sends new connections to a pod that is being deleted
+            preStop:
+              exec:
+                command: [sleep, "3"]
           securityContext: # the official image writes below /opt/couchdb when it starts
             {{- toYaml $restricted | nindent 12 }}
           resources:

@@ -1,18 +1,17 @@
 """Sends the steps of ``rebalance`` and ``drain``.
 
 ``copies.py`` creates new copies, with the help of ``fills.py``, ``pushes.py``, ``redirects.py``,
-``file_settings.py`` and ``indexes.py``. ``finish.py`` gives up the old ones. ``maps.py`` edits
-shard maps, ``files.py`` deletes files, ``room.py`` notices full volumes, and ``workplace.py`` has
-what all of them need.
+``outdated.py``, ``file_settings.py`` and ``indexes.py``. ``restarts.py`` restarts drained nodes,
+and ``finish.py`` gives up the old copies. ``maps.py`` edits shard maps, ``files.py`` deletes files,
+``room.py`` notices full volumes, and ``workplace.py`` has what all of them need.
 """
 
-import contextlib
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from couchdiscover.bootstrap.steps import CopyShardMaps
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.loop import SPREAD_SECONDS
 from couchdiscover.engine.planner import Waiter
@@ -22,7 +21,8 @@ from couchdiscover.move.apply.copies import create_copies
 from couchdiscover.move.apply.files import delete_unused, give_up_copies
 from couchdiscover.move.apply.finish import drop_copies, finish_moves
 from couchdiscover.move.apply.pushes import copy_documents
-from couchdiscover.move.apply.room import VolumeFull
+from couchdiscover.move.apply.restarts import restart, resume_traffic
+from couchdiscover.move.apply.room import VolumeFull, explain_disk_monitor
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
@@ -37,6 +37,7 @@ from couchdiscover.move.steps import (
     FinishMoves,
     MoveStep,
     RestartNode,
+    ResumeTraffic,
     UncordonNode,
 )
 from couchdiscover.progress import Progress, Work
@@ -74,6 +75,8 @@ def apply_moves(
                 yield Outcome(step)
     except VolumeFull as full:
         yield from map(Outcome, give_up_copies(work, full))
+    except CouchFailure as failure:
+        raise explain_disk_monitor(readers, failure) from None
 
 
 def _apply_one(
@@ -81,6 +84,7 @@ def _apply_one(
     step: CordonNode
     | UncordonNode
     | RestartNode
+    | ResumeTraffic
     | FinishMoves
     | CopyLateWrites
     | DeleteAgain
@@ -93,8 +97,10 @@ def _apply_one(
             with work.watching({work.observation.first_node.name: None}):
                 work.first_node.put_member(step.name, {**document, "decom": cordoned})
         case RestartNode():
-            _restart(work, step.name)
+            restart(work, step.name)
             work.report(Progress(Work.RESTARTING, step.following))
+        case ResumeTraffic():
+            resume_traffic(work, step.name)
         case FinishMoves():
             finish_moves(work, step.databases)
             work.journal.finished_rounds += 1
@@ -110,13 +116,3 @@ def _apply_one(
                 writer.copy_maps(work.readers.of_pod(source), step.stalled.databases)
         case _:
             assert_never(step)
-
-
-def _restart(work: Workplace, name: str) -> None:
-    """Restarts a node. A note tells later runs that they need not do it again for these moves."""
-    writer = work.writer(name)
-    seq = next(node.edits for node in work.observation.nodes if node.name == name)
-    with contextlib.suppress(CouchFailure):  # without the note, a later run restarts it again
-        writer.put_restart_note(seq)
-    with contextlib.suppress(NoAnswer):  # the connection can end before the answer comes
-        writer.restart()

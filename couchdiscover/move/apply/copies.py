@@ -8,6 +8,7 @@ filled together with those of the first one, so that they share its wait.
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 
 from msgspec import Struct
 
@@ -21,17 +22,17 @@ from couchdiscover.move.apply.fills import (
     Fill,
     fill,
     fill_again,
-    keep_files_with_own_revisions,
 )
 from couchdiscover.move.apply.finish import complete_named_copies
 from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now, read_designs
 from couchdiscover.move.apply.maps import edit_maps
+from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.journal import Digest, Prepared
 from couchdiscover.move.observe import read_states
 from couchdiscover.move.phases import rounds_of
-from couchdiscover.move.progress import DATABASES, group_by_database
+from couchdiscover.move.progress import BYTES, DATABASES, group_by_database
 from couchdiscover.move.steps import CopyShard
 from couchdiscover.net.workers import batches
 from couchdiscover.progress import Progress, Work
@@ -53,20 +54,11 @@ class _FilledBatch(Struct, frozen=True):
     size: int
 
 
-class _Tally:
-    """Counts the bytes of a round twice: when they are filled, and when they are named."""
-
-    def __init__(self, steps: Sequence[CopyShard]) -> None:
-        self.done, self._total = 0, 2 * _size_of(steps)
-
-    def progress(self, work: Work) -> Progress:
-        return Progress(work, self._total - self.done, self._total, "bytes")
-
-
 def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyShard]:
     """Fills all new copies, and has the shard maps name at most one of each range. Yields the steps
     that are done."""
-    journal, tally = work.journal, _Tally(steps)
+    journal, total = work.journal, _size_of(steps)
+    unfilled = unnamed = total
     first, *later = map(set, rounds_of((step.move for step in steps), work.observation.cordoned))
     waiting = {move.file for moves in later for move in moves}
     journal.planned = [step.move for step in steps if step.move.file in waiting]
@@ -75,18 +67,17 @@ def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyS
     work.meanwhile = indexes.look
     while to_fill or filled:
         if to_fill and (not filled or _fills_first(filled[0], len(to_fill), indexes)):
-            work.count_from(tally.progress(Work.COPYING))
+            work.count_from(Progress(Work.COPYING, unfilled, total, BYTES))
             batch = to_fill.popleft()
             rounds = [[step for step in batch if step.move in moves] for moves in (first, *later)]
             filled.append(_fill_batch(work, rounds, indexes))
-            tally.done += filled[-1].size
+            unfilled -= filled[-1].size
         else:
             oldest = filled.popleft()
-            work.count_from(
-                tally.progress(Work.INDEXING if oldest.waits_for_indexes else Work.COPYING)
-            )
-            yield from _name_batch(work, oldest, indexes)
-            tally.done += oldest.size
+            _wait_for_indexes(work, oldest, indexes)
+            work.report(Progress(Work.NAMING, unnamed, total, BYTES))
+            yield from _name_batch(work, oldest)
+            unnamed -= oldest.size
 
 
 def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
@@ -121,6 +112,7 @@ def _fill_batch(
     steps, filled = _fill(work, rounds[0], indexes)
     targets = [*(transfer.target for transfer in filled.states), *later]
     waits = not index_now(work, targets, prepared)
+    mark_filled(work, [*(filled.states if waits else ()), *(_transfers_of(chain(*rounds[1:])))])
     return _FilledBatch(steps, later, filled, waits, size + _size_of(rounds[0]))
 
 
@@ -154,26 +146,38 @@ def _fill(
     transfers = _transfers_of(steps)
     targets = [transfer.target for transfer in transfers]
     files = {node.name: node.files for node in work.observation.nodes}
-    work.journal.never_named.update(copy for copy in targets if copy.file not in files[copy.node])
+    new = [transfer for transfer in transfers if transfer.file not in files[transfer.target.node]]
+    work.journal.never_named.update(transfer.target for transfer in new)
+    work.journal.single_source |= dict.fromkeys(new, False)
     indexes.add(targets)
     sizes = {step.move.transfer: step.move.size for step in steps}
     with work.watching({copy.node: copy.file for copy in targets}), work.filling(sizes):
-        return steps, fill(work, transfers)
+        filled = fill(work, transfers)
+    indexes.views.note_written_once(one.target for one in new if one not in work.pushed)
+    return steps, filled
 
 
-def _name_batch(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> Sequence[CopyShard]:
-    """Has the shard maps name the copies as soon as they are indexed. Returns their steps."""
+def _wait_for_indexes(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> None:
+    sources = {transfer.target: state.source for transfer, state in batch.fill.states.items()}
+    sources |= {copy: prepared.source for copy, prepared in batch.later.items()}
+    if batch.waits_for_indexes:
+        with work.watching({copy.node: copy.file for copy in sources}):
+            with_documents = [copy for copy, source in sources.items() if any(source.counts)]
+            indexes.wait(with_documents, batch.fill.ended_at)
+    indexes.remove(sources)
+    work.journal.prepared |= batch.later
+
+
+def _name_batch(work: Workplace, batch: _FilledBatch) -> Sequence[CopyShard]:
+    """Has the shard maps name the copies, which are indexed. Returns their steps."""
     targets = [transfer.target for transfer in batch.fill.states]
-    filled = [*targets, *batch.later]
-    with work.watching({copy.node: copy.file for copy in filled}):
-        if batch.waits_for_indexes:
-            indexes.wait({copy.node for copy in filled}, batch.fill.ended_at)
-        indexes.remove(filled)
-        work.journal.prepared |= batch.later
+    with work.watching({copy.node: copy.file for copy in targets}):
         _wait_for_replicators(work, batch.steps)
         steps = _without_deleted(work, batch.steps)
         transfers = _transfers_of(steps)
         states = fill_again(work, batch.fill, transfers)
+        for transfer in transfers:  # their marks go with the other local documents
+            work.journal.single_source.pop(transfer, None)
         local = copy_settings(work, transfers)
     work.journal.note_copied(
         {

@@ -1,11 +1,14 @@
-"""Copies what internal replication does not: ``_security``, ``_revs_limit`` and local documents."""
+"""Copies what internal replication does not: ``_security``, ``_revs_limit`` and local documents.
+
+**The rule.** Once the shard map names both copies, a target gets only the *values* that have
+changed in its source since they were last copied. Either copy can miss a write: the target that of
+a request with the old map, and the source those during its restart.
+"""
 
 from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple
 
-from msgspec import Struct
-from msgspec.structs import replace
-
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.answers import CouchFailure, local_revision
 from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
@@ -13,79 +16,152 @@ from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Digest, digest
 
+SECURITY, REVS_LIMIT = SETTINGS = "_security", "_revs_limit"
 
-class _Difference(Struct, frozen=True):
-    wanted: FileSettings
-    present: FileSettings
+Values = Mapping[str, Any]
+"""The ``SETTINGS`` and the local documents of a file, by name."""
+
+
+class _Pair(NamedTuple):
+    """A value in the source and in the target. None is a local document that does not exist."""
+
+    source: Any
+    target: Any
 
 
 def copy_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Transfer, Digest]:
     """Gives targets that no shard map names yet the settings of their sources. Returns the digests
     of the local documents that they have now."""
-    settings = _read_settings(work, transfers)
-    _correct(work, _differences(transfers, settings))
-    return {transfer: digest(settings[transfer.source].local_documents) for transfer in transfers}
+    values = _read_values(work, transfers)
+    _put(work, {transfer.target: values[transfer.source] for transfer in transfers}, values)
+    for transfer in transfers:
+        work.journal.copied_values[transfer] = _digests_of(values[transfer.source])
+    return {
+        transfer: digest(_settings_of(values[transfer.source]).local_documents)
+        for transfer in transfers
+    }
 
 
-def equalize_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
-    """Copies settings that have changed until the shard maps named the new copies. From then on,
-    clients change both copies. So only a difference that lasts is corrected."""
-    left, previous = transfers, dict[Transfer, _Difference]()
+def assume_last_copy(
+    work: Workplace, transfers: Collection[Transfer], dropped: Collection[Transfer]
+) -> None:
+    """Decides what counts as copied for the transfers that this run has not copied yet.
+
+    Raises CouchFailure if a copy is dropped whose permissions differ from those of the target:
+    either could be the outdated ones.
+    """
+    journal = work.journal
+    unknown = [transfer for transfer in transfers if transfer not in journal.copied_values]
+    values = _read_values(work, unknown)
+    for transfer in unknown:
+        source, target = values[transfer.source], values[transfer.target]
+        if transfer.source.node in work.restarted:  # everything was copied right before that
+            copied = source
+        elif transfer not in dropped:  # a new copy has nothing of its own
+            copied = target
+        elif source[SECURITY] == target[SECURITY]:  # both have served clients for long
+            copied = {name: source[name] for name in SETTINGS}
+        else:
+            database = transfer.file.database
+            raise CouchFailure(f"the copies of {database} differ in `_security`. Set it again")
+        journal.copied_values[transfer] = _digests_of(copied)
+
+
+def copy_changed_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
+    """Applies the rule, after ``copy_settings`` or ``assume_last_copy``.
+
+    Clients write to both copies meanwhile. So a value is copied only if two readings are equal, and
+    it is settled when a client has written it to the target. Values that change for the first time
+    after the first reading do not count, so this ends however many there are.
+    """
+    previous: Mapping[Transfer, Mapping[str, _Pair]] | None = None
 
     def poll() -> Wait | None:
-        nonlocal left, previous
-        found = _differences(left, _read_settings(work, left))
-        _correct(
-            work,
-            {
-                transfer: found[transfer]
-                for transfer in found
-                if previous.get(transfer) == found[transfer]
-            },
-        )
-        left = previous = found
+        nonlocal previous
+        left = transfers if previous is None else previous
+        values, found = _read_values(work, left), dict[Transfer, dict[str, _Pair]]()
+        wanted = dict[Copy, Values]()
+        for transfer in left:
+            earlier = None if previous is None else previous[transfer]
+            newer = _find_newer(work, transfer, values, earlier)
+            lasting = {n: p.source for n, p in newer.items() if earlier and earlier[n] == p}
+            if lasting:
+                wanted[transfer.target] = {**values[transfer.target], **lasting}
+            if newer:
+                found[transfer] = newer | {n: _Pair(value, value) for n, value in lasting.items()}
+        _put(work, wanted, values)
+        previous = found
         targets = (transfer.target.node for transfer in found)
-        return work.pending(targets, "to have the settings of its shard copies", len(found))
+        count = sum(map(len, found.values()))
+        return work.pending(targets, "to have the settings of its shard copies", count)
 
     if transfers:
         work.wait(poll)
 
 
-def keep_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
-    """Gives targets the local documents that only their sources have, before these are dropped.
+def _find_newer(
+    work: Workplace,
+    transfer: Transfer,
+    values: Mapping[Copy, Values],
+    earlier: Mapping[str, _Pair] | None,
+) -> dict[str, _Pair]:
+    """Returns the values that the target must still get, and notes the others as copied. After the
+    first reading, it looks only at the ``earlier`` ones."""
+    source, target = values[transfer.source], values[transfer.target]
+    copied, newer = work.journal.copied_values[transfer], dict[str, _Pair]()
+    uptimes = {node.name: node.uptime for node in work.observation.nodes}
+    is_up_longer = uptimes[transfer.source.node] > uptimes[transfer.target.node]
+    for name in {*source, *target, *copied} if earlier is None else earlier:
+        pair = _Pair(source.get(name), target.get(name))
+        if earlier is None:
+            is_newer = _is_newer(name, pair, copied.get(name), is_up_longer=is_up_longer)
+        else:
+            is_newer = pair.source != pair.target and pair.target == earlier[name].target
+        if is_newer:
+            newer[name] = pair
+        elif pair.source is None:
+            copied.pop(name, None)
+        else:
+            copied[name] = digest(pair.source)
+    return newer
 
-    Raises CouchFailure if their permissions differ: the target's could be the outdated ones.
-    """
-    settings, lacking = _read_settings(work, transfers), dict[Transfer, _Difference]()
-    for transfer in transfers:
-        source, present = settings[transfer.source], settings[transfer.target]
-        if source.security != present.security:
-            database = transfer.file.database
-            raise CouchFailure(f"the copies of {database} differ in `_security`. Set it again")
-        if source.local_documents.keys() - present.local_documents.keys():
-            documents = {**source.local_documents, **present.local_documents}
-            lacking[transfer] = _Difference(replace(present, local_documents=documents), present)
-    _correct(work, lacking)
+
+def _is_newer(name: str, pair: _Pair, copied: Digest | None, *, is_up_longer: bool) -> bool:
+    """Whether the source's value is newer than the target's. If both have changed, the higher
+    revision wins, as in a client's read. Otherwise the node wins that could not miss the write."""
+    source, target = (None if value is None else digest(value) for value in pair)
+    if source in (target, copied):
+        return False
+    if name not in SETTINGS and None not in pair:
+        source_revision, target_revision = map(local_revision, pair)
+        if source_revision != target_revision:
+            return source_revision > target_revision
+    return target == copied or is_up_longer
 
 
-def _read_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Copy, FileSettings]:
+def _read_values(work: Workplace, transfers: Collection[Transfer]) -> dict[Copy, Values]:
     copies = (copy for transfer in transfers for copy in transfer)
-    return work.readers.ask_copies(copies, NodeReader.file_settings).complete()
-
-
-def _differences(
-    transfers: Collection[Transfer], settings: Mapping[Copy, FileSettings]
-) -> dict[Transfer, _Difference]:
     return {
-        transfer: _Difference(settings[transfer.source], settings[transfer.target])
-        for transfer in transfers
-        if settings[transfer.source] != settings[transfer.target]
+        copy: {SECURITY: found.security, REVS_LIMIT: found.revs_limit, **found.local_documents}
+        for copy, found in work.readers.ask_copies(copies, NodeReader.file_settings)
+        .complete()
+        .items()
     }
 
 
-def _correct(work: Workplace, differences: Mapping[Transfer, _Difference]) -> None:
-    def put(reader: NodeReader, transfer: Transfer) -> None:
-        difference = differences[transfer]
-        NodeWriter(reader).put_file_settings(transfer.file, difference.wanted, difference.present)
+def _settings_of(values: Values) -> FileSettings:
+    documents = {n: value for n, value in values.items() if n not in SETTINGS and value is not None}
+    return FileSettings(values[SECURITY], values[REVS_LIMIT], documents)
 
-    work.readers.ask(differences, lambda transfer: transfer.target.node, put).complete()
+
+def _digests_of(values: Values) -> dict[str, Digest]:
+    return {name: digest(value) for name, value in values.items()}
+
+
+def _put(work: Workplace, wanted: Mapping[Copy, Values], present: Mapping[Copy, Values]) -> None:
+    def put(reader: NodeReader, copy: Copy) -> None:
+        settings = _settings_of(wanted[copy]), _settings_of(present[copy])
+        NodeWriter(reader).put_file_settings(copy.file, *settings)
+
+    differing = [copy for copy in wanted if wanted[copy] != present[copy]]
+    work.readers.ask(differing, lambda copy: copy.node, put).complete()

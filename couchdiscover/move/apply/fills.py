@@ -1,15 +1,15 @@
 """Fills new copies that no shard map names yet."""
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 
-from couchdiscover.copies.comparison import REVISIONS
 from couchdiscover.couch.answers import CouchFailure, Document
-from couchdiscover.couch.reader import ChangedDocuments, NodeReader
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.move.apply.outdated import purge_outdated
 from couchdiscover.move.apply.pushes import push_to_unnamed
 from couchdiscover.move.apply.room import noticing_full_volume
 from couchdiscover.move.apply.workplace import Workplace
@@ -37,36 +37,6 @@ class Fill(Struct, frozen=True):
     ended_at: float
 
 
-def keep_files_with_own_revisions(work: Workplace, transfers: Iterable[Transfer]) -> None:
-    """Finds targets that have an old file of the same range, with revisions that the source lacks.
-    They could have been purged, and would come back. So the journal blocks these targets."""
-    files = {node.name: node.files for node in work.observation.nodes}
-    seqs = {
-        transfer: 0
-        for transfer in transfers
-        if transfer.file in files[transfer.target.node]
-        and transfer.target not in work.journal.filled
-    }
-
-    def next_page(reader: NodeReader, transfer: Transfer) -> ChangedDocuments:
-        return reader.file_revisions(transfer.file, seqs[transfer], REVISIONS)
-
-    def lacks_some(reader: NodeReader, transfer: Transfer) -> bool:
-        return bool(reader.file_lacks(transfer.file, pages[transfer].revisions))
-
-    while seqs:
-        pages = work.readers.ask(seqs, lambda transfer: transfer.target.node, next_page).complete()
-        lacking = work.readers.ask(
-            pages, lambda transfer: transfer.source.node, lacks_some
-        ).complete()
-        work.journal.kept.update(transfer.target for transfer in pages if lacking[transfer])
-        seqs = {
-            transfer: page.last_seq
-            for transfer, page in pages.items()
-            if len(page.revisions) == REVISIONS and not lacking[transfer]
-        }
-
-
 def fill(work: Workplace, transfers: Collection[Transfer]) -> Fill:
     """Fills the targets, until only the last seconds are missing."""
     journal, states = work.journal, read_states(work.readers, transfers)
@@ -89,6 +59,7 @@ def fill_again(work: Workplace, earlier: Fill, transfers: Collection[Transfer]) 
     changed = {
         transfer: state for transfer, state in states.items() if state != earlier.states[transfer]
     }
+    purge_outdated(work, {one: earlier.states[one].source.update_seq for one in changed})
     _bring_documents(work, changed, earlier.states, earlier.purge_limits)
     return states
 

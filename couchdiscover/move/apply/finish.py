@@ -9,16 +9,17 @@ from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.move.apply.file_settings import equalize_settings, keep_settings
+from couchdiscover.move.apply.file_settings import assume_last_copy, copy_changed_settings
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.pushes import push_to_named
 from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import with_new_copies
-from couchdiscover.move.observe import find_changed, find_unchanged_files
-from couchdiscover.move.phases import rounds_of, without_old_copies
+from couchdiscover.move.observe import find_changed, find_restarted, find_unchanged_files
+from couchdiscover.move.phases import find_sources, rounds_of, without_old_copies
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.move.steps import DropCopy
+from couchdiscover.net.workers import batches
 from couchdiscover.progress import Progress, Work, report_batches
 
 PURGE_LIMIT = 1000
@@ -28,20 +29,41 @@ TELLING_SECONDS = 0.2
 """Seconds in which all nodes have told each other of a change."""
 
 
-def complete_named_copies(work: Workplace, transfers: Collection[Transfer]) -> None:
-    """Gives copies that the shard maps name what their sources got since they were last equal."""
+def complete_named_copies(
+    work: Workplace, transfers: Collection[Transfer], dropped: Collection[Transfer] = ()
+) -> None:
+    """Gives copies that the shard maps name what their sources got since they were last equal. The
+    sources of the ``dropped`` transfers go without a new copy."""
     changed = find_changed(work.readers, work.journal, transfers)
     push_to_named(work, changed)
-    equalize_settings(work, changed)
+    assume_last_copy(work, changed, dropped)
+    copy_changed_settings(work, changed)
     work.journal.note_copied(changed)
 
 
-def _complete_remaining_copies(work: Workplace, transfers: Collection[Transfer]) -> None:
-    """Does the same for the copies that stay when one is dropped. They keep their own settings."""
-    changed = find_changed(work.readers, work.journal, transfers)
-    push_to_named(work, changed)
-    keep_settings(work, transfers)
-    work.journal.note_copied(changed)
+def copy_before_restart(work: Workplace, name: str) -> None:
+    """Copies the settings of the files that leave this node, now or when surplus copies are
+    dropped. Afterwards, whatever differs is a write that the node has missed during its restart."""
+    observation = work.observation
+    staying = observation.names - observation.cordoned
+    for databases in batches(observation.named_on(name).databases, DATABASES):
+        work.renew_lease()
+        notes = _read_named_copies(work, databases)
+        moving = {transfer for transfer in notes if transfer.source.node == name}
+        surplus = {
+            Transfer.of(file, name, other)
+            for database in databases
+            for file in observation.named_on(name).of_database(database)
+            if file.range not in (observation.maps[database].moving or {})
+            if staying.issubset(observation.maps[database].by_range[file.range])
+            for other in staying
+        }
+        assume_last_copy(work, moving | surplus, _dropped(notes) | surplus)
+        copy_changed_settings(work, find_changed(work.readers, work.journal, moving | surplus))
+
+
+def _dropped(notes: Mapping[Transfer, NewCopy]) -> set[Transfer]:
+    return {transfer for transfer, note in notes.items() if note.drops}
 
 
 def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy]:
@@ -50,7 +72,8 @@ def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy
     first = set(rounds_of((step.move for step in steps), frozenset())[0])
     due = (step for step in steps if step.move in first)
     for batch in in_batches(work.report, Work.COPYING, due, lambda step: step.move.file):
-        keep_settings(work, [step.move.transfer for step in batch])
+        transfers = {step.move.transfer for step in batch}
+        assume_last_copy(work, transfers, dropped=transfers)
         notes = {
             move.file: NewCopy(move.source, move.target, True, PURGE_LIMIT, drops=True)
             for move in (step.move for step in batch)
@@ -64,6 +87,7 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
     """Finishes the moves of these databases. Then it reads the old files once more, which spares
     the next observation a comparison of those that have not changed."""
     old_copies = CopySet()
+    work.restarted = find_restarted(work.readers, find_sources(work.observation))
     work.report(Progress(Work.FINISHING, len(databases), len(databases)))
     for batch in report_batches(work.report, Work.FINISHING, databases, DATABASES):
         notes = _read_named_copies(work, batch)
@@ -81,9 +105,7 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
 
 
 def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
-    dropped = {transfer for transfer, note in notes.items() if note.drops}
-    complete_named_copies(work, [transfer for transfer in notes if transfer not in dropped])
-    _complete_remaining_copies(work, dropped)
+    complete_named_copies(work, notes, _dropped(notes))
     sources = {
         note.source for note in notes.values() if note.removes_source
     } & work.observation.names
@@ -101,6 +123,7 @@ def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, 
     work.clock.sleep(TELLING_SECONDS)
     put_move_notes()
     for transfer, note in notes.items():
+        work.journal.copied_values.pop(transfer, None)
         if note.purge_limit != PURGE_LIMIT:
             work.first_node.set_purge_limit(transfer.file.database, note.purge_limit)
 

@@ -1,16 +1,16 @@
 """Gets new copies indexed before clients read them.
 
 A copy that has the design documents builds its views when it is asked for them. But a design
-document is in only one range of its database. CouchDB indexes the other copies by itself, after
-``INDEX_SECONDS``. That time runs while the next copies are filled.
+document is in only one range of its database. CouchDB indexes the other copies by itself, at the
+latest after ``INDEX_SECONDS``. That time runs while the next copies are filled. The wait ends
+earlier if ``BuiltViews`` can tell that all indexes are built.
 """
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import cycle
-
-from msgspec.structs import replace
 
 from couchdiscover.couch.answers import ActiveTask, Document
 from couchdiscover.couch.file_sets import CopySet
@@ -18,13 +18,20 @@ from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
-from couchdiscover.move.internals import INDEX_SECONDS
+from couchdiscover.move.internals import INDEX_CHANNELS, INDEX_SECONDS
 from couchdiscover.move.journal import Digest, digest
 from couchdiscover.move.progress import group_by_database
 from couchdiscover.net.workers import batches
+from couchdiscover.progress import Progress, Work
 
 LONG_SECONDS = 5
 """Seconds after which an index task counts as a full build, not as a small update."""
+
+START_SECONDS = 2.0
+"""Seconds after which CouchDB lists the build of an index that it has opened."""
+
+RETRY_SECONDS = 7.0
+"""Seconds after which CouchDB lists a build again that has failed. It waits 5 s."""
 
 ASKED_AT_ONCE = 10
 """Databases that are asked for their indexes before the answers are judged."""
@@ -72,15 +79,79 @@ def index_now(work: Workplace, copies: Iterable[Copy], prepared: Mapping[Copy, D
 def _build(designs: Designs, reader: NodeReader, copy: Copy) -> bool:
     """Whether all indexes of a copy are views, and are built now."""
     for design in designs[copy.file.database]:
-        kinds, views = [kind for kind in INDEX_KINDS if design.get(kind)], design.get("views")
-        names = [name for name in views if name != "lib"] if isinstance(views, dict) else []
-        if (
-            kinds != ["views"]
-            or not names
-            or not reader.build_view(copy.file, design["_id"], names[0])
-        ):
+        view = _first_view(design)
+        if view is None or not reader.build_view(copy.file, design["_id"], view):
             return False
     return True
+
+
+def _first_view(design: Document) -> str | None:
+    """Returns the name of a view. None if the design document has other indexes, or no view."""
+    kinds, views = [kind for kind in INDEX_KINDS if design.get(kind)], design.get("views")
+    if kinds != ["views"] or not isinstance(views, dict):
+        return None
+    return next((name for name in views if name != "lib"), None)
+
+
+class BuiltViews:
+    """Tells that the views of a new copy are built. CouchDB does not say it, but it follows if no
+    build is running, and one of these has happened:
+
+    * CouchDB has opened the index of a file that got all its documents in one write. It begins that
+      build at once: only a second write makes it back off.
+    * A build has begun after CouchDB's push was complete.
+    * The copy has the design document, and has answered a request for the view.
+    """
+
+    def __init__(self, work: Workplace) -> None:
+        self._work = work
+        self._written_once = CopySet()
+        self._without_designs = CopySet()
+        self._running = set[tuple[Copy, str]]()
+        self._looked_at = -math.inf
+        self._built_from = dict[Copy, dict[str, float]]()
+        """For each design document, the time after which its build has certainly been listed."""
+
+    def note_written_once(self, copies: Iterable[Copy]) -> None:
+        """Notes new files that got all their documents in one write."""
+        self._written_once.update(copies)
+
+    def note_builds(self, builds: Iterable[ActiveTask], asked_at: float) -> None:
+        """Notes all builds of new copies that CouchDB has listed after this time."""
+        running = set[tuple[Copy, str]]()
+        for build in builds:
+            copy = _copy_of(build)
+            is_new = (copy, build.pid) not in self._running
+            if is_new and self._work.filled_at.get(copy, math.inf) <= self._looked_at:
+                self._built_from.setdefault(copy, {})[build.design_document] = asked_at
+            running.add((copy, build.pid))
+        self._running, self._looked_at = running, asked_at
+
+    def find_unbuilt(self, copies: Iterable[Copy], designs: Designs) -> list[Copy]:
+        """Returns the copies that could lack an index. Call ``note_builds`` right before."""
+        building = {copy for copy, _ in self._running}
+        unbuilt = [copy for copy in copies if copy in building or self._lacks_build(copy, designs)]
+        idle = [copy for copy in unbuilt if copy not in building]
+        readers, once = self._work.readers, [copy for copy in idle if copy in self._written_once]
+        listed_at = self._work.clock.now() + START_SECONDS
+        for copy, opened in readers.ask_copies(once, NodeReader.opened_views).values.items():
+            known = self._built_from.get(copy, {})
+            self._built_from[copy] = dict.fromkeys(opened, listed_at) | known
+        others = CopySet(idle) - self._written_once - self._without_designs
+        built = readers.ask(others, lambda copy: copy.node, partial(_build, designs)).values
+        self._without_designs.update(copy for copy in built if not built[copy])
+        return [copy for copy in unbuilt if not built.get(copy)]
+
+    def _lacks_build(self, copy: Copy, designs: Designs) -> bool:
+        built_from = self._built_from.get(copy, {})
+        return any(
+            _first_view(design) is None or built_from.get(design["_id"], math.inf) > self._looked_at
+            for design in designs[copy.file.database]
+        )
+
+
+def _copy_of(build: ActiveTask) -> Copy:
+    return Copy(build.node, ShardFile.of(build.database or ""))
 
 
 class IndexWatch:
@@ -95,6 +166,7 @@ class IndexWatch:
         self._copies = CopySet()
         self._builds = list[ActiveTask]()
         self._busy_at = -math.inf
+        self.views = BuiltViews(work)
 
     def add(self, copies: Iterable[Copy]) -> None:
         """Watches these copies, too."""
@@ -106,41 +178,58 @@ class IndexWatch:
 
     def look(self) -> None:
         """Reads which builds are running. Call it every few seconds."""
-        was_busy = bool(self._builds)
+        was_busy, asked_at = bool(self._builds), self._work.clock.now()
         tasks = self._work.first_node.active_tasks() if self._copies else []
-        self._builds = [task for task in tasks if self._is_long_build(task)]
+        own = [task for task in tasks if "indexer" in task.type and _copy_of(task) in self._copies]
+        self.views.note_builds(own, asked_at)
+        self._builds = [task for task in own if task.updated_on - task.started_on >= LONG_SECONDS]
         if was_busy or self._builds:
             self._busy_at = self._work.clock.now()
+        if self._builds:
+            self._report_builds()
 
-    def _is_long_build(self, task: ActiveTask) -> bool:
-        return (
-            "indexer" in task.type
-            and task.updated_on - task.started_on >= LONG_SECONDS
-            and Copy(task.node, ShardFile.of(task.database or "")) in self._copies
-        )
+    def _report_builds(self) -> None:
+        """Counts all changes that any build of this run has indexed. That is progress also after a
+        failed step, but not if a build starts over."""
+        indexed = self._work.journal.indexed
+        for build in self._builds:
+            index = build.node, build.database, build.design_document, build.index
+            indexed[index] = max(build.changes_done, indexed.get(index, 0))
+        left = sum(max(0, build.total_changes - build.changes_done) for build in self._builds)
+        self._work.report(Progress(Work.BUILDING, left, left + sum(indexed.values()), "changes"))
 
     def seconds_left(self, filled_at: float) -> float:
         """Returns how long copies that were filled at this time must still wait, at least."""
         return max(filled_at, self._busy_at) + INDEX_SECONDS - self._work.clock.now()
 
-    def wait(self, nodes: Collection[str], filled_at: float) -> None:
-        """Waits for copies on these nodes, until no index was built for ``INDEX_SECONDS``."""
-        while self._wait_for_begin(nodes, filled_at):
-            self._wait_for_end()
-
-    def _wait_for_begin(self, nodes: Collection[str], filled_at: float) -> bool:
-        """Returns True when a build appears, False if the time has passed without any."""
+    def wait(self, copies: Collection[Copy], filled_at: float) -> None:
+        """Waits until these copies are indexed, or no index was built for ``INDEX_SECONDS``."""
+        unbuilt, designs = [*copies], self._read_few_designs(copies, filled_at)
 
         def poll() -> Wait | None:
+            nonlocal unbuilt
             self.look()
+            if designs is not None and self._work.clock.now() >= self._busy_at + RETRY_SECONDS:
+                unbuilt = self.views.find_unbuilt(unbuilt, designs)
             seconds = self.seconds_left(filled_at)
-            if self._builds or seconds <= 0:
+            if self._builds or seconds <= 0 or not unbuilt:
                 return None
-            wait = self._work.pending(nodes, BUILD, seconds)
-            return wait and replace(wait, pause=seconds)
+            self._work.report(Progress(Work.INDEXING, seconds, int(INDEX_SECONDS), "s"))
+            return self._work.pending((copy.node for copy in unbuilt), BUILD, seconds)
 
         self._work.wait(poll)
-        return bool(self._builds)
+        while unbuilt and self._builds:
+            self._wait_for_end()
+            self._work.wait(poll)
+
+    def _read_few_designs(self, copies: Collection[Copy], filled_at: float) -> Designs | None:
+        """Returns None if CouchDB could have too many indexes to begin them all at once."""
+        busiest = max(map(len, map(self._copies.on, self._copies.nodes)), default=0)
+        if busiest > INDEX_CHANNELS or self.seconds_left(filled_at) <= 0:
+            return None
+        designs = read_designs(self._work, {copy.file.database for copy in copies})
+        indexes = Counter(copy.node for copy in copies for _ in designs[copy.file.database])
+        return designs if max(indexes.values(), default=0) <= INDEX_CHANNELS else None
 
     def _wait_for_end(self) -> None:
         """Waits for the present builds only, so that what is left can only get smaller."""

@@ -11,6 +11,7 @@ from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.maps import edit_maps
+from couchdiscover.move.apply.outdated import mark_filled
 from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import fill_placeholder, with_new_copies
@@ -150,6 +151,7 @@ def _redirect(work: Workplace, transfers: Collection[Transfer], seconds: float) 
         edit_maps(work, databases, partial(with_new_copies, notes=notes))
         _sync(work, transfers, seconds)
         work.clock.sleep(seconds)
+        mark_filled(work, transfers)
     finally:
         if not work.is_full:  # otherwise ``give_up_copies`` does it, after it has made room
             edit_maps(work, databases, without_old_copies)

@@ -14,9 +14,15 @@ from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.errors import Incomplete
+from couchdiscover.output.listing import join_names
 
 FULL = ("enospc", "edquot")
 """The error codes of the system, as CouchDB passes them on."""
+
+DISK_MONITOR = "insufficient_storage"
+"""The error with which CouchDB refuses to write documents while its disk monitor is on, and a
+volume is fuller than a threshold. Internal replication goes on (src/couch/src/couch_db.erl)."""
 
 Probes = Mapping[str, ShardFile | None]
 """By node name, a file that no shard map names there. With None, the node's ``_dbs`` is used."""
@@ -54,3 +60,27 @@ def probe_volumes(readers: Readers, probes: Probes) -> None:
         return None
 
     readers.ask(probes, lambda node: node, probe)
+
+
+def explain_disk_monitor(readers: Readers, failure: CouchFailure) -> Exception:
+    """Returns Incomplete if the disk monitor has caused this failure, and else the failure. The
+    full volumes can be those of the old copies, so no unfinished copy is deleted."""
+    if DISK_MONITOR not in str(failure):
+        return failure
+
+    def is_refused(reader: NodeReader) -> bool:
+        try:
+            NodeWriter(reader).try_a_write()
+        except CouchFailure as other:
+            return DISK_MONITOR in str(other)
+        return False
+
+    observation = readers.observation
+    answers = readers.ask_nodes(observation.names, is_refused).values
+    if not (pods := [node.pod for node in observation.nodes if answers.get(node.name)]):
+        return failure  # there is room again
+    return Incomplete(
+        f"CouchDB reports `{DISK_MONITOR}` on {join_names(pods)}. Enlarge the volumes, or raise "
+        "`[disk_monitor] interactive_database_writes_threshold` until the move is done. Then run "
+        "the command again."
+    )

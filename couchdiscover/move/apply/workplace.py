@@ -11,7 +11,7 @@ from couchdiscover.asking import Readers
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure
-from couchdiscover.couch.shards import Transfer
+from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import KEEP_SECONDS
 from couchdiscover.engine.planner import Waiter
@@ -43,6 +43,10 @@ class Workplace(Struct):
     """The databases whose shard maps could name a placeholder for a fill now."""
     pushed: set[Transfer] = field(default_factory=set)
     """The fills for which these steps have started CouchDB's push."""
+    filled_at: dict[Copy, float] = field(default_factory=dict)
+    """When the first push to each new copy was found complete."""
+    restarted: Collection[str] = ()
+    """The sources that any run has restarted for the moves that these steps finish."""
     is_full: bool = False
     """Whether a volume was found to be full. Then no shard map can be edited."""
     _progress: Progress | None = None
@@ -93,6 +97,8 @@ class Workplace(Struct):
     def note_filled(self, shares: Mapping[Transfer, float]) -> None:
         """Reports how far new copies are filled, each as a share from 0 to 1 of its changes."""
         if self._progress is not None and self._filling:
+            for transfer in (transfer for transfer, share in shares.items() if share >= 1):
+                self.filled_at.setdefault(transfer.target, self.clock.now())
             filled = sum(size * shares.get(transfer, 1) for transfer, size in self._filling.items())
             self._most_filled = max(self._most_filled, int(filled))
             self.report(replace(self._progress, left=self._progress.left - self._most_filled))

@@ -168,16 +168,27 @@ class Databases:
             case _, ["_security" | "_revs_limit" | "_purged_infos_limit" as part]:
                 places = [(h, r) for r in shards.by_range for h in self._holders(shards, r)]
                 places.sort(key=lambda place: place[0] is not self._node)  # fabric_util:get_db
-                return setting(request, [h.copy_of(shards, r) for h, r in places], part)
+                answer = setting(request, [h.copy_of(shards, r) for h, r in places], part)
+                return self._acknowledge(request, shards, part, answer)
             case "GET" | "HEAD", ["_local_docs"]:
                 files = [self._first_copy(shards, r) for r in shards.by_range]
                 rows = [row for file in files for row in local_docs(file, request.query)["rows"]]
                 return Response(200, {"total_rows": None, "offset": None, "rows": rows})
             case _, ["_local", part]:
-                return local_document(request, self._copies(shards, f"_local/{part}"), part)
+                answer = local_document(request, self._copies(shards, f"_local/{part}"), part)
+                return self._acknowledge(request, shards, f"_local/{part}", answer)
             case "GET" | "HEAD" | "PUT" | "DELETE", [*parts]:
-                return self._document(request, shards, "/".join(parts))
+                answer = self._document(request, shards, "/".join(parts))
+                return self._acknowledge(request, shards, "/".join(parts), answer)
         raise not_allowed("DELETE", "GET", "HEAD", "POST")
+
+    def _acknowledge(
+        self, request: Request, shards: ShardMap, name: str, done: Response
+    ) -> Response:
+        if request.method in ("PUT", "DELETE"):
+            value = request.json() if request.method == "PUT" else None
+            self._network.acknowledged[shards.name, shards.suffix, name] = value
+        return done
 
     def _purge(self, request: Request, shards: ShardMap) -> Json:
         purged = {}
@@ -187,6 +198,8 @@ class Databases:
             for file in rest:
                 file.purge(doc_id, revisions, first.purges[-1].uuid)
             self._written(shards, doc_id)
+            if doc_id not in first.docs:
+                self._network.acknowledged[shards.name, shards.suffix, doc_id] = None
         return purged
 
     def _document(self, request: Request, shards: ShardMap, doc_id: str) -> Response:

@@ -65,6 +65,9 @@ def answer(
             return Response(200, local_docs(file, request.query))
         case "POST", ["_revs_diff"]:
             return Response(200, _revs_diff(request, file))
+        case "POST", ["_purge"]:
+            purged = {name: file.purge(name, revs) for name, revs in body_object(request).items()}
+            return Response(200, {"purge_seq": len(file.purges), "purged": purged})
         case "POST", ["_bulk_docs"]:
             return Response(201, _bulk_docs(request, network, node, path))
         case _, ["_security" | "_revs_limit" as name]:
@@ -112,6 +115,9 @@ def _revs_diff(request: Request, file: File) -> Json:
         known = {name for leaf in leaves for name in leaf.names}
         if unknown := [revision for revision in revisions if revision not in known]:
             differences[doc_id] = {"missing": unknown}
+            newest = max(int(revision.partition("-")[0]) for revision in unknown)
+            if older := [leaf.name for leaf in leaves if leaf.position < newest]:
+                differences[doc_id]["possible_ancestors"] = older
     return differences
 
 

@@ -30,6 +30,9 @@ class Network(Clock):
         self.loss = 0.0
         """The probability that a changed member list is not replicated. This happens when real
         nodes join at the same time and do not know each other yet."""
+        self.acknowledged: dict[tuple[str, str, str], object] = {}
+        """The last value that a client has written, by database, suffix, and the name of a document
+        or a setting. None after a deletion or a purge. Only tests read it."""
         self.replication = Replication(self)
         self._cuts: set[frozenset[str]] = set()
 

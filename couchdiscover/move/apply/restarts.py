@@ -1,0 +1,58 @@
+"""Restarts a drained node, after its pod has left the Service.
+
+``maintenance_mode = nolb`` fails only ``/_up``, and so the readiness probe. The mode and its mark
+are only in the node's memory, so the restart ends both. If a run is killed before that, the mark
+tells the next one that the mode is not an operator's.
+"""
+
+from contextlib import ExitStack, suppress
+
+from couchdiscover.cluster.nodes import LEAVING
+from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.engine.verdicts import Wait
+from couchdiscover.move.apply.finish import copy_before_restart
+from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.phases import seconds_to_leave
+
+MODE = "couchdb", "maintenance_mode"
+
+
+def restart(work: Workplace, name: str) -> None:
+    """Restarts a node. A note tells later runs that they need not do it again for these moves."""
+    writer = work.writer(name)
+    seq = next(node.edits for node in work.observation.nodes if node.name == name)
+    with ExitStack() as after_failure:
+        if seconds := seconds_to_leave(work.observation.topology):
+            after_failure.callback(_try_to_resume, work, name)
+            _leave_service(work, name, seconds)
+        copy_before_restart(work, name)
+        with suppress(CouchFailure):  # without the note, a later run restarts it again
+            writer.put_restart_note(seq)
+        with suppress(NoAnswer):  # the connection can end before the answer comes
+            writer.restart()
+        after_failure.pop_all()
+
+
+def resume_traffic(work: Workplace, name: str) -> None:
+    """Lets the pod of a node with the mark become Ready again."""
+    writer = work.writer(name)
+    if writer.config().get(MODE[0], {}).get(MODE[1]) == "nolb":
+        writer.set_config(*MODE, "false", persist=False, is_secret=False)
+    writer.set_config(*LEAVING, "false", persist=False, is_secret=False)
+
+
+def _try_to_resume(work: Workplace, name: str) -> None:
+    with suppress(CouchFailure):  # then the next observation shows the mark
+        resume_traffic(work, name)
+
+
+def _leave_service(work: Workplace, name: str, seconds: float) -> None:
+    writer, ends_at = work.writer(name), work.clock.now() + seconds
+    writer.set_config(*LEAVING, "true", persist=False, is_secret=False)
+    writer.set_config(*MODE, "nolb", persist=False, is_secret=False)
+
+    def poll() -> Wait | None:
+        left = ends_at - work.clock.now()
+        return work.pending([name], "to leave the Service", left) if left > 0 else None
+
+    work.wait(poll)

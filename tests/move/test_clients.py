@@ -1,0 +1,357 @@
+"""What clients do during a move, on simulated nodes. ``tests/support/moved.py`` checks after each
+exit code 0 that they still read what was acknowledged."""
+
+import itertools
+import re
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from couchdiscover.move.apply import file_settings, fills, outdated
+from couchdiscover_sandbox.couchdb.documents import Document, Revision
+from couchdiscover_sandbox.http import Request, Response, Wire
+from tests.support.guard import Guard
+from tests.support.nodes import Make, ask, create_database_on, intercept, put
+from tests.support.places import place
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.situations import configure, make_cluster, pass_time
+
+pytestmark = pytest.mark.proof
+
+OLD, FIRST = "couchdb-3", "couchdb-0"
+DRAIN = "drain", f"--pod={OLD}"
+VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
+READY = {"httpGet": {"path": "/_up", "port": 5984}, "periodSeconds": 5}
+
+
+class Database:
+    """A database of one range with a copy on ``OLD``. With four copies, a drain drops that one."""
+
+    def __init__(self, make: Make, copies: int, documents: int = 5) -> None:
+        self.sandbox = sandbox = form_cluster(make(4))
+        names = {sandbox.nodes[pod].name for pod in sandbox.pods[-copies:]}
+        configure(sandbox, sandbox.pods, "cluster/n", "4")
+        self.name = create_database_on(sandbox, names)
+        configure(sandbox, sandbox.pods, "cluster/n", "3")
+        for name in ("_local/edited", "_local/counted", "_local/deleted"):
+            self.send("PUT", name, {})
+        for number in range(documents):
+            self.send("PUT", f"d{number}", {})
+        self.send("PUT", "_design/app", VIEW)
+        pass_time(sandbox)
+
+    def send(self, method: str, path: str, body: object = None) -> Any:
+        return self.sandbox.ask(FIRST, method, f"/{self.name}/{path}", body)
+
+    def revision(self, name: str) -> str:
+        return str(self.send("GET", name)["_rev"])
+
+    def change_everything(self) -> None:
+        self.send("PUT", "_local/new", {"new": True})
+        self.send("PUT", "_local/edited", {"new": True})  # this keeps its revision
+        self.send("PUT", "_local/counted", {"new": True, "_rev": "0-1"})
+        self.send("DELETE", "_local/deleted?rev=0-1")
+        self.send("PUT", "_security", {"members": {"names": ["ann"]}})
+        self.send("PUT", "_revs_limit", 77)
+        self.send("PUT", "new", {})
+        self.send("DELETE", f"d1?rev={self.revision('d1')}")
+        self.send("POST", "_purge", {"d2": [self.revision("d2")]})
+
+    @property
+    def is_filled(self) -> bool:
+        """Whether a node that the shard map does not name has a file with the documents."""
+        (owners,) = self.sandbox.ask(FIRST, "GET", f"/{self.name}/_shards")["shards"].values()
+        others = (node for node in map(self.sandbox.node, self.sandbox.pods))
+        return any(
+            f"/{self.name}." in path and "d1" in file.docs and node.name not in owners
+            for node in others
+            for path, file in node.volume.shards.items()
+        )
+
+    @property
+    def is_named(self) -> bool:
+        note = str(
+            self.sandbox.node(FIRST).dbs.docs[self.name].winner.body.get("couchdiscover", "")
+        )
+        return bool(note) and "255.255.255.255" not in note
+
+    @property
+    def is_restarting(self) -> bool:
+        return not self.sandbox.node(OLD).running
+
+
+def act_once(sandbox: Sandbox, is_due: Callable[[], bool], act: Callable[[], object]) -> list[bool]:
+    """Acts before the first request at which it is due. The result is empty until then."""
+    done = list[bool]()
+
+    def look(_pod: str, _request: Request) -> None:
+        if not done and is_due():
+            done.append(True)
+            act()
+
+    intercept(sandbox, look)
+    return done
+
+
+def kill_when(sandbox: Sandbox, is_due: Callable[[], bool], *words: str) -> None:
+    """Runs a command that gets no answers once it is due."""
+    is_dead = False
+
+    def lose(_pod: str, _request: Request) -> Wire | None:
+        nonlocal is_dead
+        is_dead = is_dead or is_due()
+        return Wire(reset=True) if is_dead else None
+
+    intercept(sandbox, lose)
+    assert (run(sandbox, *words, "--timeout=45s").code, is_dead) == (4, True)
+    sandbox.intercept = None
+
+
+CASES = [
+    *((copies, "is_filled") for copies in (1, 3)),
+    *itertools.product((1, 2, 3, 4), ("is_named", "is_restarting")),
+]
+
+
+@pytest.mark.parametrize(("copies", "phase"), CASES)
+def test_each_write_in_each_phase(make_sandbox: Make, copies: int, phase: str) -> None:
+    database = Database(make_sandbox, copies)
+    done = act_once(database.sandbox, lambda: getattr(database, phase), database.change_everything)
+    assert (run(database.sandbox, *DRAIN).code, done) == (0, [True])
+    assert database.send("GET", "_local/edited")["new"]
+
+
+@pytest.mark.parametrize("copies", [1, 3, 4])
+def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copies: int) -> None:
+    database = Database(make_sandbox, copies)
+
+    def write_and_die() -> bool:
+        if is_due := database.is_restarting and database.is_named:
+            database.change_everything()
+        return is_due
+
+    kill_when(database.sandbox, write_and_die, *DRAIN)
+    assert run(database.sandbox, *DRAIN).code == 0
+    assert database.send("GET", "_local/edited")["new"]
+    assert database.send("GET", "_local/deleted")["error"] == "not_found"
+
+
+def test_the_check_objects_if_the_source_always_wins(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_settings, "_is_newer", lambda _, pair, *a, **k: pair[0] != pair[1])
+    database = Database(make_sandbox, 1)
+    act_once(database.sandbox, lambda: database.is_restarting, database.change_everything)
+    monkeypatch.setattr("couchdiscover.move.journal.Journal.is_copied", lambda *_: False)
+    with pytest.raises(AssertionError, match=r"_local/edited is .* was acknowledged"):
+        run(database.sandbox, *DRAIN)
+
+
+def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) -> None:
+    """Such as a lock. The old copy sees how it is created, but not how it is deleted."""
+    database, named_at = Database(make_sandbox, 1), list[float]()
+    now = database.sandbox.network.now
+
+    def lock(_pod: str, _request: Request) -> None:
+        if database.is_named and not named_at:
+            named_at.append(now())
+        elif len(named_at) == 1 and now() > named_at[0] + 20:
+            named_at.append(now())
+            database.send("PUT", "_local/lock", {})
+        elif database.is_restarting:
+            database.send("DELETE", "_local/lock?rev=0-1")
+
+    intercept(database.sandbox, lock)
+    assert (run(database.sandbox, *DRAIN).code, len(named_at)) == (0, 2)
+    assert database.send("GET", "_local/lock")["error"] == "not_found"
+
+
+def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> None:
+    """Two of three copies have acknowledged the second write. CouchDB never replicates it."""
+    sandbox, path = make_cluster(make_sandbox), "/orders/_local/cursor"
+    first = ask(sandbox, FIRST, path, "PUT", {"at": 1})
+    sandbox.stop(FIRST)
+    put(sandbox, "couchdb-1", path, {"at": 2, "_rev": first["rev"]})
+    sandbox.start(FIRST)
+    configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "1")
+    ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy")
+    assert (ended.code, ask(sandbox, FIRST, path)["at"]) == (0, 2), ended.last_line
+
+
+# --- revisions that the source has lost ---
+
+
+def delete_after_many_updates(database: Database) -> None:
+    """The history of the deletion no longer reaches back to the first revision."""
+    sandbox = database.sandbox
+    shard_map = sandbox.node(FIRST).map_of(database.name)
+    assert shard_map is not None
+    ((range_, names),) = shard_map.by_range.items()
+    for node in (sandbox.network.nodes[name] for name in names if name in sandbox.network.nodes):
+        file = node.volume.shards[shard_map.path(range_)]
+        file.put(Document("d1", (Revision(1011, "f" * 32, ("e" * 32,), {}, deleted=True),)))
+    sandbox.network.acknowledged[database.name, shard_map.suffix, "d1"] = None
+
+
+def with_index_wait(make: Make, monkeypatch: pytest.MonkeyPatch) -> Database:
+    monkeypatch.setattr("couchdiscover.move.apply.copies.index_now", lambda *_: False)
+    return Database(make, 3, documents=30)
+
+
+def is_marked(database: Database) -> bool:
+    nodes = map(database.sandbox.node, database.sandbox.pods)
+    files = (f for n in nodes for p, f in n.volume.shards.items() if f"/{database.name}." in p)
+    return any(outdated.MARK.partition("/")[2] in file.local for file in files)
+
+
+def is_waiting(database: Database) -> Callable[[], bool]:
+    """Returns whether the filled copy has waited for its indexes for 20 s."""
+    now, since = database.sandbox.network.now, list[float]()
+
+    def is_due() -> bool:
+        if database.is_filled and not since:
+            since.append(now())
+        return bool(since) and now() > since[0] + 20
+
+    return is_due
+
+
+@pytest.mark.parametrize("is_purged", [True, False])
+def test_a_busy_document_stays_deleted(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_purged: bool
+) -> None:
+    database = with_index_wait(make_sandbox, monkeypatch)
+    act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
+    if is_purged:
+        assert run(database.sandbox, *DRAIN).code == 0
+        assert database.send("GET", "d1")["reason"] == "deleted"
+    else:
+        monkeypatch.setattr(fills, "purge_outdated", lambda *_: None)
+        with pytest.raises(AssertionError, match=r"d1 is \{\}, but None was acknowledged"):
+            run(database.sandbox, *DRAIN)
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_clients_purge_and_update_between_two_runs(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_mark: bool
+) -> None:
+    """Without the mark, the file could be an old copy with documents of its own."""
+    database = with_index_wait(make_sandbox, monkeypatch)
+    kill_when(database.sandbox, is_waiting(database), *DRAIN)
+    assert is_marked(database)
+    for file in () if has_mark else database.sandbox.node(FIRST).volume.shards.values():
+        file.local.pop(outdated.MARK.partition("/")[2], None)
+    delete_after_many_updates(database)
+    database.send("POST", "_purge", {"d2": [database.revision("d2")]})
+    assert run(database.sandbox, *DRAIN).code == (0 if has_mark else 6)
+    assert [database.send("GET", name)["error"] for name in ("d1", "d2")] == ["not_found"] * 2
+    assert not is_marked(database)
+
+
+# --- each move ends ---
+
+
+def test_a_move_ends_while_clients_keep_writing_local_documents(make_sandbox: Make) -> None:
+    """About twenty new checkpoints a second in one range, as from many replicating devices."""
+    database, numbers, last = Database(make_sandbox, 3, documents=40), itertools.count(), [0.0]
+    now = database.sandbox.network.now
+
+    def write(_pod: str, request: Request) -> None:
+        is_naming = request.path.endswith("/_dbs/_bulk_docs")  # between the copy and the new map
+        for _ in range(8 if is_naming else now() - last[0] >= 0.05):
+            last[0] = now()
+            database.send("PUT", f"_local/device{next(numbers)}", {})
+            database.send("PUT", "_local/busy", {"at": now()})
+
+    intercept(database.sandbox, write)
+    assert run(database.sandbox, *DRAIN, "--timeout=90s").code == 0
+
+
+def test_a_rebalance_ends_while_clients_create_databases(make_sandbox: Make) -> None:
+    """CouchDB ignores zones, so there is always a new database that could be spread further."""
+    sandbox, created = make_cluster(make_sandbox, 5), list[float]()
+    place(sandbox, "abcab")
+    now = sandbox.network.now
+    clients_stop_at = now() + 480
+
+    def sign_up(_pod: str, _request: Request) -> None:
+        if (created[-1] + 15 if created else 0) <= now() < clients_stop_at:
+            created.append(now())
+            sandbox.ask(FIRST, "PUT", f"/user{len(created)}")
+
+    intercept(sandbox, sign_up)
+    assert (run(sandbox, "rebalance").code, now() < clients_stop_at) == (0, True)
+
+
+def test_a_long_index_build_after_one_failed_request(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The build takes ten minutes, and advances."""
+    database, began, failed = with_index_wait(make_sandbox, monkeypatch), list[float](), [False]
+    node, now = database.sandbox.node(FIRST), database.sandbox.network.now
+
+    def build(_pod: str, request: Request) -> Response | None:
+        if request.path != "/_active_tasks" or not database.is_filled:
+            return None
+        began.append(now())
+        if now() > began[0] + 100 and not failed[0]:
+            failed[0] = True
+            return Response(500, {"error": "unknown_error"})
+        (path,) = (path for path in node.volume.shards if f"/{database.name}." in path)
+        task = {"type": "indexer", "node": node.name, "database": path, "updated_on": 9}
+        task |= {"total_changes": 600, "changes_done": int(now() - began[0])}
+        return Response(200, [task] if now() < began[0] + 600 else [])
+
+    intercept(database.sandbox, build)
+    ended = run(database.sandbox, *DRAIN)
+    assert (ended.code, failed) == (0, [True]), ended.last_line
+    assert re.search(r"round 1 of 1, building indexes: \d+ changes left", ended.err)
+
+
+def test_the_disk_monitor_refuses_writes(make_sandbox: Make) -> None:
+    sandbox = Database(make_sandbox, 3).sandbox
+    rows = Response(201, [{"id": "any", "error": "insufficient_storage", "reason": "too full"}])
+
+    def refuse(pod: str, request: Request) -> Response | None:
+        return rows if pod != OLD and request.path.endswith("/_dbs/_bulk_docs") else None
+
+    intercept(sandbox, refuse)
+    ended = run(sandbox, *DRAIN)
+    assert ended.code == 3
+    assert "`insufficient_storage` on couchdb-0, couchdb-1, couchdb-2. Enlarge" in ended.last_line
+
+
+# --- a drained pod leaves the Service before it restarts ---
+
+
+@pytest.mark.parametrize("liveness", ["/_up", "/"])
+def test_a_pod_is_not_ready_when_it_restarts(make_sandbox: Make, liveness: str) -> None:
+    """Three probes must fail, 5 s apart. A liveness probe that fails would kill CouchDB."""
+    sandbox, seen = Database(make_sandbox, 3).sandbox, dict[str, float]()
+    sandbox.edit_container(readinessProbe=READY, livenessProbe={"httpGet": {"path": liveness}})
+
+    def note(
+        _pod: str, request: Request, proceed: Callable[[], Response | Wire]
+    ) -> Response | Wire:
+        seen.setdefault(request.path.rpartition("/")[2], sandbox.network.now())
+        return proceed()
+
+    guard = Guard(sandbox, note)
+    assert (run(sandbox, *DRAIN).code, guard.harmful) == (0, [])
+    if liveness == "/_up":
+        assert "maintenance_mode" not in seen
+    else:
+        assert seen["_restart"] - seen["maintenance_mode"] >= 18
+    assert sandbox.node(OLD).maintenance is None
+
+
+@pytest.mark.parametrize("command", [" ".join(DRAIN), "drain --cancel", "scale --replicas=4"])
+def test_a_killed_run_leaves_no_pod_out_of_the_service(make_sandbox: Make, command: str) -> None:
+    sandbox = Database(make_sandbox, 3).sandbox
+    sandbox.edit_container(readinessProbe=READY)
+    kill_when(sandbox, lambda: sandbox.node(OLD).maintenance == "nolb", *DRAIN)
+    ended = run(sandbox, *command.split())
+    assert (ended.code, "resume_traffic" in ended.step_kinds) == (0, True), ended.last_line
+    assert sandbox.ask(OLD, "GET", "/_up")["status"] == "ok"

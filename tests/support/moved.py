@@ -1,0 +1,80 @@
+"""The part of ``promises.py`` for moves: has a database that has moved lost anything?
+
+A client must read each acknowledged document, local document, deletion, purge and setting, unless
+it could not before the command. No range may have fewer copies, unless a warning says so.
+"""
+
+from collections.abc import Iterator, Mapping
+from functools import reduce
+
+from couchdiscover_sandbox.couchdb import Node
+from couchdiscover_sandbox.couchdb.documents import merge
+from couchdiscover_sandbox.couchdb.listings import SETTINGS
+from couchdiscover_sandbox.couchdb.volume import File, ShardMap
+
+FEWER_COPIES = "Surplus copies are dropped", "lose their copies"
+
+
+class BeforeMove:
+    """What a node knew before a command that could move data."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._maps = {shard_map.name: shard_map for shard_map in node.volume.maps()}
+        self._copies = {name: self._count_copies(self._maps[name]) for name in self._maps}
+        self._excused = {key: value for key, value, _ in self._find_wrong(self._maps)}
+
+    def find_broken(self, text: str) -> Iterator[str]:
+        """Yields a line for each loss. ``text`` is what the command has said."""
+        moved = {
+            now.name: now
+            for now in self._node.volume.maps()
+            if (before := self._maps.get(now.name)) and before.suffix == now.suffix
+            if before.by_range != now.by_range
+        }
+        for key, value, found in self._find_wrong(moved):
+            if key not in self._excused or self._excused[key] is not value:
+                yield f"{key[0]}/{key[2]} is {found}, but {value} was acknowledged"
+        for name, now in () if any(phrase in text for phrase in FEWER_COPIES) else moved.items():
+            if self._count_copies(now) < self._copies[name]:
+                yield f"{name} has a range with fewer copies"
+
+    def _count_copies(self, shard_map: ShardMap) -> int:
+        """A copy that is being moved counts once. One on a node that does not run is none."""
+        running = {name for name, node in self._node.network.nodes.items() if node.running}
+        is_moving = "couchdiscover" in self._node.dbs.docs[shard_map.name].winner.body
+        return min(len(running & {*names}) for names in shard_map.by_range.values()) - is_moving
+
+    def _find_wrong(
+        self, maps: Mapping[str, ShardMap]
+    ) -> Iterator[tuple[tuple[str, str, str], object, object]]:
+        for key, value in self._node.network.acknowledged.items():
+            database, suffix, name = key
+            if database in maps and maps[database].suffix == suffix:
+                for found in self._read(maps[database], name):
+                    if _content(found) != _content(value):
+                        yield key, value, found
+
+    def _read(self, shard_map: ShardMap, name: str) -> list[object]:
+        """Returns what a client can get. For a setting, CouchDB asks any one copy."""
+        nodes = self._node.network.nodes
+        files = [
+            nodes[holder].volume.shards.get(shard_map.path(range_), File())
+            for range_ in (shard_map.by_range if name in SETTINGS else shard_map.ranges_of(name))
+            for holder in shard_map.by_range[range_]
+            if holder in nodes and nodes[holder].running
+        ]
+        if name in SETTINGS:
+            return [file.settings.get(name, SETTINGS[name]) for file in files]
+        if name.startswith("_local/"):
+            local = filter(None, (file.local.get(name.partition("/")[2]) for file in files))
+            return [max(local, key=lambda body: int(body["_rev"][2:]), default=None)]
+        documents = [file.docs[name] for file in files if name in file.docs]
+        winner = reduce(merge, documents).winner if documents else None
+        return [None if winner is None or winner.deleted else winner.body]
+
+
+def _content(value: object) -> object:
+    if isinstance(value, Mapping):
+        return {key: part for key, part in value.items() if key not in ("_id", "_rev")}
+    return value
