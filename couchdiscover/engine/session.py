@@ -184,9 +184,10 @@ class Session:
     def observe(self, depth: Depth) -> Observation:
         """Observes the StatefulSet and all nodes."""
         previous = self.history.observation
-        observation = self._observe_nodes(depth)
-        if observation.members_without_pod and self.pods_changed(observation):
-            observation = self._observe_nodes(depth)  # another run has added the node of a new pod
+        with self._run.display.reading():
+            observation = self._observe_nodes(depth)
+            if observation.members_without_pod and self.pods_changed(observation):
+                observation = self._observe_nodes(depth)  # another run has added a new pod's node
         if self.deadline.cuts_short and observation.unavailable and previous is not None:
             raise NotReadyYet("The deadline passed before all nodes had answered.")
         _log_changes(observation, previous)

@@ -2,7 +2,8 @@
 
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 LINE_SECONDS = 10.0
 """Seconds after which the log repeats a line about the same work. That happens between requests and
 pauses, which take up to 5 s, so the lines are at most 15 s apart."""
+
+STILL_READING = "Still reading the nodes."
 
 QUIET_SECONDS = 2.0
 """Work that ends within so many seconds is not shown."""
@@ -49,6 +52,7 @@ class ProgressDisplay:
         self._due_at = dict[str, float]()
         """When each title is shown next."""
         self._shown = set[str]()
+        self._reading_due_at = math.inf
         self._mutex = threading.Lock()
         self._bar: rich.progress.Progress | None = None
 
@@ -69,6 +73,15 @@ class ProgressDisplay:
             (task,) = bar.task_ids
             bar.update(task, description=str(line), completed=progress.share, total=1)
 
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Keeps the log from being silent during an observation that has no progress to show."""
+        self._reading_due_at = self._now() + LINE_SECONDS
+        try:
+            yield
+        finally:
+            self._reading_due_at = math.inf
+
     def repeat(self) -> None:
         """Logs the last progress if it is due, except on a terminal. Any thread may call it."""
         if terminal_output() is not None:
@@ -79,6 +92,9 @@ class ProgressDisplay:
                 self._due_at[line.title] = now + LINE_SECONDS
                 self._shown.add(line.title)
                 LOGGER.info(str(line))
+            elif line is None and now >= self._reading_due_at:
+                self._reading_due_at = now + LINE_SECONDS
+                LOGGER.info(STILL_READING)
 
     def _finish(self, line: _Line) -> None:
         """Logs the final numbers of work that was shown."""

@@ -44,6 +44,19 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
         assert text.count("Copying") == 6  # after 2 s, then every 10 s
 
 
+def test_a_long_observation_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stderr", output := io.StringIO())
+    log.set_up("INFO", Redactor(), as_json=False)
+    seconds = 0.0
+    display = ProgressDisplay(lambda: seconds)
+    with display.reading():
+        for seconds in range(35):  # noqa: B007 - the display reads it
+            display.repeat()
+    seconds = 100
+    display.repeat()
+    assert output.getvalue().count("Still reading") == 3
+
+
 class Time:
     seconds = 0.0
 
