@@ -380,6 +380,13 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
+        ProblemKey.MAINTENANCE_MODE,
+        pods_where(lambda node: node.up == "nolb"),
+        "A drain has taken these pods out of the Service before their restart: {}. If it is not "
+        "running any more, repeat it, or run `couchdiscover drain --cancel`.",
+        WARNS_CHECK,
+    ),
+    Problem(
         ProblemKey.MEMBERS_STALE,
         lambda observation: without_details(
             finders.members_stale(observation).keys()

@@ -35,8 +35,11 @@ INDEX_SECONDS = 65.0
 """Seconds after which CouchDB has begun to index the last changes of a copy, also of one that no
 shard map names (src/ken/src/ken_server.erl)."""
 
+FEW_CHANGES = 1000
+"""The changes that an index catches up with at once (``[ken] max_incremental_updates``)."""
+
 INDEX_CHANNELS = 80
-"""Builds of fewer than 1,000 changes that a node begins at once, also while it runs long ones
+"""Builds of ``FEW_CHANGES`` that a node begins at once, also while it runs long ones
 (``[ken] incremental_channels``). A new index leaves a local document in its file
 (src/couch_mrview/src/couch_mrview_index.erl, ``maybe_create_local_purge_doc``)."""
 

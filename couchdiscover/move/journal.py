@@ -92,6 +92,9 @@ class Journal(Struct):
     """The ``TransferState`` of each transfer when its target got everything."""
     copied_values: dict[Transfer, dict[str, Digest]] = field(default_factory=dict)
     """The settings and local documents that each source had when they were last copied, by name."""
+    before_restart: dict[Copy, Mapping[str, Digest]] = field(default_factory=dict)
+    """The same for the copies that stayed on a node when this run restarted it. Their ranges can
+    get other copies before they leave."""
     single_source: dict[Transfer, bool] = field(default_factory=dict)
     """The fills whose targets have got all revisions from this source, and whether they have the
     mark that says so (``apply/outdated.py``)."""

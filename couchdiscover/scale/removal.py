@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Node, host_of
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.shards import ShardMap, count_copies
 from couchdiscover.engine.verdicts import Apply, Done, Refuse, Verdict, Wait, unconfirmed
 from couchdiscover.errors import Unsafe
 from couchdiscover.kube.objects import Claim
@@ -101,12 +102,14 @@ def refuse_loss(
         )
         return Refuse(Unsafe(text))
     going = _with_unread_copies(observation, reasons)
-    single = observation.maps.where(
-        lambda layout: (
-            layout.count_copies(layout.names.difference(going)) == 1
-            and layout.count_copies(layout.names) > 1
-        )
-    )
+    gone = observation.dead_names.union(going)
+
+    def is_reduced_to_one(layout: ShardMap) -> bool:
+        copies = [(range_, name) for range_, names in layout.by_range.items() for name in names]
+        left = tuple(range_ for range_, name in copies if name not in gone)
+        return any(count_copies(left, range_) == 1 for range_, name in copies if name in going)
+
+    single = observation.maps.where(is_reduced_to_one)
     if single and not observation.policy.allow_one_copy:
         text = (
             f"Without {join_names(going.values(), shown=2)}, these databases would have a range "

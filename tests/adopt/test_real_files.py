@@ -117,7 +117,7 @@ def test_a_database_that_one_node_has_split(real_sandbox: Make) -> None:
     for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
         assert succeed(sandbox, *words).json["warnings"] == []
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert ended.code == 2
+    assert (ended.code, "too few nodes would remain" in ended.last_line) == (6, True)
     succeed(sandbox, "drain", "--cancel")
     sandbox.lose_volume("couchdb-2")
     succeed_after_kills(sandbox)

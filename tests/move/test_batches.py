@@ -33,8 +33,8 @@ def indexed(make: Make, nodes: int = 4) -> Sandbox:
     for name in NAMES:
         put(sandbox, "couchdb-0", f"/{name}?q=2")
         put(sandbox, "couchdb-0", f"/{name}/_design/app", {"views": {"all": {"map": "..."}}})
-        documents = [{"_id": f"d{number}"} for number in range(8)]
-        ask(sandbox, "couchdb-0", f"/{name}/_bulk_docs", "POST", {"docs": documents})
+        for number in range(8):  # a copy without documents needs no index
+            put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
     return sandbox
 
 
@@ -94,7 +94,7 @@ def opened(request: Request, design: str = "_design/app") -> Response | None:
     """Answers that CouchDB has opened the views of a design document for each file."""
     if "purge-mrview" not in request.target:
         return None
-    return Response(200, {"rows": [{"id": "_local/purge-mrview-1", "doc": {"ddoc_id": design}}]})
+    return Response(200, {"rows": [{"key": "_local/purge-mrview-1", "doc": {"ddoc_id": design}}]})
 
 
 @pytest.mark.parametrize(
@@ -119,16 +119,17 @@ def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
     assert (waited < INDEX_SECONDS) is (case == "built")
 
 
-@pytest.mark.parametrize("began_after_the_fill", [True, False])
+@pytest.mark.parametrize("case", ["complete", "began earlier", "failed"])
 def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, began_after_the_fill: bool
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
     """An earlier build covers only a part, and CouchDB begins the next one up to a minute later."""
     monkeypatch.setattr(observe, "FEW", -1)
     timeline = Timeline(sandbox := indexed(make_sandbox))
     began = timeline.now()
-    first, last = began + (30 if began_after_the_fill else 0), began + 45
+    first, last = began + (0 if case == "began earlier" else 30), began + 45
     build = {"type": "indexer", "design_document": "_design/app", "updated_on": 9}
+    build |= {"total_changes": 90_000, "changes_done": 9000 if case == "failed" else 80_000}
     files = ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs")
     tasks = [build | {"node": n.name, "database": f} for n in sandbox.nodes.values() for f in files]
 
@@ -141,7 +142,23 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     assert run(sandbox, *DRAIN).code == 0
     waited = max(timeline.named.values()) - last
     assert min(timeline.named[name] for name in NAMES) - last >= indexes.RETRY_SECONDS
-    assert (waited < INDEX_SECONDS) is began_after_the_fill
+    assert (waited < INDEX_SECONDS) is (case == "complete")
+
+
+def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("couchdiscover.move.apply.pushes.REVISIONS", 2)
+    timeline, synced = Timeline(sandbox := indexed(make_sandbox)), set[str]()
+
+    def note(pod: str, request: Request) -> None:
+        timeline.note(pod, request)
+        name = request.path.split("/")[1]
+        if request.path.endswith("/_sync_shards") and name in timeline.named:
+            synced.update([name] if timeline.now() < timeline.named[name] + 10 else [])
+
+    intercept(sandbox, note)
+    assert (run(sandbox, *DRAIN).code, synced) == (0, {*NAMES})
 
 
 def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Make) -> None:
@@ -191,7 +208,7 @@ def test_the_log_says_every_30_seconds_what_is_left(
     log = LOGGER.info
 
     def note(text: str, extra: dict[str, object] | None = None) -> None:
-        if "% done" in text:
+        if text.startswith("Moving "):
             times.append(sandbox.network.now())
         log(text, extra=extra)
 

@@ -168,6 +168,57 @@ def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) 
     assert database.send("GET", "_local/lock")["error"] == "not_found"
 
 
+def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox: Make) -> None:
+    """Afterwards, the new copy looks as if it had missed a write."""
+    database = Database(make_sandbox, 1)
+
+    def lock(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_restart"):
+            database.send("PUT", "_local/lock", {})
+        elif database.is_restarting:
+            database.send("DELETE", "_local/lock?rev=0-1")
+
+    intercept(database.sandbox, lock)
+    assert run(database.sandbox, *DRAIN).code == 0
+    assert database.send("GET", "_local/lock")["error"] == "not_found"
+
+
+def test_a_local_document_begins_again_at_its_first_revision(make_sandbox: Make) -> None:
+    """Right before the shard map names the new copy, which has the higher revision."""
+    database, done = Database(make_sandbox, 1), list[bool]()
+    database.send("PUT", "_local/counted", {"_rev": "0-6"})
+
+    def write(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_dbs/_bulk_docs") and database.is_filled and not done:
+            done.append(True)
+            database.send("PUT", "_local/counted", {"new": True})
+
+    intercept(database.sandbox, write)
+    assert (run(database.sandbox, *DRAIN).code, done) == (0, [True])
+    assert database.send("GET", "_local/counted")["new"]
+
+
+def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox: Make) -> None:
+    """A pod restarts for its moves, and its other copies are dropped in a later round."""
+    sandbox = form_cluster(make_sandbox(5))
+    put(sandbox, FIRST, "/orders?q=8")
+    left = {pod: [f"/orders/_local/{pod}-{n}" for n in range(16)] for pod in sandbox.pods[2:]}
+    deleted = [*itertools.chain(*left.values())]
+    for path in deleted:
+        put(sandbox, FIRST, path, {})
+
+    def delete(_pod: str, _request: Request) -> None:
+        for pod in [pod for pod in left if not sandbox.node(pod).running]:
+            for path in left.pop(pod):
+                sandbox.ask(FIRST, "DELETE", f"{path}?rev=0-1")
+
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    intercept(sandbox, delete)
+    ended = run(sandbox, "drain", "--replicas=2")
+    assert (ended.code, left) == (0, {}), ended.last_line
+    assert {sandbox.ask(FIRST, "GET", path).get("error") for path in deleted} == {"not_found"}
+
+
 def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> None:
     """Two of three copies have acknowledged the second write. CouchDB never replicates it."""
     sandbox, path = make_cluster(make_sandbox), "/orders/_local/cursor"
@@ -233,6 +284,18 @@ def test_a_busy_document_stays_deleted(
             run(database.sandbox, *DRAIN)
 
 
+def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As in a scale-down after a scale-up."""
+    database = with_index_wait(make_sandbox, monkeypatch)
+    sandbox = database.sandbox
+    assert [run(sandbox, *words).code for words in (DRAIN, ("drain", "--cancel"))] == [0, 0]
+    done = act_once(sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
+    assert (run(sandbox, "drain", "--pod=couchdb-1").code, done) == (0, [True])
+    assert database.send("GET", "d1")["reason"] == "deleted"
+
+
 @pytest.mark.parametrize("has_mark", [True, False])
 def test_clients_purge_and_update_between_two_runs(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_mark: bool
@@ -245,7 +308,10 @@ def test_clients_purge_and_update_between_two_runs(
         file.local.pop(outdated.MARK.partition("/")[2], None)
     delete_after_many_updates(database)
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
-    assert run(database.sandbox, *DRAIN).code == (0 if has_mark else 6)
+    ended = run(database.sandbox, *DRAIN)
+    assert ended.code == (0 if has_mark else 6)
+    purged = [[*one.request.json()] for one in ended.requests if one.path.endswith("/_purge")]
+    assert purged == ([["d1"]] if has_mark else [])  # a client could create d2 again
     assert [database.send("GET", name)["error"] for name in ("d1", "d2")] == ["not_found"] * 2
     assert not is_marked(database)
 
@@ -352,6 +418,7 @@ def test_a_killed_run_leaves_no_pod_out_of_the_service(make_sandbox: Make, comma
     sandbox = Database(make_sandbox, 3).sandbox
     sandbox.edit_container(readinessProbe=READY)
     kill_when(sandbox, lambda: sandbox.node(OLD).maintenance == "nolb", *DRAIN)
+    assert "A drain has taken these pods out of" in run(sandbox, "check").out
     ended = run(sandbox, *command.split())
     assert (ended.code, "resume_traffic" in ended.step_kinds) == (0, True), ended.last_line
     assert sandbox.ask(OLD, "GET", "/_up")["status"] == "ok"

@@ -150,7 +150,8 @@ def add_view(database: Database) -> Expected:
 
 
 def compact(database: Database) -> Expected:
-    send_request(database.sandbox, "couchdb-0", f"/{database.name}/_compact", "POST", {})
+    with suppress(requests.RequestException):  # the node is being killed
+        send_request(database.sandbox, "couchdb-0", f"/{database.name}/_compact", "POST", {})
     return {"/d0": {"_id": "d0"}}
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import pytest
 import requests
 
+from couchdiscover.move.observe import FEW
 from tests.support.fork_server import PAUSES
 from tests.support.guard import DRAWS, random_for
 from tests.support.moves import send_slowly
@@ -21,7 +22,7 @@ from tests.support.sandbox import Sandbox
 pytestmark = pytest.mark.proof
 
 DATABASES = [f"db-{number}" for number in range(16)]
-BULK = 400
+BULK = FEW + 10
 """The number of documents in each database at the start."""
 KILLS = 5 * DRAWS
 """How often each of the two commands is killed."""
@@ -177,7 +178,8 @@ def test_data_is_moved_without_errors_or_losses(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
     docs = [{"_id": f"d{number}", "text": "x" * 500} for number in range(BULK)]
     for name in DATABASES:
-        put(sandbox, "couchdb-0", f"/{name}")
+        # CouchDB pushes the large ranges, and couchdiscover copies the small ones.
+        put(sandbox, "couchdb-0", f"/{name}?q={1 if name in DATABASES[::2] else 2}")
         put(sandbox, "couchdb-0", f"/{name}/_design/by", VIEW)
         ask(sandbox, "couchdb-0", f"/{name}/_bulk_docs", "POST", {"docs": docs})
     for path in SHARED:

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 import requests
 
+from couchdiscover.move.observe import FEW
 from couchdiscover_sandbox.real import RealNode
 from tests.support.nodes import Make, ask, put, send_request
 from tests.support.runs import form_cluster, run, start
@@ -22,8 +23,8 @@ pytestmark = [pytest.mark.proof, pytest.mark.moves]
 FIRST = "couchdb-0"
 JOBS = [f"job-{number}" for number in range(4)]
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
-BULK = 400
-"""So many documents that CouchDB pushes them. couchdiscover copies only tiny files itself."""
+BULK = 4 * (FEW + 100)
+"""So many documents that CouchDB pushes even a quarter. couchdiscover copies small files itself."""
 RETRY_SECONDS = 5
 """Seconds after which CouchDB repeats a failed push."""
 FAILED_PUSH = re.compile(r"mem3_sync shards/\S+ \S+@255\.255\.255\.255 (?!\{pending_changes).*")
@@ -203,11 +204,15 @@ def test_three_nodes_become_one(real_sandbox: Make) -> None:
     login = {
         "basic": {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
     }
-    ends = {end: {"url": f"{address}/orders", "auth": login} for end in ("source", "target")}
-    for name in map(str, range(8)):  # CouchDB chooses the node by the replication's id
-        ask(sandbox, FIRST, "/_replicate", "POST", {**ends, "continuous": True, "doc_ids": [name]})
+    for name in map(str, range(8)):  # CouchDB chooses the node by the source and the target
+        end = {"url": f"{address}/orders", "auth": login, "headers": {"X-Number": name}}
+        job = {"source": end, "target": end, "continuous": True, "doc_ids": [name]}
+        ask(sandbox, FIRST, "/_replicate", "POST", job)
+    wait_until(lambda: len(ask(sandbox, FIRST, "/_scheduler/jobs")["jobs"]) == 8)
     words = ["scale", "--replicas=1", "--allow-one-copy"]
-    assert "Replications without a document end" in run(sandbox, *words, "--dry-run").err
+    warnings = run(sandbox, *words, "--dry-run").json["warnings"]
+    jobs = ask(sandbox, FIRST, "/_scheduler/jobs")["jobs"]
+    assert "Replications without a document end" in str(warnings), [job["node"] for job in jobs]
     with writing_client(sandbox, "orders"):
         process = start(sandbox, *words)
         wait_until(lambda: "Restarted CouchDB" in process.read("err"), seconds=180)
@@ -231,3 +236,24 @@ def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox: Make) 
     for path in new:
         view = f"/_node/_local/{path.replace('/', '%2F')}/_design/by/_view/all?update=false&limit=0"
         assert ask(sandbox, "couchdb-3", view)["total_rows"] == BULK
+
+
+def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> None:
+    """Most lack the design document. A read through the new node usually gets its own copies."""
+    sandbox, view = form_cluster(real_sandbox(3)), "/small/_design/by/_view/all"
+    put(sandbox, FIRST, "/small?q=8")
+    documents = [{"_id": "_design/by", **VIEW}, *({} for _ in range(FEW))]
+    ask(sandbox, FIRST, "/small/_bulk_docs", "POST", {"docs": documents})
+    wait_until(lambda: ask(sandbox, FIRST, f"{view}?limit=0")["total_rows"] == FEW)
+    time.sleep(RETRY_SECONDS)
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    process = start(sandbox, "rebalance")
+    wait_until(lambda: "couchdb-3" in str(ask(sandbox, FIRST, "/small/_shards")), 300)
+    own = sum("/small." in path for path in ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs"))
+    mapped = ask(sandbox, "couchdb-3", "/_node/_local/_stats/couchdb/mrview/map_doc")["value"]
+    assert mapped >= own * FEW / 8 * 0.8 > 0
+    ended = process.wait(900)
+    seconds_left = [int(left) for left in re.findall(r"indexes: (\d+) s left", ended.err)]
+    assert ended.code == 0
+    assert min(seconds_left, default=65) > 10, "it has waited for CouchDB's back-off"

@@ -100,7 +100,7 @@ def _apply_one(
             restart(work, step.name)
             work.report(Progress(Work.RESTARTING, step.following))
         case ResumeTraffic():
-            resume_traffic(work, step.name)
+            resume_traffic(work.writer(step.name))
         case FinishMoves():
             finish_moves(work, step.databases)
             work.journal.finished_rounds += 1

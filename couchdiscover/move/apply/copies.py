@@ -27,8 +27,9 @@ from couchdiscover.move.apply.finish import complete_named_copies
 from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now, read_designs
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
+from couchdiscover.move.apply.pushes import begin_checkpoints
 from couchdiscover.move.apply.workplace import Workplace
-from couchdiscover.move.internals import with_new_copies
+from couchdiscover.move.internals import FEW_CHANGES, with_new_copies
 from couchdiscover.move.journal import Digest, Prepared
 from couchdiscover.move.observe import read_states
 from couchdiscover.move.phases import rounds_of
@@ -39,9 +40,6 @@ from couchdiscover.progress import Progress, Work
 
 LAST_BATCHES = 3
 """So many batches at the end are filled early. Then they wait while the others are named."""
-
-FEW_CHANGES = 1000
-"""The changes since a copy was prepared that its indexes catch up with at once."""
 
 
 class _FilledBatch(Struct, frozen=True):
@@ -196,6 +194,7 @@ def _name_batch(work: Workplace, batch: _FilledBatch) -> Sequence[CopyShard]:
     with work.watching({copy.node: None for copy in targets}):
         edit_maps(work, _databases_of(steps), partial(with_new_copies, notes=notes))
         complete_named_copies(work, transfers)
+        begin_checkpoints(work, states)
     return steps
 
 

@@ -55,10 +55,15 @@ def assume_last_copy(
     values = _read_values(work, unknown)
     for transfer in unknown:
         source, target = values[transfer.source], values[transfer.target]
+        if (before_restart := journal.before_restart.get(transfer.source)) is not None:
+            journal.copied_values[transfer] = {**before_restart}
+            continue
         if transfer.source.node in work.restarted:  # everything was copied right before that
             copied = source
-        elif transfer not in dropped:  # a new copy has nothing of its own
-            copied = target
+        elif transfer not in dropped:  # a new copy has only what its source could have missed
+            both = (source.keys() & target.keys()) - {*SETTINGS}
+            missed = (n for n in both if local_revision(source[n]) < local_revision(target[n]))
+            copied = {**target, **{name: source[name] for name in missed}}
         elif source[SECURITY] == target[SECURITY]:  # both have served clients for long
             copied = {name: source[name] for name in SETTINGS}
         else:
@@ -111,9 +116,12 @@ def _find_newer(
     copied, newer = work.journal.copied_values[transfer], dict[str, _Pair]()
     uptimes = {node.name: node.uptime for node in work.observation.nodes}
     is_up_longer = uptimes[transfer.source.node] > uptimes[transfer.target.node]
+    has_missed_writes = transfer.source.node in work.restarted and not is_up_longer
     for name in {*source, *target, *copied} if earlier is None else earlier:
         pair = _Pair(source.get(name), target.get(name))
-        if earlier is None:
+        if has_missed_writes and pair.target is None:
+            is_newer = False  # such as a lock: taken before the restart, and released during it
+        elif earlier is None:
             is_newer = _is_newer(name, pair, copied.get(name), is_up_longer=is_up_longer)
         else:
             is_newer = pair.source != pair.target and pair.target == earlier[name].target
@@ -132,11 +140,13 @@ def _is_newer(name: str, pair: _Pair, copied: Digest | None, *, is_up_longer: bo
     source, target = (None if value is None else digest(value) for value in pair)
     if source in (target, copied):
         return False
+    if target == copied:
+        return True
     if name not in SETTINGS and None not in pair:
         source_revision, target_revision = map(local_revision, pair)
         if source_revision != target_revision:
             return source_revision > target_revision
-    return target == copied or is_up_longer
+    return is_up_longer
 
 
 def _read_values(work: Workplace, transfers: Collection[Transfer]) -> dict[Copy, Values]:

@@ -42,24 +42,27 @@ def complete_named_copies(
 
 
 def copy_before_restart(work: Workplace, name: str) -> None:
-    """Copies the settings of the files that leave this node, now or when surplus copies are
-    dropped. Afterwards, whatever differs is a write that the node has missed during its restart."""
-    observation = work.observation
-    staying = observation.names - observation.cordoned
+    """Copies the settings of all files on this node, also of those that leave it in a later round.
+    Afterwards, whatever differs is a write that the node has missed during its restart."""
+    observation, journal = work.observation, work.journal
     for databases in batches(observation.named_on(name).databases, DATABASES):
         work.renew_lease()
         notes = _read_named_copies(work, databases)
         moving = {transfer for transfer in notes if transfer.source.node == name}
-        surplus = {
+        moving_files = {transfer.file for transfer in moving}
+        later = {
             Transfer.of(file, name, other)
             for database in databases
             for file in observation.named_on(name).of_database(database)
-            if file.range not in (observation.maps[database].moving or {})
-            if staying.issubset(observation.maps[database].by_range[file.range])
-            for other in staying
+            if file not in moving_files
+            for other in observation.names.intersection(
+                observation.maps[database].by_range[file.range]
+            )
+            if other != name
         }
-        assume_last_copy(work, moving | surplus, _dropped(notes) | surplus)
-        copy_changed_settings(work, find_changed(work.readers, work.journal, moving | surplus))
+        assume_last_copy(work, moving | later, _dropped(notes) | later)
+        copy_changed_settings(work, find_changed(work.readers, journal, moving | later))
+        journal.before_restart |= {one.source: journal.copied_values[one] for one in later}
 
 
 def _dropped(notes: Mapping[Transfer, NewCopy]) -> set[Transfer]:

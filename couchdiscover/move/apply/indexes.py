@@ -18,7 +18,7 @@ from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.workplace import Workplace
-from couchdiscover.move.internals import INDEX_CHANNELS, INDEX_SECONDS
+from couchdiscover.move.internals import FEW_CHANGES, INDEX_CHANNELS, INDEX_SECONDS
 from couchdiscover.move.journal import Digest, digest
 from couchdiscover.move.progress import group_by_database
 from couchdiscover.net.workers import batches
@@ -107,7 +107,7 @@ class BuiltViews:
         self._work = work
         self._written_once = CopySet()
         self._without_designs = CopySet()
-        self._running = set[tuple[Copy, str]]()
+        self._running = dict[tuple[Copy, str], ActiveTask]()
         self._looked_at = -math.inf
         self._built_from = dict[Copy, dict[str, float]]()
         """For each design document, the time after which its build has certainly been listed."""
@@ -118,13 +118,14 @@ class BuiltViews:
 
     def note_builds(self, builds: Iterable[ActiveTask], asked_at: float) -> None:
         """Notes all builds of new copies that CouchDB has listed after this time."""
-        running = set[tuple[Copy, str]]()
-        for build in builds:
-            copy = _copy_of(build)
-            is_new = (copy, build.pid) not in self._running
+        running = {(_copy_of(build), build.pid): build for build in builds}
+        for key, build in running.items():
+            copy, is_new = _copy_of(build), key not in self._running
             if is_new and self._work.filled_at.get(copy, math.inf) <= self._looked_at:
                 self._built_from.setdefault(copy, {})[build.design_document] = asked_at
-            running.add((copy, build.pid))
+        for build in map(self._running.__getitem__, self._running.keys() - running.keys()):
+            if not _could_end(build, asked_at - self._looked_at):
+                self._built_from.get(_copy_of(build), {}).pop(build.design_document, None)
         self._running, self._looked_at = running, asked_at
 
     def find_unbuilt(self, copies: Iterable[Copy], designs: Designs) -> list[Copy]:
@@ -148,6 +149,13 @@ class BuiltViews:
             _first_view(design) is None or built_from.get(design["_id"], math.inf) > self._looked_at
             for design in designs[copy.file.database]
         )
+
+
+def _could_end(build: ActiveTask, seconds: float) -> bool:
+    """Whether a build could do the rest in this time, at twice its speed. Otherwise it has failed.
+    CouchDB updates the numbers every second."""
+    rate = build.changes_done / max(1, build.updated_on - build.started_on)
+    return build.total_changes - build.changes_done <= FEW_CHANGES + 2 * rate * (seconds + 1)
 
 
 def _copy_of(build: ActiveTask) -> Copy:

@@ -4,9 +4,12 @@ Such a file gets no writes of clients. So its source can lose a revision that th
 by a purge, or by more updates than ``_revs_limit`` keeps. CouchDB would take it for a conflict, and
 bring it to all copies. A deleted document would be alive again.
 
-If all revisions of the file came from this source, those that the source has lost are purged. A
-*mark* in the file tells later runs so. It goes with the file's other local documents, right before
-a shard map names the file. Any other file with such revisions is kept as it is, and gets no copy.
+If this source once had all revisions of the file, those that it has lost are purged. A *mark* in
+the file tells later runs so. It goes with the file's other local documents, right before a shard
+map names the file. Any other file with such revisions is kept as it is, and gets no copy.
+
+CouchDB's push brings the purges of clients by itself. A second purge would reach all copies, and
+could remove a document that a client has just created again.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -20,6 +23,9 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.workplace import Workplace
 
 MARK = "_local/couchdiscover-fill"
+
+LAST_REVISION = f"{2**31 - 1}-{'0' * 32}"
+"""All leaves of a document are possible ancestors of this revision."""
 
 
 def mark_filled(work: Workplace, transfers: Iterable[Transfer]) -> None:
@@ -52,10 +58,34 @@ def keep_files_with_own_revisions(work: Workplace, transfers: Iterable[Transfer]
         if lost and transfer not in own:
             journal.kept.add(transfer.target)
             return False
-        _purge(work, transfer, lost)
+        _purge(work, transfer, _without_known_purges(work, transfer, lost))
         return True
 
     _for_each_page(work, dict.fromkeys({*own, *old}, 0), lambda transfer: transfer.target, judge)
+    for transfer in (transfer for transfer in old if transfer.target not in journal.kept):
+        journal.single_source.setdefault(transfer, False)
+
+
+def _without_known_purges(work: Workplace, transfer: Transfer, lost: Revisions) -> Revisions:
+    """Returns the lost revisions, without those of documents that a client has purged, if the
+    source still remembers all purges that the target lacks."""
+    if not lost:
+        return lost
+    source, target = (work.readers.of_node(copy.node) for copy in transfer)
+    purges = source.file_info(transfer.file).purge_seq - target.file_info(transfer.file).purge_seq
+    if purges > source.purge_limit(transfer.file.database):
+        return lost
+    leaves = source.file_ancestors(transfer.file, {name: [LAST_REVISION] for name in lost})
+    return {
+        name: older
+        for name, revisions in lost.items()
+        for newest in [max(map(_position, leaves.get(name, ())), default=0)]
+        if (older := [revision for revision in revisions if _position(revision) < newest])
+    }
+
+
+def _position(revision: str) -> int:
+    return int(revision.partition("-")[0])
 
 
 def purge_outdated(work: Workplace, seqs: Mapping[Transfer, int]) -> None:

@@ -55,6 +55,13 @@ def push_to_named(work: Workplace, states: Mapping[Transfer, TransferState]) -> 
         work.wait(_Push(work, states, _sync, last_seqs={}).poll)
 
 
+def begin_checkpoints(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
+    """Has the other copies of large ranges replicate to the new ones, and does not wait. Without
+    these checkpoints, the last verification would have to compare all revisions."""
+    if large := [one for one, state in states.items() if state.source.update_seq > REVISIONS]:
+        _sync(work, large, 0)
+
+
 def push_to_unnamed(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
     """Does the same for files that no shard map names. CouchDB never starts these pushes."""
     if states:

@@ -7,12 +7,15 @@ tells the next one that the mode is not an operator's.
 
 from contextlib import ExitStack, suppress
 
+from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import LEAVING
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.finish import copy_before_restart
 from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.phases import seconds_to_leave
+from couchdiscover.net.deadline import Deadline
 
 MODE = "couchdb", "maintenance_mode"
 
@@ -33,17 +36,18 @@ def restart(work: Workplace, name: str) -> None:
         after_failure.pop_all()
 
 
-def resume_traffic(work: Workplace, name: str) -> None:
+def resume_traffic(writer: NodeWriter) -> None:
     """Lets the pod of a node with the mark become Ready again."""
-    writer = work.writer(name)
     if writer.config().get(MODE[0], {}).get(MODE[1]) == "nolb":
         writer.set_config(*MODE, "false", persist=False, is_secret=False)
     writer.set_config(*LEAVING, "false", persist=False, is_secret=False)
 
 
 def _try_to_resume(work: Workplace, name: str) -> None:
+    """It has time of its own, because the run's deadline could be the reason."""
+    pool = work.readers.pool.with_deadline(Deadline(0, work.clock))
     with suppress(CouchFailure):  # then the next observation shows the mark
-        resume_traffic(work, name)
+        resume_traffic(NodeWriter(Readers(work.observation, pool).of_node(name)))
 
 
 def _leave_service(work: Workplace, name: str, seconds: float) -> None:
