@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from couchdiscover import credentials
 from couchdiscover.credentials import main
 from couchdiscover.net.runtime import Runtime
 from couchdiscover_sandbox.http import Answer, Handler, Request, Wire
@@ -16,6 +17,9 @@ from tests.support.sandbox import Sandbox
 from tests.support.scaling import put_claim
 
 OF_THE_CHART = {"SECRET_NAME": "db", "UUID_CONFIG_MAP": "uuid", "CLAIM_PREFIX": "data-couchdb"}
+ALL_KEYS = {f"COUCHDB_{key}": "YQ==" for key in ("USER", "PASSWORD", "SECRET", "ERLANG_COOKIE")}
+EXAMPLE = {str(found).partition(":")[2]: found.content for found in documents("credentials")}
+JOB = "Job/couchdb-credentials"
 
 
 def create(sandbox: Sandbox, **variables: str) -> int:
@@ -28,9 +32,9 @@ def stored(sandbox: Sandbox, secret: str = "db", uuid: str = "uuid") -> list[Any
 
 
 def test_the_example_creates_all_keys_once(make_sandbox: Make) -> None:
-    sandbox, name = make_sandbox(0, statefulset="other"), "Job/couchdb-credentials"
-    objects = {str(found).partition(":")[2]: found.content for found in documents("credentials")}
-    code, log = play_module(sandbox, objects, name)
+    sandbox = make_sandbox(0, statefulset="other")
+    sandbox.api.put({**EXAMPLE[JOB]})
+    code, log = play_module(sandbox, EXAMPLE, JOB)
     assert code == 0, log
     secret, uuid = stored(sandbox, "couchdb-admin", "couchdb-uuid")
     assert re.match(r"\[couchdb\]\nuuid = [0-9a-f]{32}\n", uuid["uuid.ini"])
@@ -40,7 +44,7 @@ def test_the_example_creates_all_keys_once(make_sandbox: Make) -> None:
     sources = [entry.get("valueFrom", {}).get("secretKeyRef") for entry in couchdb["env"]]
     assert {source["key"] for source in sources if source} == set(secret)
 
-    assert play_module(sandbox, objects, name)[0] == 0
+    assert play_module(sandbox, EXAMPLE, JOB)[0] == 0
     assert stored(sandbox, "couchdb-admin", "couchdb-uuid") == [secret, uuid]
 
 
@@ -95,9 +99,66 @@ def test_a_secret_that_helm_would_delete(make_sandbox: Make) -> None:
     """The official chart has rendered it, and the parent chart no longer does."""
     sandbox, annotations = make_sandbox(0), {"meta.helm.sh/release-name": "db"}
     for code in (6, 0):
-        sandbox.api.put({"kind": "Secret", "metadata": {"name": "db", "annotations": annotations}})
+        metadata = {"name": "db", "annotations": annotations}
+        sandbox.api.put({"kind": "Secret", "metadata": metadata, "data": ALL_KEYS})
         assert create(sandbox) == code
         annotations["helm.sh/resource-policy"] = "keep"
+
+
+@pytest.mark.parametrize(("claimed_at", "code"), [("11:59", 0), ("11:00", 6)])
+def test_the_example_notices_a_lost_secret(make_sandbox: Make, claimed_at: str, code: int) -> None:
+    """One ``kubectl apply`` also creates the pods, whose PVCs can be bound before the Job runs."""
+    sandbox = make_sandbox(0, statefulset="other")
+    job = {"name": "couchdb-credentials", "creationTimestamp": "2026-01-01T12:00:00Z"}
+    claim = {"name": "data-couchdb-0", "creationTimestamp": f"2026-01-01T{claimed_at}:00Z"}
+    sandbox.api.put({**EXAMPLE[JOB], "metadata": job})
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": claim})
+    ended, log = play_module(sandbox, EXAMPLE, JOB)
+    assert ended == code, log
+    assert ("Secret couchdb-admin is missing" in log) is bool(code)
+
+
+def test_the_users_secret_is_awaited_and_never_changed(
+    make_sandbox: Make, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox, own = make_sandbox(0), {"EXISTING_SECRET": "mine", "EXISTING_KEYS": "login,password"}
+    secret = {"kind": "Secret", "metadata": {"name": "mine"}}
+    with monkeypatch.context() as patch:
+        patch.setattr(credentials, "SECRET_SECONDS", 0.3)
+        assert create(sandbox, **own) == 2
+        assert "Secret mine does not exist" in capsys.readouterr().err
+        sandbox.api.put({**secret, "data": {"login": "YQ==", "password": ""}})
+        assert create(sandbox, **own) == 2
+        assert "has no value for these keys: password." in capsys.readouterr().err
+    assert {request.method for request in sandbox.api.requests} == {"GET"}
+
+    def fill_later(request: Request, handle: Handler) -> Answer:
+        answer = handle(request)
+        if request.path.endswith("/mine"):
+            sandbox.api.put({**secret, "data": {"login": "YQ==", "password": "Yg=="}})
+        return answer
+
+    sandbox.api.intercept = fill_later
+    assert create(sandbox, **own, USER_KEY="", PASSWORD_KEY="") == 0
+    assert stored(sandbox)[0].keys() == {"COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE"}
+    assert create(sandbox) == 2  # the pods would need two more keys there
+
+
+def test_a_release_of_the_official_chart(
+    make_sandbox: Make, capsys: pytest.CaptureFixture[str]
+) -> None:
+    sandbox, chart = make_sandbox(0), {"STATEFULSET": "couchdb", "RELEASE": "db", "SECRET_NAME": ""}
+    assert create(sandbox, **chart) == 6
+    assert "StatefulSet couchdb is not from this chart" in capsys.readouterr().err
+    sandbox.api.remove("StatefulSet", "default", "couchdb")
+    old = {"name": "database-storage-db-couchdb-0", "labels": {"release": "db"}}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": old})
+    assert create(sandbox, **chart) == 6
+    assert "database-storage-db-couchdb-0" in capsys.readouterr().err
+    assert {request.method for request in sandbox.api.requests} == {"GET"}
+    assert create(sandbox, **chart | {"RELEASE": "other"}) == 0
+    put_claim(sandbox, "couchdb-0")  # a copy of the old volume
+    assert create(sandbox, **chart) == 0
 
 
 def test_without_variables(make_sandbox: Make) -> None:

@@ -12,6 +12,7 @@ imagePullSecrets: [] # also for couchdiscover's image
 storage:
   size: 10Gi
   className: "" # the default StorageClass
+  annotations: {} # for the PVCs
 
 # CouchDB's container, for a small cluster. Adjust them.
 resources:
@@ -21,9 +22,14 @@ resources:
   limits:
     memory: 1Gi
 
-# A Secret with the keys COUCHDB_USER, COUCHDB_PASSWORD, COUCHDB_SECRET and COUCHDB_ERLANG_COOKIE. Without it, a hook
-# creates the Secret RELEASE-couchdb once.
+# Your own Secret, which the chart never changes. Without it, a hook creates the Secret RELEASE-couchdb once.
 existingSecret: ""
+# The keys in existingSecret. With "", the hook generates that value once, in the Secret RELEASE-couchdb.
+secretKeys:
+  user: COUCHDB_USER
+  password: COUCHDB_PASSWORD
+  sessionSecret: COUCHDB_SECRET
+  erlangCookie: COUCHDB_ERLANG_COOKIE
 
 # Databases to create. The chart never deletes one.
 databases: []
@@ -36,16 +42,39 @@ config: {}
 
 # More variables for CouchDB's container.
 env: []
+# More volumes for the pods, and their mounts in CouchDB's container.
+extraVolumes: []
+extraVolumeMounts: []
+# More objects for the release. They may contain templates, such as {{ .Release.Name }}. To keep a template for another
+# tool, write it as {{ `{{ .password }}` }}.
+extraObjects: []
+
+# The Service for clients. Any other type than ClusterIP, and an Ingress, need networkPolicy.clients.
+service:
+  type: ClusterIP
+  annotations: {}
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  hosts: [] # for example: [{host: db.example.org, paths: [{path: /, pathType: Prefix}]}]
+  tls: [] # for example: [{secretName: db-tls, hosts: [db.example.org]}]
+
+# The peers of a NetworkPolicy that may read CouchDB's metrics on port 17986, which has no login. Without any, the port
+# is off. Turning it on or off restarts the pods.
+metrics:
+  clients: []
 
 # By default, pods are spread over zones and machines where there are several. Your own topologySpreadConstraints or
-# podAntiAffinity replace the default of the same kind.
+# podAntiAffinity replace the default of the same kind. The Jobs follow nodeSelector and tolerations, unless
+# `couchdiscover` has its own.
 nodeSelector: {}
 tolerations: []
 affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
 
-# For the StatefulSet, the Services, the ConfigMap, the disruption budget and the NetworkPolicy.
+# For the StatefulSet, the Services, the Ingress, the ConfigMap, the disruption budget and the NetworkPolicy.
 labels: {}
 annotations: {}
 # For CouchDB's pods.
@@ -64,5 +93,5 @@ couchdiscover:
   # image: IMAGE
   rebalance: true # gives new nodes their share of the data
   cronJob:
-    enabled: false
+    enabled: false # it then exists, but is suspended
   includedByParent: true # do not change

@@ -35,7 +35,8 @@ timeout: 5m
 # More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. docs/options.md lists them.
 env: []
 
-# Makes the shared settings the same again after a CouchDB container has restarted between two upgrades.
+# Makes the shared settings the same again after a CouchDB container has restarted between two upgrades. If it is not
+# enabled, the CronJob is suspended, and serves as a template: see "Run it by hand" in README.md.
 cronJob:
   enabled: false
   schedule: "*/10 * * * *"

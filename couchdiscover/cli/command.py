@@ -2,7 +2,7 @@
 
 import gc
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,7 @@ from couchdiscover.cli.report import Ending
 from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
 from couchdiscover.net.runtime import Runtime
-from couchdiscover.output.log import Style, set_up
+from couchdiscover.output.log import LOGGER, Style, set_up
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.settings import RELEASE_VARIABLE, CommandName, Settings
 
@@ -37,6 +37,7 @@ def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime
             ending = Ending.of_success(command(Session(run, settings)), history)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too
         ending = Ending.of_failure(error)
+    _explain_run(settings, [ending.message, *history.warnings])
     return end(history, ending, runtime.clock.now() - started, outputs, redactor)
 
 
@@ -56,6 +57,17 @@ def _start_log(history: History, outputs: Outputs, *, is_hook: bool = False) -> 
     style = _choose_style(outputs, level, is_hook=is_hook)
     set_up(str(level), redactor, style, as_json=outputs.log_format is Format.JSON)
     return redactor
+
+
+def _explain_run(settings: Settings, messages: Iterable[str]) -> None:
+    """A user of the charts could lack couchdiscover, so a Job says how to follow this advice."""
+    release = settings.environment.get(RELEASE_VARIABLE)
+    if release and any("`couchdiscover run`" in message for message in messages):
+        cron_job = f"{release[:38].removesuffix('-')}-couchdiscover"  # as in the chart's _names.tpl
+        LOGGER.warning(
+            "To start `couchdiscover run` in this namespace, use `kubectl create job "
+            f"--from=cronjob/{cron_job} run-$RANDOM`."
+        )
 
 
 def _is_hook(settings: Settings) -> bool:

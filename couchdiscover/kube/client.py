@@ -132,6 +132,10 @@ class Kube:
         """Returns all StatefulSets, with None of all namespaces. The first denial is final."""
         return parse(self._list(pykube.StatefulSet, namespace), StatefulSetList).items
 
+    def job(self, namespace: str, name: str) -> objects.Metadata:
+        """Returns the metadata of a Job."""
+        return parse(self._get(pykube.Job, namespace, name, patient=True), objects.Job).metadata
+
     def data(self, kind: DataKind, namespace: str, name: str) -> objects.Data:
         """Returns a Secret or a ConfigMap."""
         resource = pykube.Secret if kind is DataKind.SECRET else pykube.ConfigMap

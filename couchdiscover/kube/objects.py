@@ -230,6 +230,12 @@ class Data(Object):
     data: dict[str, str] = {}
 
 
+class Job(Object):
+    """A Job."""
+
+    metadata: Metadata = Metadata()
+
+
 class ServiceSpec(Object):
     """The specification of a Service."""
 

@@ -23,6 +23,10 @@ _OF_ONE_POD = {"emptyDir", "ephemeral", "csi"}
 LONGEST_NAME = 52
 """The maximum length of a StatefulSet's name: Kubernetes adds a hash to it for a label."""
 
+OWN_LABEL = "couchdiscover/statefulset"
+"""A label with the StatefulSet's name. The chart couchdb-cluster gives it to its objects, and
+Kubernetes copies it to the PVCs."""
+
 
 class StatefulSet(Object):
     """A StatefulSet."""

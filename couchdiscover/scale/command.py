@@ -44,6 +44,7 @@ from couchdiscover.scale.planners import (
     OldClaims,
     Rollback,
     Shrink,
+    SingleNode,
     read_old_claims,
 )
 from couchdiscover.scale.preview import summarize
@@ -130,6 +131,8 @@ class Scaler:
             )
         if replicas != change.old:
             self._require_volumes(statefulset)
+        if replicas > change.old == 1:
+            self._refuse_single_node()
         if replicas > change.old and ask_kubernetes(
             session, partial(read_old_claims, session, change)
         ):
@@ -231,6 +234,15 @@ class Scaler:
             )
 
     # --- until the replicas are set ---
+
+    def _refuse_single_node(self) -> None:
+        part = self._session.next_part(self._settings)
+        try:
+            inspect(part, SingleNode(part))
+        except Unsafe:
+            raise
+        except CouchdiscoverError as error:
+            part.warn([f"Cannot tell whether the node is configured to run alone. {error}"])
 
     def _try_to_cancel_drains(self, change: Change) -> None:
         """Takes back a scale-down that has failed halfway, for the pods that stay now."""

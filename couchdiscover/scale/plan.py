@@ -21,7 +21,7 @@ from couchdiscover.engine.verdicts import (
 )
 from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.objects import Claim
-from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.kube.statefulset import OWN_LABEL, StatefulSet
 from couchdiscover.kube.topology import Topology, Volume, volume_at
 from couchdiscover.output.listing import join_names
 from couchdiscover.progress import Progress, Work
@@ -103,6 +103,19 @@ def wait_for_a_node(observation: Observation) -> Wait | None:
     if observation.nodes or not observation.unavailable:
         return None
     return Wait({pod: node.message for pod, node in observation.unavailable.items()})
+
+
+def refuse_single_node(observation: Observation) -> Refuse | None:
+    """Refuses to add pods to a node that is configured to run alone. They would not join it, and
+    Kubernetes gives it a new configuration only after they are Ready."""
+    alone = [n.pod for n in observation.nodes if n.state.single or n.config.single_node]
+    if not alone or observation.policy.allow_one_copy:
+        return None
+    text = (
+        f"Cannot add pods: {join_names(alone)} is configured to run alone. Remove `[couchdb] "
+        "single_node = true` and `[cluster] n = 1` first, and let the pod restart. Then scale up."
+    )
+    return Refuse(Unsafe(text, ProblemKey.SINGLE_NODE_CONFIGURED))
 
 
 def could_meet_old_volumes(change: Change, statefulset: StatefulSet) -> bool:
@@ -192,6 +205,7 @@ def refuse_orphans(
         if (match := pattern.fullmatch(claim.metadata.name)) and int(match[1]) >= replicas
         if not claim.is_empty and match[0] not in foreign
         if release is None or release_name(claim.metadata) in (None, release)
+        if claim.metadata.labels.get(OWN_LABEL, name) == name
     }
     if not left_out:
         return None

@@ -35,6 +35,7 @@ from couchdiscover.scale.plan import (
     judge_old_claims,
     judge_rollback,
     refuse_danger,
+    refuse_single_node,
     wait_for_a_node,
     wait_for_departures,
 )
@@ -110,6 +111,7 @@ class Grow(_Resize):
             or refuse_danger(observation, find_problems(observation, Role.RUN))
             or wait_for_departures(observation)
             or wait_for_a_node(observation)
+            or refuse_single_node(observation)
             or judge_old_claims(observation, read_old_claims(self.session, self._change))
             or Apply([self._step], self._preview(observation) if settings.dry_run else ())
         )
@@ -242,6 +244,16 @@ class OldClaims(Planner[Never]):
             or judge_old_claims(observation, read_old_claims(self.session, self._change))
             or Done("No drained pod returns with its old volume.")
         )
+
+
+class SingleNode(Planner[Never]):
+    """Asks whether the only node accepts others. If it is down, the upgrade could be its repair."""
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        return f"Checking whether {statefulset} can get more nodes."
+
+    def plan(self, observation: Observation) -> Verdict[Never]:
+        return refuse_single_node(observation) or Done("")
 
 
 class EarlierDrains(Planner[Never]):

@@ -1,8 +1,8 @@
 # A Job that creates the Secret and the ConfigMap for the other examples, with random values. CouchDB's
 # pods wait until both exist.
 #
-# It does not change objects that exist. To use your own values, see "Passwords and secrets" in
-# ../README.md.
+# It does not change objects that exist. If the Secret is missing although older PVCs exist, the Job fails
+# instead of creating new passwords. To use your own values, see "Passwords and secrets" in ../README.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -13,11 +13,23 @@ kind: Role
 metadata:
   name: couchdb-credentials
 rules:
-  # The Job can create Secrets and ConfigMaps, but cannot read or change them. Kubernetes cannot limit
-  # `create` to certain names.
+  # The Job can create Secrets and ConfigMaps, but cannot change them. Kubernetes cannot limit `create` to
+  # certain names.
   - apiGroups: [""]
     resources: [secrets, configmaps]
     verbs: [create]
+  # To notice a lost Secret.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [couchdb-admin]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [list]
+  - apiGroups: [batch]
+    resources: [jobs]
+    resourceNames: [couchdb-credentials]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -58,6 +70,10 @@ spec:
               value: couchdb-admin
             - name: UUID_CONFIG_MAP
               value: couchdb-uuid
+            - name: CLAIM_PREFIX # the PVCs are called data-couchdb-0, data-couchdb-1, ...
+              value: data-couchdb
+            - name: JOB_NAME
+              value: couchdb-credentials
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

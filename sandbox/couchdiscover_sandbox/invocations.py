@@ -1,14 +1,16 @@
 """Finds where the user's manifests run couchdiscover, and with which arguments."""
 
+import json
 import posixpath
 import re
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from secrets import token_hex
 from typing import Literal
 
 from couchdiscover_sandbox.kubelet import PodContext
-from couchdiscover_sandbox.manifests import Manifests
+from couchdiscover_sandbox.manifests import Manifests, add
 from couchdiscover_sandbox.objects import Container, CronJobSpec, JobSpec, PodSpec, spec_of
 
 Kind = Literal["initContainer", "postStart", "container", "Job"]
@@ -16,6 +18,14 @@ Kind = Literal["initContainer", "postStart", "container", "Job"]
 _IMAGE = re.compile(r"(.*/)?couchdiscover([:@].*)?")
 _CALL = re.compile(r"(?:^|[\s;&|(/])couchdiscover(?=\s|$)([^;&|>\n]*)")
 """A call in a shell script, with its arguments."""
+
+_KEYS = {
+    "USER_KEY": "COUCHDB_USER",
+    "PASSWORD_KEY": "COUCHDB_PASSWORD",
+    "SESSION_SECRET_KEY": "COUCHDB_SECRET",
+    "COOKIE_KEY": "COUCHDB_ERLANG_COOKIE",
+}
+"""The variables of ``couchdiscover.credentials`` that name keys, with their defaults."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +95,7 @@ def in_jobs(manifests: Manifests) -> list[Invocation]:
     """Returns the Jobs and CronJobs that call ``couchdiscover run``."""
     jobs = [(job, spec_of(job, JobSpec)) for job in manifests.find("Job")]
     cron_jobs = [(job, spec_of(job, CronJobSpec)) for job in manifests.find("CronJob")]
-    jobs += [(job, spec.job_template.spec) for job, spec in cron_jobs]
+    jobs += [(job, spec.job_template.spec) for job, spec in cron_jobs if not spec.suspend]
     invocations = []
     for job, spec in jobs:
         pod, metadata = spec.template.spec, job["metadata"]
@@ -97,6 +107,27 @@ def in_jobs(manifests: Manifests) -> list[Invocation]:
                     Invocation("Job", source, container, tuple(arguments), pod, namespace)
                 )
     return invocations
+
+
+def add_generated(manifests: Manifests) -> None:
+    """Adds the Secrets and ConfigMaps that Jobs with ``couchdiscover.credentials`` would create,
+    with example values."""
+    for job in manifests.find("Job"):
+        namespace = job["metadata"]["namespace"]
+        for container in spec_of(job, JobSpec).template.spec.containers:
+            if "couchdiscover.credentials" not in container.args:
+                continue
+            wanted = {variable.name: variable.value for variable in container.env}
+            keys = [wanted.get(variable, default) for variable, default in _KEYS.items()]
+            values = dict(zip(keys, ["admin", *(token_hex(16) for _ in range(3))], strict=True))
+            ini = {"uuid.ini": f"[couchdb]\nuuid = {token_hex(16)}\n"}
+            for kind, name, content in (
+                ("Secret", wanted.get("SECRET_NAME"), {"stringData": values}),
+                ("ConfigMap", wanted.get("UUID_CONFIG_MAP"), {"data": ini}),
+            ):
+                if name and (kind, namespace, name) not in manifests.objects:
+                    obj = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **content}
+                    add(manifests, json.dumps(obj), f"Job {job['metadata']['name']}", namespace)
 
 
 def _arguments(container: Container) -> list[str] | None:

@@ -258,6 +258,7 @@ class CronJobSpec(Part):
     """The spec of a CronJob."""
 
     job_template: JobTemplate
+    suspend: bool = False
 
 
 SPECS: dict[str, type[Part]] = {

@@ -63,6 +63,7 @@ def rehearse(
     ManifestError, and OSError if no address is free.
     """
     manifests = read(files, namespace or "default")
+    invocations.add_generated(manifests)
     chosen = choose(manifests, statefulset, namespace)
     others = [s for s in manifests.find("StatefulSet") if s is not chosen and _runs_couchdb(s)]
     with ExitStack() as stack:

@@ -23,7 +23,7 @@ from couchdiscover_sandbox.couchdb import Network, Node, Volume
 from couchdiscover_sandbox.couchdb.config import Sections, ini_sections
 from couchdiscover_sandbox.faults import find_faults
 from couchdiscover_sandbox.http import Answer, Handler, Loop, Request, Response, Server, forward
-from couchdiscover_sandbox.image import Startup, is_search_server, read_startup, runs_couchdb
+from couchdiscover_sandbox.image import ETC, Startup, is_search_server, read_startup, runs_couchdb
 from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
 from couchdiscover_sandbox.kubernetes import KubernetesApi, kubeconfig
 from couchdiscover_sandbox.loopback import Addresses
@@ -359,8 +359,11 @@ class Sandbox:
             self.publish()
 
     def restart(self, pod: str) -> None:
-        """Restarts a container of the official image: keeps the data, resets the configuration."""
-        self.wipe(pod, data=False)
+        """Restarts a container of the official image: keeps the data, and resets the configuration
+        unless ``local.d`` is on a volume."""
+        container = couchdb_container(self.spec)
+        mounts = [mount.mount_path for mount in container.volume_mounts] if container else []
+        self.wipe(pod, data=False, config=f"{ETC}local.d" not in mounts)
         self.start(pod)
 
     def wipe(self, pod: str, *, data: bool = True, config: bool = True) -> None:

@@ -65,7 +65,7 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
 
 
 def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
-    """One scale-down with data, and a second installation. ``test_chart.py`` has more."""
+    """One scale-down with data, a second installation, and a kill. ``test_chart.py`` has more."""
     first, pods = "db-couchdb-0", [f"db-couchdb-{ordinal}" for ordinal in range(3)]
     values = ["couchdiscover.rebalance=false", "config.chttpd.require_valid_user=true"]
     cluster.succeed(*cluster.installation(*values, "databases={shop}"))
@@ -76,8 +76,9 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
 
     cluster.upgrade("replicas=4")
     assert namespace.ask(first, "/everywhere?q=4", "PUT")["ok"]
-    with writing_client(namespace, first, "db-couchdb"):
+    with writing_client(namespace, first, "db-couchdb") as statuses:
         cluster.upgrade("replicas=3")
+    assert "refused" not in statuses
     namespace.assert_data_on(first, 3)
     assert (namespace.uids(*pods), namespace.restarts()) == (uids, {})
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
@@ -96,6 +97,8 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] >= documents > 0
     assert namespace.get("secret", "db-couchdb")["data"] == secret
     assert namespace.ask(first, "/")["uuid"] == uuid
+    namespace.kill_couchdb("db-couchdb-1")
+    namespace.assert_sessions_work(*pods)
 
 
 def test_a_parent_chart(namespace: Namespace, release: Release) -> None:

@@ -44,7 +44,7 @@ def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_all_objects_are_valid_and_restricted(example: Path, values: list[str]) -> None:
     prefixed = [f"couchdiscover.{part}" for value in values for part in value.split(",")]
     objects = render(example, UUID, *prefixed)
-    assert ("CronJob/db-couchdiscover" in objects) == bool(values)
+    assert objects["CronJob/db-couchdiscover"]["spec"]["suspend"] is not bool(values)
     for obj in objects.values():
         validate(obj)
         assert not (pod := pod_of(obj)) or [*violations(pod)] == []

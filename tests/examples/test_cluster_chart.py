@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -9,9 +10,10 @@ import pytest
 import yaml
 
 from couchdiscover_sandbox.image import parse_ini
+from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.examples import ROOT, container, find
-from tests.support.helm import CLUSTER_CHART, helm, render
-from tests.support.jobs import play, pod_of
+from tests.support.helm import CLUSTER_CHART, example_values, helm, render
+from tests.support.jobs import play, play_module, pod_of
 from tests.support.nodes import Make, ask
 from tests.support.scaling import put_claim
 from tests.support.validation import validate, violations
@@ -20,6 +22,11 @@ pytestmark = pytest.mark.proof  # they download Helm
 
 STATEFULSET, BEFORE = "StatefulSet/db-couchdb", "Job/db-couchdiscover-before"
 
+UUID = f"config.couchdb.uuid={'ab' * 16}"
+SECRETS = "Job/db-couchdiscover-secrets"
+
+EXAMPLE_VALUES = sorted(path.stem for path in (ROOT / "examples" / "values").iterdir())
+
 EVERYTHING = [
     "existingSecret=from-vault,databases={orders},imagePullSecrets[0].name=registry",
     "storage.className=fast,storage.size=1Ti,priorityClassName=high",
@@ -27,6 +34,11 @@ EVERYTHING = [
     "labels.team=data,annotations.note=a,podLabels.team=data,podAnnotations.note=a",
     "nodeSelector.disk=ssd,tolerations[0].operator=Exists,config.log.level=warning",
     "networkPolicy.clients[0].namespaceSelector.matchLabels.team=shop",
+    "secretKeys.user=login,secretKeys.erlangCookie=,storage.annotations.backup=daily",
+    "service.type=LoadBalancer,service.annotations.a=b,metrics.clients[0].podSelector.matchLabels.a=b",
+    "ingress.enabled=true,ingress.hosts[0].host=db.example.org,ingress.tls[0].secretName=tls",
+    "extraVolumes[0].name=a,extraVolumes[0].secret.secretName=a",
+    "extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a",
     "couchdiscover.cronJob.enabled=true,couchdiscover.env[0].name=A,couchdiscover.env[0].value=b",
 ]
 
@@ -35,7 +47,11 @@ def template(*values: str) -> Any:
     return pod_of(render(CLUSTER_CHART, *values)[STATEFULSET])
 
 
-@pytest.mark.parametrize("values", [[], EVERYTHING], ids=["defaults", "everything"])
+@pytest.mark.parametrize(
+    "values",
+    [[], EVERYTHING, *([example_values(name), UUID] for name in EXAMPLE_VALUES)],
+    ids=["defaults", "everything", *EXAMPLE_VALUES],
+)
 def test_objects_are_valid_restricted_and_always_the_same(values: list[str]) -> None:
     objects = render(CLUSTER_CHART, *values)
     assert objects == render(CLUSTER_CHART, *values)
@@ -91,8 +107,103 @@ def test_an_existing_secret() -> None:
     assert set(re.findall(r'"secretKeyRef": {"name": "([^"]*)"', json.dumps(objects))) == {
         "from-vault"
     }
-    assert "secrets" not in json.dumps(objects["Role/db-couchdiscover-secrets"]["rules"])
+    rules = objects["Role/db-couchdiscover-secrets"]["rules"]
+    assert [rule["verbs"] for rule in rules if rule["resources"] == ["secrets"]] == [["get"]]
     assert "from-vault" in json.dumps(objects["Role/db-couchdiscover"])
+
+
+def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
+    objects, sandbox = render(CLUSTER_CHART, example_values("notes")), make_sandbox(0)
+    own = {"kind": "Secret", "metadata": {"name": "notes-admin"}}
+    sandbox.api.put({**own, "data": {"username": "YQ==", "password": "Yg=="}})
+    code, log = play_module(sandbox, objects, SECRETS)
+    assert code == 0, log
+    generated = sandbox.api.get("Secret", "default", "db-couchdb")["data"]
+    assert generated.keys() == {"COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE"}
+    for entry in container(pod_of(objects[STATEFULSET]), "couchdb")["env"]:
+        if source := entry.get("valueFrom", {}).get("secretKeyRef"):
+            assert source["key"] in sandbox.api.get("Secret", "default", source["name"])["data"]
+
+
+def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
+    """``helm upgrade --reuse-values`` leaves out the defaults that were added later."""
+    chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    later = ["secretKeys", "service", "ingress", "metrics", "extraObjects", "extraVolumes"]
+    for key in (*later, "extraVolumeMounts"):
+        del values[key]
+    del values["storage"]["annotations"]
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    for value in ("replicas=3", "existingSecret=from-vault"):
+        assert render(chart, value) == render(CLUSTER_CHART, value)
+
+
+def test_metrics_are_only_for_named_peers() -> None:
+    assert "17986" not in json.dumps(render(CLUSTER_CHART))
+    objects = render(CLUSTER_CHART, example_values("vault"))
+    rules = objects["NetworkPolicy/db-couchdb"]["spec"]["ingress"]
+    (rule,) = (rule for rule in rules if {"port": 17986} in rule["ports"])
+    labels = {"kubernetes.io/metadata.name": "monitoring"}
+    assert rule["from"] == [{"namespaceSelector": {"matchLabels": labels}}]
+    ini = parse_ini(objects["ConfigMap/db-couchdb"]["data"]["chart.ini"])
+    assert ini["prometheus"]["additional_port"] == "true"
+
+
+def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
+    values = "nodeSelector.disk=ssd,tolerations[0].key=db,couchdiscover.tolerations[0].key=job"
+    objects = render(CLUSTER_CHART, values)
+    jobs = [
+        pod["spec"] for name in objects.keys() - {STATEFULSET} if (pod := pod_of(objects[name]))
+    ]
+    assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 5 * [
+        ({"disk": "ssd"}, [{"key": "job"}])
+    ]
+
+
+def test_the_examples_in_the_readme(tmp_path: Path) -> None:
+    readme, names = (CLUSTER_CHART / "README.md").read_text(), set[str]()
+    for block in re.findall(r"```yaml\n(.*?)```", readme, re.DOTALL):
+        (tmp_path / "values.yaml").write_text(block)
+        names |= render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml").keys()
+    assert {"ExternalSecret/my-secret", "HTTPRoute/db-couchdb", "PodMonitor/db-couchdb"} < names
+
+
+@pytest.mark.parametrize("has_hooks", [True, False])
+def test_the_rehearsal_passes(tmp_path: Path, has_hooks: bool) -> None:
+    """With default values, and without hooks."""
+    values = [] if has_hooks else [example_values("no-hooks"), UUID, "--no-hooks"]
+    data = {
+        f"COUCHDB_{key}": "only-here" for key in ("USER", "PASSWORD", "SECRET", "ERLANG_COOKIE")
+    }
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "couchdb-admin"}}
+    objects = [*render(CLUSTER_CHART, *values).values(), secret | {"stringData": data}]
+    (tmp_path / "all.yaml").write_text(yaml.safe_dump_all(objects))
+    lines = list[str]()
+    assert rehearse([str(tmp_path / "all.yaml")], lines.append, pace=0.1) == 0, lines
+
+
+def test_a_release_without_hooks_gets_its_databases(make_sandbox: Make) -> None:
+    def jobs(*values: str) -> dict[str, Any]:
+        objects = render(CLUSTER_CHART, example_values("no-hooks"), UUID, "--no-hooks", *values)
+        return {name: objects for name in objects if name.startswith("Job/")}
+
+    ((name, objects),) = jobs("existingSecret=db-couchdb-admin").items()
+    sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
+    assert play(sandbox, objects, name).code == 0
+    assert "orders" in ask(sandbox, "db-couchdb-0", "/_all_dbs")
+    assert jobs().keys() == jobs("replicas=5").keys() != jobs("databases={other}").keys()
+
+
+def test_the_test_says_how_to_follow_its_advice(make_sandbox: Make) -> None:
+    objects = render(CLUSTER_CHART, "existingSecret=db-couchdb-admin")
+    sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
+    assert play(sandbox, objects, "Job/db-couchdiscover-after").code == 0
+    sandbox.restart("db-couchdb-1")  # unlike a pod of the chart, it forgets its settings
+    failed = play(sandbox, objects, "Pod/db-couchdiscover-test")
+    assert "`couchdiscover run`" in failed.last_line
+    (name,) = re.findall(r"`kubectl create job --from=cronjob/(\S+) ", failed.err)
+    assert play(sandbox, objects, f"CronJob/{name}").code == 0
+    assert play(sandbox, objects, "Pod/db-couchdiscover-test").code == 0
 
 
 @pytest.mark.parametrize(
@@ -116,6 +227,22 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("couchdiscover.includedByParent=false", "includedByParent"),
         ("config.chttpd.port=80", "use port 5984"),
         ("env[0].name=COUCHDB_PASSWORD,env[0].value=a", "use existingSecret"),
+        ("secretKeys.user=login", "existingSecret is empty"),
+        ("secretKeys.login=user", "login"),
+        ("existingSecret=db-couchdb,secretKeys.erlangCookie=", "the chart's own one"),
+        ("service.type=NodePort", "networkPolicy.clients"),
+        ("ingress.enabled=true,ingress.hosts[0].host=a", "networkPolicy.clients"),
+        ("ingress.enabled=true,networkPolicy.enabled=false", "ingress.hosts"),
+        ("metrics.clients[0].a=b,networkPolicy.enabled=false", "networkPolicy.enabled"),
+        ("metrics.clients[0].a=b,config.prometheus.port=9", "metrics.clients sets it"),
+        ("config.admins.admin=a", "into existingSecret"),
+        ("config.chttpd_auth.secret=a", "into existingSecret"),
+        ("config.couchdb.single_node=true", "is for one node"),
+        ("config.admins.other=a", "use a hash"),
+        ("config.couchdb.uuid=", "openssl rand"),
+        ("config.couchdb.database_dir=/tmp", "the PVC is mounted"),
+        ("config.chttpd.bind_address=127.0.0.1", "no other pod"),
+        ("config.cluster.n=1", "is for one node"),
     ],
 )
 def test_invalid_values(value: str, word: str) -> None:

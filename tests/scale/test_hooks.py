@@ -98,6 +98,18 @@ def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> No
     assert "couchdb-3 to be deleted" in ended.last_line
 
 
+def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
+    """They would wait for its new configuration, which Kubernetes gives it only after them."""
+    sandbox = form_cluster(make_sandbox(1, ini={"couchdb": {"single_node": "true"}}))
+    for words in (BEFORE, ("scale",)):
+        ended = run(sandbox, *words, "--replicas=3")
+        assert (ended.code, ended.reason) == (6, "single_node_configured"), ended.last_line
+    assert sandbox.replicas == 1
+    assert run(sandbox, *BEFORE, "--replicas=1").code == 0
+    sandbox.stop("couchdb-0")  # the upgrade could be its repair
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+
+
 # --- old claims ---
 
 

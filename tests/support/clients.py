@@ -1,6 +1,7 @@
 """A client in a pod that keeps writing through a Service, to show that nothing is lost."""
 
 import json
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -21,15 +22,17 @@ for number, database in enumerate(itertools.cycle(databases)):
         login = "shop", "password-of-the-shop"
         answer = requests.put(f"{url}/{database}/d{number}", json={}, auth=login, timeout=20)
         print(answer.status_code, database, f"d{number}", flush=True)
-    except requests.RequestException:
-        print(0, database, f"d{number}", flush=True)
+    except requests.RequestException as error:
+        print("refused" if "refused" in str(error) else 0, database, f"d{number}", flush=True)
     time.sleep(0.2)
 """
 
 
 @contextmanager
-def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[None]:
-    """Writes during the block. Then asserts that ``pod`` can read each acknowledged document."""
+def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[Counter[str]]:
+    """Writes during the block. Then asserts that ``pod`` can read each acknowledged document, and
+    counts the writes by their HTTP status. A refused connection has the status "refused"."""
+    statuses = Counter[str]()
     for database in DATABASES:
         assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
         assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
@@ -55,11 +58,12 @@ def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[Non
     }
     namespace.kubectl("create", "--filename=-", text=json.dumps(client))
     namespace.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
-    yield
+    yield statuses
     writes = [line.split() for line in namespace.kubectl("logs", "client").splitlines()]
     namespace.kubectl("delete", "pod", "client", "--grace-period=1", "--wait=false")
     acknowledged = {(database, name) for status, database, name in writes if status[0] == "2"}
     print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
+    statuses.update(status for status, _, _ in writes)
     assert len(acknowledged) > 0.8 * len(writes)
     listed = {
         (database, row["id"])

@@ -19,6 +19,7 @@ FOLDERS = sorted(
 STATEFULSETS = ["job", "initcontainer", "poststart", "restore"]
 """The folders that contain a CouchDB StatefulSet."""
 
+FOR_HELM = {"helm", "values"}
 NO_MANIFESTS = {"kustomization.yaml", "workflow.yaml"}
 
 YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -52,7 +53,7 @@ def documents(folder: str = "") -> list[Document]:
     return [
         Document(path, content)
         for path in sorted((EXAMPLES / folder).rglob("*.yaml"))
-        if path.name not in NO_MANIFESTS and not path.is_relative_to(EXAMPLES / "helm")
+        if path.name not in NO_MANIFESTS and path.relative_to(EXAMPLES).parts[0] not in FOR_HELM
         for content in copy.deepcopy(_parse(path))
     ]
 

@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -72,9 +73,19 @@ def example_chart(folder: Path) -> Path:
     return chart
 
 
+def options_for(values: Iterable[str]) -> list[str]:
+    """Returns Helm's options. Each value is as for --set, or is an option already."""
+    return [value if value.startswith("--") else f"--set={value}" for value in values]
+
+
+def example_values(name: str) -> str:
+    """Returns the option for a file in ``examples/values``."""
+    return f"--values={EXAMPLES / 'values' / name}.yaml"
+
+
 def render(chart: Path, *values: str, namespace: str = "default") -> dict[str, Any]:
-    """Returns the objects of the release ``db`` by ``KIND/NAME``. Values are as for --set."""
-    options = [f"--namespace={namespace}", *(f"--set={value}" for value in values)]
+    """Returns the objects of the release ``db`` by ``KIND/NAME``, with ``options_for`` values."""
+    options = [f"--namespace={namespace}", *options_for(values)]
     ended = helm("template", "db", str(chart), *options)
     assert ended.returncode == 0, ended.stdout
     objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
@@ -141,7 +152,7 @@ class ClusterRelease:
 
     def installation(self, *values: str) -> list[str]:
         """Returns the arguments of the README's command, with these values."""
-        options = [f"--set={value}" for value in (*self.values, *values)]
+        options = options_for([*self.values, *values])
         return ["upgrade", "--install", "db", str(to_install(CLUSTER_CHART)), "--wait", *options]
 
     def upgrade(self, *values: str) -> None:

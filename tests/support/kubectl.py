@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
 import secrets
 import shutil
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ from typing import Any
 import yaml
 
 from tests.support.examples import EXAMPLES
+from tests.support.waiting import wait_until
 
 IMAGES = {
     "ghcr.io/couchdiscover/couchdiscover": "E2E_IMAGE",
@@ -32,6 +35,23 @@ cat <&3
 """
 """An HTTP request for bash, since CouchDB's container has no HTTP client. No command line contains
 the password."""
+
+LOG_IN = r"""
+exec 3<>/dev/tcp/127.0.0.1/5984
+login=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
+body="name=$COUCHDB_USER&password=$COUCHDB_PASSWORD"
+printf 'POST /_session HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n' >&3
+printf 'Authorization: Basic %s\r\nContent-Length: %s\r\n\r\n%s' "$login" "${#body}" "$body" >&3
+cat <&3
+"""
+"""Prints the answer to the administrator's login, with its cookie."""
+
+GET = r"""
+exec 3<>"/dev/tcp/127.0.0.1/$1"
+printf 'GET %s HTTP/1.0\r\nHost: localhost\r\n%s\r\n\r\n' "$2" "${3:-Accept: */*}" >&3
+cat <&3
+"""
+"""Prints the answer to a request without a password. Takes a port, a path, and perhaps a header."""
 
 Json = dict[str, Any]
 
@@ -247,9 +267,35 @@ class Namespace:
 
     def ask(self, pod: str, path: str, method: str = "GET", body: object = None) -> Any:
         """Sends a request to a node as an administrator, and returns the JSON body."""
-        request = [REQUEST, "bash", path, method, "" if body is None else json.dumps(body)]
-        answer = self.kubectl("exec", pod, "--container=couchdb", "--", "bash", "-c", *request)
+        answer = self.bash(pod, REQUEST, path, method, "" if body is None else json.dumps(body))
         return json.loads(answer.replace("\r\n", "\n").partition("\n\n")[2])
+
+    def create_secret(self, name: str, *keys: str) -> None:
+        """Creates a Secret. The value of the first key is the administrator's name."""
+        values = ["admin", *(secrets.token_hex(12) for _ in keys[1:])]
+        literals = [
+            f"--from-literal={key}={value}" for key, value in zip(keys, values, strict=True)
+        ]
+        self.kubectl("create", "secret", "generic", name, *literals)
+
+    def bash(self, pod: str, script: str, *arguments: str) -> str:
+        """Runs a script in CouchDB's container, and returns its output."""
+        command = ["bash", "-c", script, "bash", *arguments]
+        return self.kubectl("exec", pod, "--container=couchdb", "--", *command)
+
+    def kill_couchdb(self, pod: str) -> None:
+        """Kills CouchDB's process, and waits until its restarted container is Ready."""
+        with suppress(AssertionError):  # the script ends with the container
+            self.bash(pod, "kill -9 $(grep -ls beam /proc/[0-9]*/comm | cut -d/ -f3)")
+        wait_until(lambda: f"{pod}/couchdb" in self.restarts(), 120)
+        self.kubectl("wait", "--for=condition=Ready", f"pod/{pod}", "--timeout=120s")
+        self.bash(pod, "until (: </dev/tcp/127.0.0.1/5984); do sleep 1; done")
+
+    def assert_sessions_work(self, *pods: str) -> None:
+        """Asserts that all pods accept the administrator's session from the first one."""
+        cookie = re.findall(r"AuthSession=[^;]+", self.bash(pods[0], LOG_IN))[0]
+        for pod in pods:
+            assert '"_admin"' in self.bash(pod, GET, "5984", "/_session", f"Cookie: {cookie}"), pod
 
     def assert_data_on(self, first: str, size: int) -> None:
         """Asserts that exactly so many pods are connected members, and that each has copies."""

@@ -6,8 +6,37 @@
 {{ .Release.Name }}-couchdb
 {{- end }}
 
-{{- define "couchdb-cluster.secret" -}}
-{{ .Values.existingSecret | default (include "couchdb-cluster.name" .) }}
+{{/*
+The Secret and the key of each of CouchDB's variables, as JSON. Templates must not rely on new defaults in values.yaml:
+`helm upgrade --reuse-values` leaves them out.
+*/}}
+{{- define "couchdb-cluster.secretKeys" -}}
+{{- $own := include "couchdb-cluster.name" . }}
+{{- $variables := dict "user" "COUCHDB_USER" "password" "COUCHDB_PASSWORD" "sessionSecret" "COUCHDB_SECRET" "erlangCookie" "COUCHDB_ERLANG_COOKIE" }}
+{{- $sources := dict }}
+{{- range $value, $variable := $variables }}
+{{- $key := dig $value $variable ($.Values.secretKeys | default dict) }}
+{{- if and $.Values.existingSecret $key }}
+{{- $_ := set $sources $variable (dict "name" $.Values.existingSecret "key" $key) }}
+{{- else if and $key (ne $key $variable) }}
+{{- fail (printf "secretKeys.%s would be ignored, because existingSecret is empty. Name your Secret there." $value) }}
+{{- else if eq $.Values.existingSecret $own }}
+{{- fail (printf "Cannot generate secretKeys.%s: your Secret has the name of the chart's own one, %s. Add this key to it, or rename it." $value $own) }}
+{{- else }}
+{{- $_ := set $sources $variable (dict "name" $own "key" $variable "isGenerated" true) }}
+{{- end }}
+{{- end }}
+{{- toJson $sources }}
+{{- end }}
+
+{{/* The UUID in `config`. Without one, a hook creates a ConfigMap with a random one. */}}
+{{- define "couchdb-cluster.uuid" -}}
+{{ (default dict (default dict .Values.config).couchdb).uuid | default "" }}
+{{- end }}
+
+{{/* "true" if the metrics port is on. */}}
+{{- define "couchdb-cluster.hasMetrics" -}}
+{{ if (.Values.metrics | default dict).clients }}true{{ end }}
 {{- end }}
 
 {{/*
@@ -38,26 +67,29 @@ metadata:
   {{- end }}
 {{- end }}
 
-{{/* Variables from the keys of the same name in the Secret. Takes `chart`, `keys`, and optionally `optional`. */}}
+{{/* Some of CouchDB's variables, from their Secrets. Takes a list of the context and their names. */}}
 {{- define "couchdb-cluster.fromSecret" -}}
-{{- range .keys }}
+{{- $sources := include "couchdb-cluster.secretKeys" (first .) | fromJson }}
+{{- range rest . }}
 - name: {{ . }}
   valueFrom:
     secretKeyRef:
-      name: {{ include "couchdb-cluster.secret" $.chart | quote }}
-      key: {{ . }}
-      {{- if $.optional }}
-      optional: true
-      {{- end }}
+      name: {{ (get $sources .).name | quote }}
+      key: {{ (get $sources .).key | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The variables of couchdiscover, in the pods and in the Jobs. The former login is only for a change of the password. */}}
+{{/*
+The variables of couchdiscover, in the pods and in the Jobs. The former credentials are only for a change of the password,
+and are in the Secret with the password.
+*/}}
 {{- define "couchdb-cluster.couchdiscoverEnv" -}}
-{{ include "couchdb-cluster.fromSecret" (dict "chart" . "keys" (list "COUCHDB_FORMER_USER" "COUCHDB_FORMER_PASSWORD") "optional" true) | trim }}
-{{- with .Values.couchdiscover.env }}
-{{ toYaml . }}
+{{- $secret := (include "couchdb-cluster.secretKeys" . | fromJson).COUCHDB_PASSWORD.name }}
+{{- $env := list }}
+{{- range list "COUCHDB_FORMER_USER" "COUCHDB_FORMER_PASSWORD" }}
+{{- $env = append $env (dict "name" . "valueFrom" (dict "secretKeyRef" (dict "name" $secret "key" . "optional" true))) }}
 {{- end }}
+{{- concat $env (.Values.couchdiscover.env | default list) | toYaml }}
 {{- end }}
 
 {{/* The context for the templates of the chart couchdiscover, as JSON: its values, and those that follow from ours. */}}
@@ -67,11 +99,19 @@ metadata:
 {{- with .Values.databases }}
 {{- $env = append $env (dict "name" "COUCHDISCOVER_ENSURE_DB" "value" (join "," . | replace "$" "$$")) }}
 {{- end }}
+{{- $sources := include "couchdb-cluster.secretKeys" . | fromJson }}
+{{- $secrets := .Values.couchdiscover.otherSecrets | default list }}
+{{- range $sources }}
+{{- $secrets = append $secrets .name }}
+{{- end }}
 {{- $values := mergeOverwrite (deepCopy .Values.couchdiscover) (dict
   "statefulset" $name
   "service" (printf "%s-nodes" $name)
-  "secret" (include "couchdb-cluster.secret" .)
-  "passwordKey" "COUCHDB_PASSWORD"
+  "secret" $sources.COUCHDB_PASSWORD.name
+  "passwordKey" $sources.COUCHDB_PASSWORD.key
+  "otherSecrets" (without $secrets $sources.COUCHDB_PASSWORD.name | uniq)
+  "nodeSelector" (.Values.couchdiscover.nodeSelector | default .Values.nodeSelector | default dict)
+  "tolerations" (.Values.couchdiscover.tolerations | default .Values.tolerations | default list)
   "env" $env
   "imagePullSecrets" (concat (.Values.imagePullSecrets | default list) (.Values.couchdiscover.imagePullSecrets | default list) | uniq)
 ) }}
@@ -87,14 +127,15 @@ administrator's password could lock the account.
 {{- define "couchdb-cluster.ini" -}}
 {{- $config := deepCopy (.Values.config | default dict) }}
 {{- $chttpd := $config.chttpd | default dict }}
-{{- if ne (toString ($chttpd.port | default 5984)) "5984" }}
-{{- fail "Invalid config.chttpd.port: the Services and the probes use port 5984. Remove this value." }}
-{{- end }}
 {{- if eq (toString $chttpd.require_valid_user) "true" }}
-{{- if eq (toString $chttpd.require_valid_user_except_for_up) "false" }}
-{{- fail "Invalid config.chttpd.require_valid_user_except_for_up: no pod would become Ready. Remove this value." }}
-{{- end }}
 {{- $_ := set $chttpd "require_valid_user_except_for_up" true }}
+{{- end }}
+{{- if include "couchdb-cluster.hasMetrics" . }}
+{{- $_ := set $config "prometheus" (merge (dict "additional_port" true "bind_address" "any" "port" 17986) ($config.prometheus | default dict)) }}
+{{- end }}
+{{- if include "couchdb-cluster.uuid" . }}
+{{- /* As in the hook's ConfigMap: if `_users` does not exist by then, CouchDB disables databases for each user. */}}
+{{- $_ := set $config "couch_peruser" (merge ($config.couch_peruser | default dict) (dict "cluster_start_period" 60)) }}
 {{- end }}
 {{- range $section, $settings := $config }}
 [{{ $section }}]

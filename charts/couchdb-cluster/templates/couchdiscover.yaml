@@ -2,11 +2,23 @@
 {{- $name := include "couchdb-cluster.name" . }}
 {{- $chart := include "couchdb-cluster.hooks" . | fromJson }}
 {{- $tag := splitList "@" .Values.image | first | regexFind ":[^:/]+$" | trimPrefix ":" | default "latest" }}
-{{- $variables := dict
-  "SECRET_NAME" (empty .Values.existingSecret | ternary $name "")
-  "UUID_CONFIG_MAP" (printf "%s-uuid" $name)
-  "CLAIM_PREFIX" (printf "data-%s" $name)
--}}
+{{- $sources := include "couchdb-cluster.secretKeys" . | fromJson }}
+{{- $variables := dict "CLAIM_PREFIX" (printf "data-%s" $name) "STATEFULSET" $name "RELEASE" .Release.Name }}
+{{- $existingKeys := list }}
+{{- range $variable, $key := dict "COUCHDB_USER" "USER_KEY" "COUCHDB_PASSWORD" "PASSWORD_KEY" "COUCHDB_SECRET" "SESSION_SECRET_KEY" "COUCHDB_ERLANG_COOKIE" "COOKIE_KEY" }}
+{{- if (get $sources $variable).isGenerated }}
+{{- $_ := set $variables "SECRET_NAME" $name }}
+{{- else }}
+{{- $_ := set $variables $key "" }}
+{{- $existingKeys = append $existingKeys (get $sources $variable).key }}
+{{- end }}
+{{- end }}
+{{- with $existingKeys }}
+{{- $_ := merge $variables (dict "EXISTING_SECRET" $.Values.existingSecret "EXISTING_KEYS" (join "," .)) }}
+{{- end }}
+{{- if not (include "couchdb-cluster.uuid" .) }}
+{{- $_ := set $variables "UUID_CONFIG_MAP" (printf "%s-uuid" $name) }}
+{{- end }}
 {{ include "couchdiscover.credentials" (dict "chart" $chart "variables" $variables) }}
 ---
 {{ include "couchdiscover.before" (dict "chart" $chart "replicas" .Values.replicas "couchdbVersion" $tag) }}
@@ -14,3 +26,8 @@
 {{ include "couchdiscover.objects" $chart }}
 ---
 {{ include "couchdiscover.rbac" (dict "chart" $chart "name" $name "rules" (include "couchdiscover.podRules" $chart)) }}
+{{- /* If no hook has to create anything, the release could be installed without hooks. It still gets its databases. */}}
+{{- if and .Values.databases (not $variables.SECRET_NAME) (not $variables.UUID_CONFIG_MAP) }}
+---
+{{ include "couchdiscover.job" $chart }}
+{{- end }}

@@ -26,4 +26,10 @@ spec:
         {{- with .Values.networkPolicy.clients }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+    {{- if include "couchdb-cluster.hasMetrics" . }}
+    - ports:
+        - port: 17986
+      from:
+        {{- toYaml .Values.metrics.clients | nindent 8 }}
+    {{- end }}
 {{- end }}

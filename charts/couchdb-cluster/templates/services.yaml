@@ -1,8 +1,10 @@
 # For applications. It only leads to Ready pods.
 apiVersion: v1
 kind: Service
-{{ include "couchdb-cluster.metadata" (dict "chart" .) }}
+{{- $service := .Values.service | default dict }}
+{{ include "couchdb-cluster.metadata" (dict "chart" . "annotations" $service.annotations) }}
 spec:
+  type: {{ $service.type | default "ClusterIP" }}
   selector:
     {{- include "couchdb-cluster.selector" . | nindent 4 }}
   ports:

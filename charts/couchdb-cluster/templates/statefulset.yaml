@@ -58,8 +58,24 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # CouchDB starts first, and keeps running. Then couchdiscover decides when the pod may become Ready.
+      # CouchDB keeps running. Then couchdiscover decides when the pod may become Ready.
       initContainers:
+        - name: copy-config # the volume local-config would hide the ini files of a derived image
+          image: {{ .Values.image | quote }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          command: [cp, -R, /opt/couchdb/etc/local.d/., /local.d]
+          securityContext:
+            readOnlyRootFilesystem: true
+            {{- toYaml $restricted | nindent 12 }}
+          resources:
+            requests:
+              cpu: 1m
+              memory: 4Mi
+            limits:
+              memory: 32Mi
+          volumeMounts:
+            - name: local-config
+              mountPath: /local.d
         - name: couchdb
           restartPolicy: Always
           image: {{ .Values.image | quote }}
@@ -71,15 +87,19 @@ spec:
               containerPort: 4369
             - name: erlang
               containerPort: 9100
+            {{- if include "couchdb-cluster.hasMetrics" . }}
+            - name: metrics
+              containerPort: 17986
+            {{- end }}
           {{- /* Erlang adds the pod's host name to -name. Without +Q, its memory grows with the limit of open files. */}}
           {{- $flags := "-name couchdb +Q 65536" }}
           env:
-            {{- include "couchdb-cluster.fromSecret" (dict "chart" . "keys" (list "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE")) | trim | nindent 12 }}
+            {{- include "couchdb-cluster.fromSecret" (list . "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE") | trim | nindent 12 }}
             {{- range .Values.env }}
             {{- if and (eq .name "ERL_FLAGS") .value }}
             {{- $flags = printf "%s %s" $flags .value }}
             {{- else if has .name (list "ERL_FLAGS" "NODENAME" "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE") }}
-            {{- fail (printf "Invalid env: the chart sets %s. Remove this variable. For credentials, use existingSecret." .name) }}
+            {{- fail (printf "Invalid env: the chart sets %s. Remove this variable. For credentials, use existingSecret and secretKeys." .name) }}
             {{- else }}
             - {{ toJson . }}
             {{- end }}
@@ -114,20 +134,28 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /opt/couchdb/data
+            # A restarted container keeps the administrator's hash, which sessions need to be the same on all nodes.
+            - name: local-config
+              mountPath: /opt/couchdb/etc/local.d
+            {{- if not (include "couchdb-cluster.uuid" .) }}
             - name: uuid
               mountPath: /opt/couchdb/etc/default.d/20-uuid.ini
               subPath: uuid.ini
               readOnly: true
+            {{- end }}
             - name: config
               mountPath: /opt/couchdb/etc/default.d/30-chart.ini
               subPath: chart.ini
               readOnly: true
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
         - name: couchdiscover
           image: {{ $couchdiscover.image | quote }}
           imagePullPolicy: {{ $couchdiscover.imagePullPolicy }}
           args: [run, --cluster-state={{ $couchdiscover.clusterState }}]
           env:
-            {{- include "couchdb-cluster.fromSecret" (dict "chart" . "keys" (list "COUCHDB_USER" "COUCHDB_PASSWORD")) | trim | nindent 12 }}
+            {{- include "couchdb-cluster.fromSecret" (list . "COUCHDB_USER" "COUCHDB_PASSWORD") | trim | nindent 12 }}
             {{- include "couchdb-cluster.couchdiscoverEnv" . | nindent 12 }}
           securityContext:
             runAsUser: 65532
@@ -156,9 +184,13 @@ spec:
             limits:
               memory: 32Mi
       volumes:
+        - name: local-config # a new pod starts with the Secret's present password
+          emptyDir: {}
+        {{- if not (include "couchdb-cluster.uuid" .) }}
         - name: uuid
           configMap:
             name: {{ $name }}-uuid
+        {{- end }}
         - name: config
           configMap:
             name: {{ $name }}
@@ -178,11 +210,18 @@ spec:
                     - path: namespace
                       fieldRef:
                         fieldPath: metadata.namespace
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:
         name: data
+        {{- with .Values.storage.annotations }}
+        annotations:
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}

@@ -33,6 +33,17 @@ No release contains these two objects, so neither an uninstallation nor pruning 
   resourceNames: [{{ quote . }}]
   verbs: [get]
 {{- end }}
+{{- with .EXISTING_SECRET }}
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames: [{{ quote . }}]
+  verbs: [get]
+{{- end }}
+{{- if .STATEFULSET }}
+- apiGroups: [apps]
+  resources: [statefulsets]
+  verbs: [list]
+{{- end }}
 {{- if .UUID_CONFIG_MAP }}
 - apiGroups: [""]
   resources: [configmaps]

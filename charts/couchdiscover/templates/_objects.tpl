@@ -5,10 +5,8 @@
 {{ include "couchdiscover.after" . }}
 ---
 {{ include "couchdiscover.test" . }}
-{{- if .Values.cronJob.enabled }}
 ---
 {{ include "couchdiscover.cronJob" . }}
-{{- end }}
 {{- end }}
 
 {{/*
@@ -34,6 +32,20 @@ after a failed installation, the next try is an upgrade.
 {{- merge (dict "apiVersion" "v1" "kind" "Pod" "metadata" $metadata) $pod | toYaml }}
 {{- end }}
 
+{{/* `run` in a Job that is not a hook. Kubernetes cannot change a Job, so its name changes with its pods. */}}
+{{- define "couchdiscover.job" -}}
+{{- $name := include "couchdiscover.name" . }}
+{{- $args := list "run" (printf "--cluster-state=%s" .Values.clusterState) }}
+{{- $pods := include "couchdiscover.pods" (dict "chart" . "account" $name "args" $args) -}}
+apiVersion: batch/v1
+kind: Job
+{{ include "couchdiscover.metadata" (dict "chart" . "name" (printf "%s-%s" $name (sha256sum $pods | trunc 8))) }}
+spec:
+  backoffLimit: 6
+  {{- $pods | nindent 2 }}
+{{- end }}
+
+{{/* It exists also if it is not enabled, so that `kubectl create job --from` can start `run` at any time. */}}
 {{- define "couchdiscover.cronJob" -}}
 {{- $name := include "couchdiscover.name" . }}
 {{- $args := list "run" "--cluster-state=existing" -}}
@@ -42,6 +54,7 @@ kind: CronJob
 {{ include "couchdiscover.metadata" (dict "chart" . "name" $name) }}
 spec:
   schedule: {{ .Values.cronJob.schedule | quote }}
+  suspend: {{ not .Values.cronJob.enabled }}
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 300
   successfulJobsHistoryLimit: 1

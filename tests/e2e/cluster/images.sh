@@ -38,6 +38,11 @@ couchdb_image() { # has the paths, the user and the ports of the official image
     local home=$root/opt/couchdb
     cp -a "$RELEASE/." "$home"
     find "$RELEASE/.." -maxdepth 1 -name '*.so*' -exec cp -a -t "$root/opt" {} + # conda's programs look for them there
+    # A release that was built from source needs libraries of this machine, such as libicu for views.
+    { find "$RELEASE" -type f \( -name '*.so' -o -perm -u+x \) -exec ldd {} + 2>/dev/null || true; } |
+        awk '$2 == "=>" && $3 ~ "^(/usr)?/lib" { print $3 }' | sort -u | while read -r library; do
+        [[ -e $root$library ]] || install -D "$library" "$root$library"
+    done
     mkdir -p "$home"/{data,etc/default.d,etc/local.d}
     printf '[chttpd]\nbind_address = any\n' >"$home/etc/default.d/10-listen.ini"
     sed -i -E '/^-name |inet_dist_|^-setcookie/d' "$home/etc/vm.args"

@@ -48,3 +48,10 @@ spec:
   volumeClaimTemplates:
     - metadata: {name: database-storage}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+{{- if .Values.createAdminSecret }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: {{ $name }}}
+stringData: {adminUsername: admin, adminPassword: only-a-test, cookieAuthSecret: sessions, erlangCookie: cookie}
+{{- end }}

@@ -1,0 +1,66 @@
+{{- /* Renders nothing. It fails for values that would otherwise be ignored, or that would hurt. */}}
+{{- $settings := dict }}
+{{- range $section, $values := .Values.config }}
+{{- range $key, $value := $values }}
+{{- if not (kindIs "invalid" $value) }}
+{{- $_ := set $settings (printf "%s.%s" $section $key) (toString $value) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The official image writes these to a file that CouchDB reads after the chart's. */}}
+{{- $overridden := dict
+  "admins.admin" "Put the administrator's password into existingSecret"
+  "chttpd_auth.secret" "Put the session secret into existingSecret"
+  "couch_httpd_auth.secret" "Put the session secret into existingSecret"
+}}
+{{- range $setting, $value := $settings }}
+{{- if and (hasPrefix "admins." $setting) (not (hasPrefix "-pbkdf2" $value)) }}
+{{- fail (printf "config.%s would be ignored, or would get another hash on each node. Put the administrator into existingSecret. For further ones, use a hash." $setting) }}
+{{- end }}
+{{- end }}
+{{- if include "couchdb-cluster.hasMetrics" . }}
+{{- range list "additional_port" "bind_address" "port" }}
+{{- $_ := set $overridden (printf "prometheus.%s" .) "Remove it, because metrics.clients sets it" }}
+{{- end }}
+{{- end }}
+{{- range $setting, $advice := $overridden }}
+{{- if hasKey $settings $setting }}
+{{- fail (printf "config.%s would be ignored. %s." $setting $advice) }}
+{{- end }}
+{{- end }}
+
+{{- if ne (dig "chttpd.port" "5984" $settings) "5984" }}
+{{- fail "Invalid config.chttpd.port: the Services and the probes use port 5984. Remove this value." }}
+{{- end }}
+{{- if has (get $settings "chttpd.bind_address") (list "127.0.0.1" "::1") }}
+{{- fail "Invalid config.chttpd.bind_address: no other pod could reach CouchDB. Remove this value." }}
+{{- end }}
+{{- if not (regexMatch `^(\.|/opt/couchdb)/data(/|$)` (dig "couchdb.database_dir" "./data" $settings)) }}
+{{- fail "Invalid config.couchdb.database_dir: the PVC is mounted at /opt/couchdb/data. Remove this value." }}
+{{- end }}
+{{- if has (dig "couchdb.uuid" "none" $settings) (list "" "replace-with-your-own") }}
+{{- fail "Invalid config.couchdb.uuid. Set your cluster's UUID. For a new cluster, use the output of `openssl rand -hex 16`." }}
+{{- end }}
+{{- if and (eq (get $settings "chttpd.require_valid_user") "true") (eq (get $settings "chttpd.require_valid_user_except_for_up") "false") }}
+{{- fail "Invalid config.chttpd.require_valid_user_except_for_up: no pod would become Ready. Remove this value." }}
+{{- end }}
+
+{{- $allowsOneCopy := contains "COUCHDISCOVER_ALLOW_ONE_COPY" (toJson .Values.couchdiscover.env) }}
+{{- range $setting, $alone := dict "couchdb.single_node" "true" "cluster.n" "1" }}
+{{- if and (gt (int $.Values.replicas) 1) (eq (get $settings $setting) $alone) (not $allowsOneCopy) }}
+{{- fail (printf "config.%s = %s is for one node, and no further pod would become Ready. Remove it in an upgrade with one replica. Then raise replicas." $setting $alone) }}
+{{- end }}
+{{- end }}
+
+{{- $ingress := .Values.ingress | default dict }}
+{{- $isExposed := or $ingress.enabled (ne ((.Values.service | default dict).type | default "ClusterIP") "ClusterIP") }}
+{{- if and $isExposed .Values.networkPolicy.enabled (eq (toJson .Values.networkPolicy.clients) `[{"podSelector":{}}]`) }}
+{{- fail "The NetworkPolicy would drop requests from outside this namespace. Add your ingress controller or your clients' addresses to networkPolicy.clients." }}
+{{- end }}
+{{- if and $ingress.enabled (not $ingress.hosts) }}
+{{- fail "The Ingress has no rule. Set ingress.hosts." }}
+{{- end }}
+{{- if and (include "couchdb-cluster.hasMetrics" .) (not .Values.networkPolicy.enabled) }}
+{{- fail "metrics.clients needs networkPolicy.enabled: otherwise every pod could read the metrics. To allow that, use config.prometheus instead." }}
+{{- end }}

@@ -1,0 +1,16 @@
+# The release `db` of the official chart becomes a release of couchdb-cluster, with its volumes, password and UUID.
+# Follow "Existing volumes" in ../../charts/couchdb-cluster/README.md.
+replicas: 3 # as many as `clusterSize`
+
+existingSecret: couchdb-admin # the copy of step 1
+secretKeys:
+  user: adminUsername
+  password: adminPassword
+  sessionSecret: cookieAuthSecret
+  erlangCookie: erlangCookie
+
+config:
+  couchdb:
+    uuid: replace-with-your-own # couchdbConfig.couchdb.uuid of the official chart
+
+# Also copy your `image`, the size and class of the volumes, and your other settings from `couchdbConfig`.

@@ -1,0 +1,11 @@
+# Three nodes for a tool that runs no Helm hooks, such as Pulumi, Tanka with `noHooks`, or `helm template --no-hooks`.
+# Nothing drains a pod there: read "What runs no hooks" in ../../docs/gitops.md before you change `replicas`.
+
+# It must have COUCHDB_USER, COUCHDB_PASSWORD, COUCHDB_SECRET and COUCHDB_ERLANG_COOKIE.
+existingSecret: couchdb-admin
+
+config:
+  couchdb:
+    uuid: replace-with-your-own # the output of `openssl rand -hex 16`. Never change it
+
+databases: [orders]

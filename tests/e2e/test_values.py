@@ -1,0 +1,169 @@
+"""Installs each file in ``examples/values``, and upgrades a release of the chart's first form."""
+
+import os
+import re
+import subprocess
+import threading
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.examples import EXAMPLES, ROOT
+from tests.support.helm import (
+    CLUSTER_CHART,
+    OFFICIAL_CHART,
+    ClusterRelease,
+    assert_failed,
+    example_values,
+    options_for,
+    program,
+    render,
+)
+from tests.support.kubectl import GET, Namespace
+
+pytestmark = pytest.mark.timeout(1800)
+
+FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+KEYS = ("COUCHDB_USER", "COUCHDB_PASSWORD", "COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE")
+UUID = "0123456789abcdef" * 2
+
+FIRST_CHART = "332d4e8e"
+"""A commit with the chart before it had ``secretKeys``."""
+
+
+def write_notes(namespace: Namespace, database: str) -> None:
+    design = {"_id": "_design/app", "views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
+    documents = [design, *({"_id": f"note{number}"} for number in range(20))]
+    rows = namespace.ask(FIRST, f"/{database}/_bulk_docs", "POST", {"docs": documents})
+    assert all(row["ok"] for row in rows)
+
+
+def assert_notes(namespace: Namespace, database: str) -> None:
+    for pod in PODS:
+        assert len(namespace.ask(pod, f"/{database}/_design/app/_view/all")["rows"]) == 20
+
+
+def test_one_node_for_notes_becomes_three(namespace: Namespace, cluster: ClusterRelease) -> None:
+    namespace.create_secret("notes-admin", "username", "password")
+    secret = namespace.get("secret", "notes-admin")
+    cluster.succeed(*cluster.installation(example_values("notes")))
+    write_notes(namespace, "notes")
+    anonymous = namespace.bash(FIRST, GET, "5984", "/", "Origin: https://notes.example.org")
+    assert "401 Unauthorized" in anonymous
+    assert "Access-Control-Allow-Origin: https://notes.example.org" in anonymous
+    assert namespace.get("ingress", "db-couchdb")["spec"]["rules"][0]["host"] == "db.example.org"
+
+    cluster.upgrade("replicas=3")
+    shards = namespace.ask(FIRST, "/notes/_shards")["shards"]
+    assert {len(names) for names in shards.values()} == {3}
+    assert_notes(namespace, "notes")
+    assert namespace.get("secret", "notes-admin") == secret
+
+
+def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """The Secret comes while the first hook waits. Then CouchDB is killed."""
+    keys = ["login", "password", "sessions", "cookie"]
+    threading.Timer(20, namespace.create_secret, ["from-vault", *keys]).start()
+    cluster.succeed(*cluster.installation(example_values("vault")))
+    assert "Secret from-vault" in namespace.kubectl("logs", "job/db-couchdiscover-secrets")
+    assert "couchdb_uptime" in namespace.bash(FIRST, GET, "17986", "/_node/_local/_prometheus")
+    annotations = namespace.get("pvc", f"data-{FIRST}")["metadata"]["annotations"]
+    assert annotations["backup.example.org/schedule"] == "daily"
+
+    namespace.kill_couchdb(PODS[1])
+    namespace.assert_sessions_work(*PODS)
+    namespace.kubectl("create", "job", "--from=cronjob/db-couchdiscover", "run-1")
+    assert namespace.wait_for_job("run-1").succeeded
+    cluster.succeed("test", "db")
+
+
+def test_without_hooks(namespace: Namespace, cluster: ClusterRelease) -> None:
+    namespace.create_secret("couchdb-admin", *KEYS)
+    values = [example_values("no-hooks"), "--no-hooks", f"config.couchdb.uuid={UUID}"]
+    objects = render(CLUSTER_CHART, *values, *cluster.values, namespace=namespace.name)
+    namespace.kubectl("apply", "--filename=-", text=yaml.safe_dump_all(objects.values()))
+    namespace.wait_for_rollout("statefulset/db-couchdb")
+    (job,) = (name.removeprefix("Job/") for name in objects if name.startswith("Job/"))
+    assert namespace.wait_for_job(job).succeeded
+    write_notes(namespace, "orders")
+    assert_notes(namespace, "orders")
+    assert namespace.ask(FIRST, "/orders")["cluster"]["n"] == 3
+    assert namespace.ask(FIRST, "/")["uuid"] == UUID
+
+
+def run_readme(namespace: Namespace, start: str) -> None:
+    """Runs the block in the chart's README that begins so."""
+    blocks = re.findall(r"```sh\n(.*?)```", (CLUSTER_CHART / "README.md").read_text(), re.DOTALL)
+    (block,) = (block for block in blocks if block.startswith(start))
+    functions = (
+        f'kubectl() {{ command kubectl --namespace={namespace.name} "$@"; }}\n'
+        f'helm() {{ {program()} --namespace={namespace.name} "$@"; }}\n'
+    )
+    subprocess.run(["bash", "-ec", functions + block], check=True, timeout=600, env=os.environ)
+
+
+def test_the_volumes_of_the_official_chart(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
+) -> None:
+    """As in "Existing volumes" of the chart's README, after two attempts without these steps."""
+    old = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
+    repository, _, tag = cluster.couchdb_image.rpartition(":")
+    old["image"] = {"repository": repository, "tag": tag}
+    old["initImage"] |= old["image"]
+    old["couchdbConfig"]["couchdb"] = {"uuid": UUID}
+    old["resources"]["requests"]["cpu"] = "20m"
+    old["createAdminSecret"] = True  # the default, with which Helm owns the Secret
+    (tmp_path / "old.yaml").write_text(yaml.safe_dump(old))
+    cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", f"--values={tmp_path}/old.yaml")
+    assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
+    assert namespace.ask(FIRST, "/notes", "PUT")["ok"]
+    write_notes(namespace, "notes")
+
+    values = [example_values("from-official-chart"), f"config.couchdb.uuid={UUID}"]
+    service = namespace.get("service", "db-couchdb")
+    assert_failed(cluster.helm(*cluster.installation(*values)), "is not from this chart")
+    assert namespace.get("service", "db-couchdb") == service
+    cluster.succeed("rollback", "db", "1")
+    run_readme(namespace, "kubectl create -f")
+    assert_failed(cluster.helm(*cluster.installation(*values)), "has left PVCs of this release")
+    cluster.succeed("uninstall", "db")
+
+    run_readme(namespace, "for old in")
+    options = options_for([*cluster.values, *values])
+    cluster.succeed("install", "db", str(CLUSTER_CHART), "--no-hooks", *options)
+    adopted = namespace.couchdiscover("adopt", "--statefulset=db-couchdb")
+    assert adopted["exit_code"] == 0, adopted["message"]
+    cluster.succeed("upgrade", "db", str(CLUSTER_CHART), "--reuse-values", "--wait")
+    assert_notes(namespace, "notes")
+    assert namespace.ask(FIRST, "/")["uuid"] == UUID
+    cluster.succeed("test", "db")
+
+
+@pytest.mark.parametrize("secret", ["db-couchdb", "mine"])
+def test_an_upgrade_from_the_first_chart(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, secret: str
+) -> None:
+    script = f"git -C {ROOT} archive {FIRST_CHART} charts | tar -x"
+    if subprocess.run(script, shell=True, cwd=tmp_path, check=False).returncode:
+        pytest.skip(f"this clone lacks commit {FIRST_CHART}")
+    values = [*cluster.values, "databases={notes}"]
+    if secret == "mine":
+        namespace.create_secret(secret, *KEYS)
+        values.append(f"existingSecret={secret}")
+    chart = tmp_path / "charts" / "couchdb-cluster"
+    cluster.succeed("install", "db", str(chart), "--wait", *options_for(values))
+    write_notes(namespace, "notes")
+
+    def identity() -> tuple[str, str]:
+        return namespace.bash(FIRST, f"printenv {' '.join(KEYS)}"), namespace.ask(FIRST, "/")[
+            "uuid"
+        ]
+
+    before, uids = identity(), namespace.uids(FIRST)
+    cluster.upgrade()
+    namespace.wait_for_rollout("statefulset/db-couchdb")
+    assert namespace.uids(FIRST) != uids
+    assert identity() == before
+    assert_notes(namespace, "notes")
+    namespace.assert_sessions_work(*PODS)
