@@ -163,7 +163,9 @@ def test_one_node_becomes_three(real_sandbox: Make) -> None:
     assert len(copies(sandbox)) == 3 * len({path for _, path in copies(sandbox)})
     assert files(sandbox) == copies(sandbox)
     assert_replications_run(sandbox)
-    assert failed_pushes(sandbox) == []
+    # If two requests create a file at once, one fails. CouchDB's next try finds the file.
+    assert [line for line in failed_pushes(sandbox) if "{file_exists," not in line] == []
+    assert_no_push_is_repeated(sandbox)
 
 
 def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox: Make) -> None:
