@@ -95,5 +95,5 @@ def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
     assert (ended.code, ended.out, ended.last_line) == (0, "", ended.termination)
     assert all(map(TIME.match, ended.err.splitlines()))
-    assert re.search("(?s)with a longer --timeout.*% done.*Restarted CouchDB on", ended.err)
+    assert re.search("(?s)with a longer --timeout.*round 1 of 1.*Restarted CouchDB on", ended.err)
     assert "couchdb-1 at " not in ended.err
