@@ -1,5 +1,6 @@
 """Real clusters with many databases, and clients that read and write while a pod starts."""
 
+import math
 import random
 import threading
 import time
@@ -77,6 +78,11 @@ def create_viewed(sandbox: Sandbox, documents: int) -> None:
         ask(sandbox, first, f"/{name}/_design/app/_view/all")
 
 
+LAG_SECONDS = 6
+"""Also in a healthy cluster, one copy gets a write after the answer. A copy that has missed a
+write, as a closed node does, gets it by internal replication, which begins 5 s later."""
+
+
 @dataclass
 class Clients:
     """What the clients of the ``VIEWED`` databases have seen. Times are monotonic seconds."""
@@ -98,14 +104,15 @@ class Clients:
 @contextmanager
 def using_views(sandbox: Sandbox, pods: Sequence[str], *, writes: bool) -> Iterator[Clients]:
     """Reads views through these pods. With ``writes``, another client writes documents and local
-    documents. A view must have all that was acknowledged a second before: also in a healthy
-    cluster, one copy gets a write after the answer."""
+    documents. A view must have all that was acknowledged ``LAG_SECONDS`` before."""
     clients = Clients({name: ask(sandbox, pods[0], f"/{name}")["doc_count"] - 1 for name in VIEWED})
-    history = [(0.0, {**clients.counts})]
+    history = [(-math.inf, {**clients.counts})]
 
     def read(number: int) -> None:
         name, began = random.choice(VIEWED), time.monotonic()
-        expected = next(counts for at, counts in reversed(history) if at < began - 1)[name]
+        expected = next(counts for at, counts in reversed(history) if at < began - LAG_SECONDS)[
+            name
+        ]
         answer = send_request(sandbox, pods[number % len(pods)], f"/{name}/_design/app/_view/all")
         clients.reads += 1
         if not answer.ok or "rows" not in answer.json():

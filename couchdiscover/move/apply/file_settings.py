@@ -117,6 +117,7 @@ def _find_newer(
     uptimes = {node.name: node.uptime for node in work.observation.nodes}
     is_up_longer = uptimes[transfer.source.node] > uptimes[transfer.target.node]
     has_missed_writes = transfer.source.node in work.restarted and not is_up_longer
+    has_missed_writes &= not _is_dropped(work, transfer)
     for name in {*source, *target, *copied} if earlier is None else earlier:
         pair = _Pair(source.get(name), target.get(name))
         if has_missed_writes and pair.target is None:
@@ -132,6 +133,13 @@ def _find_newer(
         else:
             copied[name] = digest(pair.source)
     return newer
+
+
+def _is_dropped(work: Workplace, transfer: Transfer) -> bool:
+    """Whether the source goes without a new copy. The others get all documents that they lack."""
+    shard_map = work.observation.maps.get(transfer.file.database)
+    note = (shard_map.moving or {}).get(transfer.file.range) if shard_map else None
+    return note is not None and note.drops
 
 
 def _is_newer(name: str, pair: _Pair, copied: Digest | None, *, is_up_longer: bool) -> bool:
