@@ -80,7 +80,7 @@ class Results(Generic[Result]):
         """Returns a row for each version. The goal is a ``ratio`` to the other one, or a ``limit``
         in ``unit``."""
         own, others = [*map(value, self.this)], [*map(value, self.other)]
-        if limit is not None or not others or not all(others):  # there is no ratio to 0
+        if limit is not None or not others or not all(others):  # avoid dividing by 0
             first = row(group, what, own, unit, at_most=limit)
         else:
             against = "the other version"
