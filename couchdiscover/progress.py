@@ -12,6 +12,9 @@ from msgspec import Struct
 
 Item = TypeVar("Item")
 
+BYTES = "bytes"
+"""The unit of a progress that is shown as a size."""
+
 
 class Work(Enum):
     """The kinds of work that can take long. The value is the title in the log."""
@@ -63,15 +66,6 @@ class Progress(Struct, frozen=True):
     def share(self) -> float:
         """How much of the total is done, from 0 to 1."""
         return self.done / self.total if self.total else 0.0
-
-
-class Overall(Struct, frozen=True):
-    """Where a command with several phases is, and what is ``left`` of the present phase, in words.
-    ``share`` is how much of that phase is done, from 0 to 1."""
-
-    title: str
-    left: str
-    share: float
 
 
 Report = Callable[[Progress], None]

@@ -19,13 +19,7 @@ from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, up
 from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, VolumeMarker
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.diagnose.volumes import (
-    could_be_lost,
-    former_names_of,
-    new_names,
-    retired_names,
-    unmapped_databases,
-)
+from couchdiscover.diagnose import volumes
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
@@ -85,9 +79,9 @@ class _Adopter(Struct, frozen=True):
         """
         observation = self.readers.observation
         for node in observation.nodes:
-            had = [old for old, new in new_names(observation).items() if new == node.name]
+            had = [old for old, new in volumes.new_names(observation).items() if new == node.name]
             if had and not node.adopting and node.pod not in self.notes.marked:
-                latest, *earlier = dict.fromkeys((*former_names_of(node), *had))
+                latest, *earlier = dict.fromkeys((*volumes.former_names_of(node), *had))
                 seen = node.marker.seen if node.marker is not None else {}
                 marker = VolumeMarker(latest, node.uuid, seen, was=tuple(earlier))
                 NodeWriter(self.readers.of_pod(node.pod)).put_marker(marker)
@@ -110,7 +104,7 @@ class _Adopter(Struct, frozen=True):
     def _update_some(self, writer: NodeWriter, databases: Sequence[str]) -> dict[str, str]:
         """Returns the databases that were not updated, each with the reason."""
         observation = self.readers.observation
-        unmapped = unmapped_databases(observation)
+        unmapped = volumes.unmapped_databases(observation)
         documents = writer.map_documents(databases)
         for name in databases:
             if name in unmapped and name not in documents and name not in observation.maps:
@@ -125,16 +119,18 @@ class _Adopter(Struct, frozen=True):
             for copy, reading in copies.readings.items()
             if reading.info is not None
         }
-        lost = {copy for copy in infos if infos[copy].blank and could_be_lost(observation, copy)}
+        lost = {
+            copy for copy in infos if infos[copy].blank and volumes.could_be_lost(observation, copy)
+        }
         for copy, info in infos.items():
             if info.props:
                 documents[copy.file.database].setdefault("props", info.props)
-        retired = retired_names(observation) | observation.dead_names
+        retired = volumes.retired_names(observation) | observation.dead_names
         failed, counts, updates = {**copies.unread}, dict[str, int](), list[Document]()
         for shard_map in maps:
             database = shard_map.database
             ranges = new_ranges(
-                shard_map, new_names(observation), retired, observation.names, infos, lost
+                shard_map, volumes.new_names(observation), retired, observation.names, infos, lost
             )
             if database in failed or ranges is None:
                 failed.setdefault(database, f"{database} has lost a shard range by now")
@@ -181,7 +177,7 @@ class _Adopter(Struct, frozen=True):
             if file in node.files
         ]
         answers = self.readers.ask_copies(present, read_copy)
-        readings, renamed = answers.values, new_names(observation)
+        readings, renamed = answers.values, volumes.new_names(observation)
         for copy in find_older_copies(files, readings):
             named = observation.copies_near(copy.file)
             if copy not in (Copy(renamed.get(node, node), file) for node, file in named):

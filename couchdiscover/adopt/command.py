@@ -4,16 +4,9 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from couchdiscover.adopt import plan
 from couchdiscover.adopt.apply import apply_adoption
 from couchdiscover.adopt.observe import count_replications, find_conflicts
-from couchdiscover.adopt.plan import (
-    AdoptionNotes,
-    find_wrong_former_name,
-    missing_volumes,
-    plan_adoption,
-    refuse_older_files,
-    replicators_to_open,
-)
 from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.keys import ProblemKey
@@ -41,7 +34,7 @@ class Adoption(Planner[AdoptStep]):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self.notes = AdoptionNotes()
+        self.notes = plan.AdoptionNotes()
         self._has_read_all_copies = False
         self._replications = dict[str, int]()
 
@@ -49,12 +42,13 @@ class Adoption(Planner[AdoptStep]):
         return f"Looking for volumes to adopt on {nodes} of {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[AdoptStep]:
-        if not self.notes.begun and (error := find_wrong_former_name(observation)):
+        observation = self.session.history.observation = self._read_more(observation)
+        if not self.notes.begun and (error := plan.find_wrong_former_name(observation)):
             return Refuse(InvalidConfig(error, ProblemKey.VOLUME_UNIDENTIFIED))
         problems = find_problems(observation, Role.ADOPT)
         if verdict := refusal(observation, problems):
             return verdict
-        if missing := missing_volumes(observation):
+        if missing := plan.missing_volumes(observation):
             self.session.warn(
                 [
                     f"Volumes of former nodes are missing: {join_names(missing)}. Data that only "
@@ -62,9 +56,9 @@ class Adoption(Planner[AdoptStep]):
                 ]
             )
         return (
-            refuse_older_files(observation)
+            plan.refuse_older_files(observation)
             or self._hold_replications(observation)
-            or plan_adoption(observation, problems, self.notes, self.session.elapsed)
+            or plan.plan_adoption(observation, problems, self.notes, self.session.elapsed)
         )
 
     def at_timeout(self, wait: Wait) -> Refuse | None:
@@ -80,7 +74,7 @@ class Adoption(Planner[AdoptStep]):
             )
         )
 
-    def read_more(self, observation: Observation) -> Observation:
+    def _read_more(self, observation: Observation) -> Observation:
         """Adds which shard maps differ between the volumes. If no volume has a new name, it also
         reads all copies once: some could be older than their peers remember."""
         if not observation.topology.expected:
@@ -101,7 +95,7 @@ class Adoption(Planner[AdoptStep]):
         choice = self.session.settings.replications
         if choice is ReplicationChoice.START:
             return None
-        for database in sorted(replicators_to_open(observation, self.notes)):
+        for database in sorted(plan.replicators_to_open(observation, self.notes)):
             if database not in self._replications:
                 self._replications[database] = count_replications(
                     self.session.readers(observation), database

@@ -11,31 +11,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.bootstrap import plan as run_plan
 from couchdiscover.bootstrap.copies import complete_copies
-from couchdiscover.bootstrap.plan import (
-    add_nodes,
-    introduce_members,
-    mark_checksums,
-    mark_volumes,
-    remove_old_names,
-    sync_settings,
-    wait_for_connections,
-)
 from couchdiscover.cluster.nodes import UNHEARD, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import NodeNames, is_replicator
+from couchdiscover.diagnose import volumes
 from couchdiscover.diagnose.coverage import verified_copies
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import FoundProblem, warnings_of
-from couchdiscover.diagnose.volumes import (
-    former_names_of,
-    incomplete_databases,
-    new_names,
-    pods_by_old_name,
-    replaced_volumes,
-    retired_names,
-    unmapped_databases,
-)
 from couchdiscover.engine.verdicts import (
     Done,
     Refuse,
@@ -73,7 +57,10 @@ def plan_adoption(
     """Decides what an adoption does next if no problem forbids it. It has taken ``seconds``."""
     closing = list[AdoptStep]()
     if notes.begun:
-        closing += [*mark_checksums(observation), *mark_volumes(observation, observation.nodes)]
+        closing += [
+            *run_plan.mark_checksums(observation),
+            *run_plan.mark_volumes(observation, observation.nodes),
+        ]
     verified, warnings = verified_copies(observation), warnings_of(problems)
     if observation.nodes and not any(node.has_databases for node in observation.nodes):
         warnings += ("The volumes have no data. If you restored some, check the claims' names.",)
@@ -100,7 +87,7 @@ def missing_volumes(observation: Observation) -> NodeNames:
     """Returns the old node names whose volumes no pod has."""
     if observation.unavailable:
         return frozenset()  # that pod could have one
-    return retired_names(observation) - new_names(observation).keys()
+    return volumes.retired_names(observation) - volumes.new_names(observation).keys()
 
 
 def refuse_older_files(observation: Observation) -> Refuse | None:
@@ -109,8 +96,8 @@ def refuse_older_files(observation: Observation) -> Refuse | None:
     missing = missing_volumes(observation)
     if not missing:
         return None
-    gone = missing & replaced_volumes(observation).keys()
-    for database in sorted(observation.maps.keys() - incomplete_databases(observation)):
+    gone = missing & volumes.replaced_volumes(observation).keys()
+    for database in sorted(observation.maps.keys() - volumes.incomplete_databases(observation)):
         shard_map = observation.maps[database]
         is_lost = not shard_map.count_copies(shard_map.names - gone)
         if is_lost and database not in observation.policy.undelete:
@@ -152,11 +139,11 @@ def remaining_adoption(
     update = _update_shard_maps(observation, notes, writer)
     sync = _equalize_copies(observation, notes, writer)
     if update or notes.begun:
-        yield add_nodes(observation, coordinator)
-        yield introduce_members(observation)
-        yield wait_for_connections(observation)
-        retired = retired_names(observation)
-        yield remove_old_names([writer], retired, new_names(observation))
+        yield run_plan.add_nodes(observation, coordinator)
+        yield run_plan.introduce_members(observation)
+        yield run_plan.wait_for_connections(observation)
+        retired = volumes.retired_names(observation)
+        yield run_plan.remove_old_names([writer], retired, volumes.new_names(observation))
         # Otherwise an update could bring a database back that was deleted on the other nodes.
         yield waiting_for(
             {
@@ -166,7 +153,7 @@ def remaining_adoption(
             }
         )
         yield update
-        yield from sync_settings(observation, coordinator)
+        yield from run_plan.sync_settings(observation, coordinator)
     yield sync
     yield from complete_copies(observation, coordinator)
     if (work := observation.copies.equalizing) and work.postponed:
@@ -190,9 +177,9 @@ def _update_shard_maps(
     interrupted = {
         node.name for node in observation.nodes if node.adopting and node.pod not in notes.marked
     }
-    names = new_names(observation).keys() | retired_names(observation) | interrupted
-    finished = notes.documents.keys() | notes.held | incomplete_databases(observation)
-    unmapped = unmapped_databases(observation)
+    names = volumes.new_names(observation).keys() | volumes.retired_names(observation) | interrupted
+    finished = notes.documents.keys() | notes.held | volumes.incomplete_databases(observation)
+    unmapped = volumes.unmapped_databases(observation)
     outdated = {
         *observation.maps.where(lambda layout: layout.names & names and not layout.conflicting),
         *unmapped.where(lambda layout: not layout.conflicting),
@@ -219,13 +206,13 @@ def _equalize_copies(
 def find_wrong_former_name(observation: Observation) -> str:
     """Returns why a ``--former-name`` cannot be right, "" if they all can."""
     pods = observation.policy.pods_by_former_name if not observation.unavailable else {}
-    certain = pods_by_old_name(replace(observation, policy=Policy())) if pods else {}
-    known = {name for node in observation.nodes for name in former_names_of(node)}
+    certain = volumes.pods_by_old_name(replace(observation, policy=Policy())) if pods else {}
+    known = {name for node in observation.nodes for name in volumes.former_names_of(node)}
     for name, pod in pods.items():
         option = f"Invalid --former-name {name}={pod}"
         if observation.node(pod) is None:
             return f"{option}: {pod} is not a pod of the StatefulSet."
-        if name not in retired_names(observation) | known:
+        if name not in volumes.retired_names(observation) | known:
             return f"{option}: no shard map contains this old name."
         if len(owners := certain.get(name, ())) == 1 and pod not in owners:
             return f"{option}: {owners[0]} has the volume of that node."

@@ -8,31 +8,8 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from couchdiscover.asking import Readers
-from couchdiscover.bootstrap.steps import (
-    AddCopies,
-    AddNode,
-    BootstrapStep,
-    CloseNode,
-    CopyFileSettings,
-    CopyShardMaps,
-    CreateDatabase,
-    DeleteEmptyDatabases,
-    EnableCluster,
-    EnablePeruser,
-    EnableSingleNode,
-    FinishCluster,
-    IntroduceMember,
-    MarkChecksums,
-    MarkVolume,
-    NoteBehind,
-    OpenNode,
-    RefillCopies,
-    RemoveOldName,
-    RestoreUuid,
-    SetSessionSecret,
-    SetZone,
-    SyncSettings,
-)
+from couchdiscover.bootstrap import steps as run_steps
+from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.nodes import REFILL, UNSAVED, Node, RefillMark
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.file_settings import BATCH, Refill, read_refills
@@ -138,7 +115,7 @@ def _first_pod_has_finished(steps: Sequence[BootstrapStep], readers: Readers) ->
     they could leave shard maps in conflict. So the first pod gets some time, then each in turn."""
     topology, deadline = readers.observation.topology, readers.pool.deadline
     pod = topology.pod(readers.observation.own_pod or "")
-    finish = next((step for step in steps if isinstance(step, FinishCluster)), None)
+    finish = next((step for step in steps if isinstance(step, run_steps.FinishCluster)), None)
     if finish is None or pod is None or pod.name == topology.first or not topology.starts_together:
         return False
     seconds = min(
@@ -168,11 +145,13 @@ def _apply(step: BootstrapStep, readers: Readers, watch: CopyWatch) -> Outcome:
 def _was_done_before(step: BootstrapStep, failure: ErrorAnswer) -> bool:
     """Whether CouchDB refuses a step because another run was faster."""
     match step:
-        case AddNode() | IntroduceMember() | SetZone():
+        case run_steps.AddNode() | run_steps.IntroduceMember() | run_steps.SetZone():
             return failure.status == 409
-        case CreateDatabase() | FinishCluster(copies_settings=False):
+        case run_steps.CreateDatabase() | run_steps.FinishCluster(copies_settings=False):
             return failure.status == 412
-        case EnableCluster() | FinishCluster():  # only CouchDB's reason tells it from other 400s
+        case (
+            run_steps.EnableCluster() | run_steps.FinishCluster()
+        ):  # only CouchDB's reason tells it from other 400s
             return failure.status == 400 and "already" in failure.reason
     return False
 
@@ -180,54 +159,65 @@ def _was_done_before(step: BootstrapStep, failure: ErrorAnswer) -> bool:
 def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: CopyWatch) -> None:
     observation = readers.observation
     match step:
-        case EnableCluster() | EnableSingleNode():
+        case run_steps.EnableCluster() | run_steps.EnableSingleNode():
             _enable(writer, step.key, observation.topology)
-        case SetSessionSecret() | EnablePeruser() | SyncSettings() | RestoreUuid():
+        case (
+            run_steps.SetSessionSecret()
+            | run_steps.EnablePeruser()
+            | run_steps.SyncSettings()
+            | run_steps.RestoreUuid()
+        ):
             _change_settings(step, writer, readers)
-        case AddNode(coordinator=pod) | IntroduceMember(member=pod):
+        case run_steps.AddNode(coordinator=pod) | run_steps.IntroduceMember(member=pod):
             name = _node_of(observation, pod).name
             writer.add_member(name, readers.of_pod(pod).node_documents().get(name, {}))
-        case SetZone():
+        case run_steps.SetZone():
             _set_zone(step, readers)
-        case RemoveOldName():
+        case run_steps.RemoveOldName():
             _remove_old_name(writer, step)
-        case DeleteEmptyDatabases():
+        case run_steps.DeleteEmptyDatabases():
             for database in step.databases:
                 shard_map = _node_of(observation, step.pod).maps[database]
                 _delete_empty_database(writer, shard_map, readers.pool.runtime.clock)
-        case FinishCluster():
+        case run_steps.FinishCluster():
             _finish(writer, step, readers)
-        case CreateDatabase():
+        case run_steps.CreateDatabase():
             _wait_for_turn(readers)
             writer.create_database(step.database)
-        case AddCopies():
+        case run_steps.AddCopies():
             _add_copies(writer, step.database, step.nodes)
-        case CopyShardMaps():
-            for source in step.sources:
-                writer.copy_maps(readers.of_pod(source), step.stalled.databases)
-        case RefillCopies():
+        case run_steps.CopyShardMaps():
+            copy_shard_maps(step, readers)
+        case run_steps.RefillCopies():
             for database in step.databases:
                 writer.sync_shards(database)
-        case CopyFileSettings():
+        case run_steps.CopyFileSettings():
             _copy_file_settings(writer, step, readers, watch)
-        case CloseNode():
+        case run_steps.CloseNode():
             # The mark comes first: without it, no run would end the maintenance mode.
             _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
             _set_in_memory(writer, "couchdb", "maintenance_mode", "true")
-        case OpenNode():
+        case run_steps.OpenNode():
             _open(writer, step, readers.pool.runtime.clock)
-        case NoteBehind():
+        case run_steps.NoteBehind():
             writer.put_behind_note(step.databases)
-        case MarkVolume():
+        case run_steps.MarkVolume():
             time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             writer.put_marker(replace(step.marker, at=time))
-        case MarkChecksums():
+        case run_steps.MarkChecksums():
             writer.create_file(CHECKSUM_MARKER)
         case _:
             assert_never(step)
 
 
-def _set_zone(step: SetZone, readers: Readers) -> None:
+def copy_shard_maps(step: run_steps.CopyShardMaps, readers: Readers) -> None:
+    """Sends a step that moves have, too. Raises CouchFailure."""
+    writer = NodeWriter(readers.of_pod(step.pod))
+    for source in step.sources:
+        writer.copy_maps(readers.of_pod(source), step.stalled.databases)
+
+
+def _set_zone(step: run_steps.SetZone, readers: Readers) -> None:
     writer = NodeWriter(readers.of_pod(step.coordinator))
     name = _node_of(readers.observation, step.pod).name
     document = writer.node_documents().get(name)
@@ -238,20 +228,23 @@ def _set_zone(step: SetZone, readers: Readers) -> None:
 
 
 def _change_settings(
-    step: SetSessionSecret | EnablePeruser | SyncSettings | RestoreUuid,
+    step: run_steps.SetSessionSecret
+    | run_steps.EnablePeruser
+    | run_steps.SyncSettings
+    | run_steps.RestoreUuid,
     writer: NodeWriter,
     readers: Readers,
 ) -> None:
     match step:
-        case SetSessionSecret():
+        case run_steps.SetSessionSecret():
             # CouchDB still uses the secret of 3.1 and older, but finish_cluster does not.
             old = writer.config().get("couch_httpd_auth", {}).get("secret")
             _set(writer, "chttpd_auth", "secret", old or secrets.token_hex(SECRET_BYTES))
-        case EnablePeruser():
+        case run_steps.EnablePeruser():
             _set(writer, "couch_peruser", "enable", "true")
-        case SyncSettings():
+        case run_steps.SyncSettings():
             _sync_settings(writer, step, readers)
-        case RestoreUuid():
+        case run_steps.RestoreUuid():
             _restore_uuid(writer, step, readers)
         case _:
             assert_never(step)
@@ -277,7 +270,7 @@ def _wait_for_turn(readers: Readers) -> None:
         readers.pool.runtime.clock.sleep(TURN_SECONDS * (pod.ordinal % TURNS))
 
 
-def _sync_settings(writer: NodeWriter, step: SyncSettings, readers: Readers) -> None:
+def _sync_settings(writer: NodeWriter, step: run_steps.SyncSettings, readers: Readers) -> None:
     """Copies settings, unless the source was restarted since the observation: it has new values
     then, and a copy would give them a majority."""
     config = readers.of_pod(step.source).config()
@@ -295,7 +288,7 @@ def _sync_settings(writer: NodeWriter, step: SyncSettings, readers: Readers) -> 
         _set(writer, section, name, config[section][name])
 
 
-def _restore_uuid(writer: NodeWriter, step: RestoreUuid, readers: Readers) -> None:
+def _restore_uuid(writer: NodeWriter, step: run_steps.RestoreUuid, readers: Readers) -> None:
     """Sets the former UUID, unless the node has got another one since the observation."""
     uuid = config_of(writer.config()).uuid
     if uuid not in (step.uuid, _node_of(readers.observation, step.pod).config.uuid):
@@ -323,7 +316,7 @@ def _set_in_memory(writer: NodeWriter, section: str, key: str, value: str) -> No
     writer.set_config(section, key, value, persist=False, is_secret=False)
 
 
-def _open(writer: NodeWriter, step: OpenNode, clock: Clock) -> None:
+def _open(writer: NodeWriter, step: run_steps.OpenNode, clock: Clock) -> None:
     """A closed node gets writes only with CouchDB's next push, up to 8 s late. Pushes right before
     and after the opening shorten the time in which a view can lack them."""
     for database in step.busy:
@@ -340,7 +333,7 @@ def _open(writer: NodeWriter, step: OpenNode, clock: Clock) -> None:
         writer.sync_shards(database)
 
 
-def _finish(writer: NodeWriter, step: FinishCluster, readers: Readers) -> None:
+def _finish(writer: NodeWriter, step: run_steps.FinishCluster, readers: Readers) -> None:
     """Finishes the cluster. Without ``copies_settings``, it only creates the system databases. That
     fails, like ``finish_cluster``, if a member is not connected: the member could have them."""
     if step.copies_settings:
@@ -356,7 +349,7 @@ def _finish(writer: NodeWriter, step: FinishCluster, readers: Readers) -> None:
             writer.create_database(database)
 
 
-def _remove_old_name(writer: NodeWriter, step: RemoveOldName) -> None:
+def _remove_old_name(writer: NodeWriter, step: run_steps.RemoveOldName) -> None:
     """Removes a member whose name is not used any more. If the node has a new name, its document
     there gets what only the old one says, such as the zone."""
     documents = writer.node_documents()
@@ -409,7 +402,7 @@ def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None
 
 
 def _copy_file_settings(
-    writer: NodeWriter, step: CopyFileSettings, readers: Readers, watch: CopyWatch
+    writer: NodeWriter, step: run_steps.CopyFileSettings, readers: Readers, watch: CopyWatch
 ) -> None:
     """Reads the settings right before it writes them, and again afterwards: a client could have
     changed them in between, and a revoked permission must not come back.
@@ -429,12 +422,12 @@ def _copy_file_settings(
         copies = [Copy(node.name, file) for file in files]
         for number in range(COPY_ROUNDS):
             refills = read_refills(
-                readers, copies, observation.copies.without_vote, watch.seen_documents
+                readers, copies, observation.copies.not_sources, watch.seen_documents
             )
             copies = [
                 copy for copy in refills if not is_done(refills[copy], was_written=number > 0)
             ]
-            watch.note_settled(refills.keys() - copies)
+            watch.note_settings(refills.keys() - copies)
             for copy in copies:
                 refill = refills[copy]
                 writer.put_file_settings(copy.file, refill.wanted, refill.present, expires=False)
@@ -454,8 +447,8 @@ def _let_settle(steps: Sequence[BootstrapStep], readers: Readers) -> None:
     def is_finished(reader: NodeReader) -> bool:
         return reader.setup_state().finished
 
-    is_join = all(isinstance(step, AddNode | IntroduceMember) for step in steps)
-    if not is_join and not all(isinstance(step, FinishCluster) for step in steps):
+    is_join = all(isinstance(step, run_steps.AddNode | run_steps.IntroduceMember) for step in steps)
+    if not is_join and not all(isinstance(step, run_steps.FinishCluster) for step in steps):
         return
     has_settled = knows_all if is_join else is_finished
     for pause in SETTLING:

@@ -5,20 +5,14 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from couchdiscover.bootstrap import steps as run_steps
 from couchdiscover.bootstrap.apply import apply_steps, mark_unobserved_node
 from couchdiscover.bootstrap.copies import close_node, note_behind
 from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
 from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
-from couchdiscover.bootstrap.steps import (
-    AddNode,
-    BootstrapStep,
-    FinishCluster,
-    RestoreUuid,
-    SetSessionSecret,
-    SyncSettings,
-)
+from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.watch import Depth
+from couchdiscover.copies.search import Depth
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import Server
@@ -53,7 +47,7 @@ def run(session: Session) -> str:
 class Bootstrap(Planner[BootstrapStep]):
     """Plans for the whole StatefulSet, or for this pod."""
 
-    depth = Depth.CATCH_UP
+    depth = Depth.COPIES_BEHIND
 
     own_reader: NodeReader | None = None
     """The reader of this pod's node, if only this node was asked, and can read its volume."""
@@ -104,7 +98,9 @@ class Bootstrap(Planner[BootstrapStep]):
     def settings_without(self, step: Step) -> Settings | None:
         """A pod may start without the shared settings."""
         is_in_pod = self.session.discovery.own_pod is not None
-        if is_in_pod and isinstance(step, SyncSettings | SetSessionSecret | RestoreUuid):
+        if is_in_pod and isinstance(
+            step, run_steps.SyncSettings | run_steps.SetSessionSecret | run_steps.RestoreUuid
+        ):
             return replace(self.session.settings, sync_settings=False)
         return None
 
@@ -139,5 +135,5 @@ def _log_clusters(observation: Observation) -> None:
 
 def _forms_cluster(steps: Sequence[BootstrapStep], observation: Observation) -> bool:
     """Earlier steps do not count: they also run while an unavailable pod could have a cluster."""
-    joins = any(isinstance(step, AddNode | FinishCluster) for step in steps)
+    joins = any(isinstance(step, run_steps.AddNode | run_steps.FinishCluster) for step in steps)
     return joins and not observation.existing_clusters

@@ -6,15 +6,8 @@ requests to the other nodes: views then return 200 with too few rows.
 
 from collections.abc import Iterator
 
-from couchdiscover.bootstrap.steps import (
-    BootstrapStep,
-    CloseNode,
-    CopyFileSettings,
-    CopyShardMaps,
-    NoteBehind,
-    OpenNode,
-    RefillCopies,
-)
+from couchdiscover.bootstrap import steps as run_steps
+from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import Node, RefillMark
 from couchdiscover.cluster.observation import Observation
@@ -37,7 +30,7 @@ BUSY_DATABASES = 200
 """The most databases that are synchronized right before a node is opened."""
 
 
-def close_node(observation: Observation) -> list[CloseNode]:
+def close_node(observation: Observation) -> list[run_steps.CloseNode]:
     """Closes the node of this pod if its volume was lost. It needs no files or shard maps.
 
     Only this run will wait until it can open the node again, and Kubernetes repeats it until then.
@@ -49,7 +42,7 @@ def close_node(observation: Observation) -> list[CloseNode]:
         return []
     has_maintenance = node.config.maintenance in ("true", "nolb")
     is_refilled = node.config.refill is RefillMark.OPENED
-    return [] if has_maintenance or is_refilled else [CloseNode(node.pod)]
+    return [] if has_maintenance or is_refilled else [run_steps.CloseNode(node.pod)]
 
 
 def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
@@ -60,14 +53,16 @@ def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
     return Stage(steps) if (steps := copy_stalled_maps(observation)) else stage
 
 
-def copy_stalled_maps(observation: Observation) -> list[CopyShardMaps]:
+def copy_stalled_maps(observation: Observation) -> list[run_steps.CopyShardMaps]:
     """Copies the shard maps that CouchDB's replication has stopped bringing to a member."""
     steps = []
     for node in observation.target_nodes:
         members = observation.cluster_of(node).nodes
         sources = tuple(other.pod for other in members if node.name in other.members - {other.name})
         if sources and node.name in observation.stalled_maps:
-            steps.append(CopyShardMaps(node.pod, sources, observation.stalled_maps[node.name]))
+            steps.append(
+                run_steps.CopyShardMaps(node.pod, sources, observation.stalled_maps[node.name])
+            )
     return steps
 
 
@@ -78,11 +73,13 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Sta
     nodes = [node for node in observation.target_nodes if copies.incomplete.on(node.name)]
     yield wait_for_shard_maps(observation)
     if nodes and (databases := _databases_to_refill(observation)):
-        yield Stage([RefillCopies(coordinator.pod, databases, copies.stalls)])
+        yield Stage([run_steps.RefillCopies(coordinator.pod, databases, copies.stalls)])
     if policy.wait_for_copies or not observation.memory.has_copied_settings:
         for node in nodes:  # one after the other, because each step reads from all nodes
             lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
-            yield Stage([CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else [])
+            yield Stage(
+                [run_steps.CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else []
+            )
     if copies.is_searching:
         unread = copies.tally.unread
         reason = f"Not all shard copies are read yet ({unread:,} left)."
@@ -135,7 +132,7 @@ def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
         if not (absent := _absent_sources(observation, node)):
             busy = observation.copies.busy.on(node.name) | observation.new_files
             files = busy & observation.named_on(node.name)
-            steps.append(OpenNode(node.pod, tuple(files.databases[:BUSY_DATABASES])))
+            steps.append(run_steps.OpenNode(node.pod, tuple(files.databases[:BUSY_DATABASES])))
         elif observation.policy.wait_for_copies:
             reason = (
                 f"{node.pod} stays closed to clients, because the other copies of some ranges are "
@@ -167,7 +164,7 @@ def _how_to_start(observation: Observation, absent: list[str]) -> str:
     return "Start these nodes. With OrderedReady, create the StatefulSet again with Parallel."
 
 
-def note_behind(observation: Observation) -> list[NoteBehind]:
+def note_behind(observation: Observation) -> list[run_steps.NoteBehind]:
     """Notes the incomplete copies on their volumes, so that they stay incomplete for the next run.
     A lost volume needs no note: each run verifies all its copies."""
     copies, steps = observation.copies, []
@@ -176,15 +173,15 @@ def note_behind(observation: Observation) -> list[NoteBehind]:
             files = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
             databases = tuple(files.databases[:NOTED_DATABASES])
             if not {*node.noted_behind}.issuperset(databases):
-                steps.append(NoteBehind(node.pod, databases))
+                steps.append(run_steps.NoteBehind(node.pod, databases))
     return steps
 
 
-def delete_notes(observation: Observation) -> list[NoteBehind]:
+def delete_notes(observation: Observation) -> list[run_steps.NoteBehind]:
     """Deletes the notes of the nodes whose copies have caught up."""
     doubts = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
     return [
-        NoteBehind(node.pod)
+        run_steps.NoteBehind(node.pod)
         for node in observation.target_nodes
         if node.noted_behind and not observation.copies.files_on(node.name, *doubts)
     ]

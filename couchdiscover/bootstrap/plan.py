@@ -7,34 +7,16 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import product
 
-from msgspec import Struct
 from msgspec.structs import replace
 
+from couchdiscover.bootstrap import steps as run_steps
 from couchdiscover.bootstrap.copies import (
     complete_copies,
     delete_notes,
     open_nodes,
     wait_for_shard_maps,
 )
-from couchdiscover.bootstrap.steps import (
-    AddCopies,
-    AddNode,
-    BootstrapStep,
-    CreateDatabase,
-    DeleteEmptyDatabases,
-    EnableCluster,
-    EnablePeruser,
-    EnableSingleNode,
-    FinishCluster,
-    IntroduceMember,
-    MarkChecksums,
-    MarkVolume,
-    RemoveOldName,
-    RestoreUuid,
-    SetSessionSecret,
-    SetZone,
-    SyncSettings,
-)
+from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation, describe_cluster
@@ -152,9 +134,9 @@ def enable_nodes(observation: Observation) -> SetupStage:
     steps = list[BootstrapStep]()
     for node in observation.target_nodes:
         if node.state is SetupState.DISABLED:
-            steps.append(EnableCluster(node.pod))
+            steps.append(run_steps.EnableCluster(node.pod))
         elif node.state is SetupState.SINGLE_DISABLED and not observation.expects_several:
-            steps.append(EnableSingleNode(node.pod))
+            steps.append(run_steps.EnableSingleNode(node.pod))
     return Stage(steps)
 
 
@@ -167,7 +149,7 @@ def remove_old_names(
     """
     return Stage(
         [
-            RemoveOldName(node.pod, name, new_names.get(name))
+            run_steps.RemoveOldName(node.pod, name, new_names.get(name))
             for node in nodes
             for name in sorted(node.members & unused_names)
         ]
@@ -179,7 +161,7 @@ def delete_duplicates(observation: Observation) -> SetupStage:
     CouchDB would use only one of the two shard maps."""
     return Stage(
         [
-            DeleteEmptyDatabases(node.pod, databases)
+            run_steps.DeleteEmptyDatabases(node.pod, databases)
             for node in observation.target_nodes
             if (databases := observation.duplicates.get(node.pod))
         ]
@@ -191,7 +173,7 @@ def add_nodes(observation: Observation, coordinator: Node) -> SetupStage:
     members = observation.cluster_of(coordinator).nodes
     return Stage(
         [
-            AddNode(node.pod, coordinator.pod)
+            run_steps.AddNode(node.pod, coordinator.pod)
             for node in observation.target_nodes
             if node not in members and node.pod not in observation.join_conflicts
         ]
@@ -206,35 +188,11 @@ def introduce_members(observation: Observation) -> SetupStage:
     """
     return Stage(
         [
-            IntroduceMember(pod, member)
+            run_steps.IntroduceMember(pod, member)
             for pod, member in sorted(observation.overdue)
             if pod not in observation.join_conflicts and observation.own_pod in (None, pod, member)
         ]
     )
-
-
-class MissingLink(Struct, frozen=True):
-    """What a pod's node must still do. ``is_listed`` is true if only the connection is missing."""
-
-    task: str
-    is_listed: bool
-
-
-def missing_links(observation: Observation) -> dict[str, MissingLink]:
-    """Returns, by pod, the first member that its node must still list, or connect to."""
-    links: dict[str, MissingLink] = {}
-    for pair in product(observation.target_nodes, observation.joined_nodes):
-        for node, member in (pair, reversed(pair)):
-            if member.name not in node.members:
-                link = MissingLink(f"to list {member.pod} as a member", is_listed=False)
-                links.setdefault(node.pod, link)
-            elif member.name not in node.connected:
-                error = node.connection_errors.get(member.name)
-                error = error or member.connection_errors.get(node.name)
-                task = f"to be connected to all members{f': {error}' if error else ''}"
-                disconnected = min(member, node, key=lambda node: len(node.connected))
-                links.setdefault(disconnected.pod, MissingLink(task, is_listed=True))
-    return links
 
 
 def wait_for_connections(observation: Observation) -> SetupStage:
@@ -242,10 +200,20 @@ def wait_for_connections(observation: Observation) -> SetupStage:
 
     A run for the whole StatefulSet waits for all nodes, a run in a pod for those that answer.
     """
-    pods = {pod: link.task for pod, link in missing_links(observation).items()}
+    tasks = dict[str, str]()
     if observation.own_pod is None:
-        pods = {pod: node.message for pod, node in observation.unavailable.items()} | pods
-    return waiting_for(pods)
+        tasks = {pod: node.message for pod, node in observation.unavailable.items()}
+    for pair in product(observation.target_nodes, observation.joined_nodes):
+        for node, member in (pair, reversed(pair)):
+            if member.name not in node.members:
+                tasks.setdefault(node.pod, f"to list {member.pod} as a member")
+            elif member.name not in node.connected:
+                error = node.connection_errors.get(member.name)
+                error = error or member.connection_errors.get(node.name)
+                task = f"to be connected to all members{f': {error}' if error else ''}"
+                disconnected = min(member, node, key=lambda node: len(node.connected))
+                tasks.setdefault(disconnected.pod, task)
+    return waiting_for(tasks)
 
 
 def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
@@ -261,7 +229,7 @@ def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
     zones = {pod.name: pod.place.zone for pod in observation.topology.expected}
     return Stage(
         [
-            SetZone(node.pod, coordinator.pod, zones[node.pod])
+            run_steps.SetZone(node.pod, coordinator.pod, zones[node.pod])
             for node in observation.joined_nodes
             if zones.get(node.pod) in wanted and node.member_settings and node.name not in known
         ]
@@ -289,9 +257,11 @@ def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
         if any(text.startswith("-pbkdf2-") for text in node.config.hashes.values())
     )
     source = next(nodes_with_old_hashes, coordinator)
-    steps: list[BootstrapStep] = [FinishCluster(source.pod, _may_copy_all_settings(observation))]
+    steps: list[BootstrapStep] = [
+        run_steps.FinishCluster(source.pod, _may_copy_all_settings(observation))
+    ]
     if observation.expects_several and SECRET not in source.config.identity:
-        steps.insert(0, SetSessionSecret(source.pod))
+        steps.insert(0, run_steps.SetSessionSecret(source.pod))
     return Stage(steps, _wait_before_finishing(observation))
 
 
@@ -346,7 +316,7 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
     # An absent member could have the database, and two shard maps would hide documents.
     all_connected = coordinator.members <= coordinator.connected
     steps: list[BootstrapStep] = [
-        CreateDatabase(coordinator.pod, name)
+        run_steps.CreateDatabase(coordinator.pod, name)
         for name in missing
         if all_connected
         and name not in observation.maps
@@ -363,7 +333,7 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
         has_single = any(len(names) < 2 for names in shard_map.by_range.values())
         if has_single and not shard_map.conflicting:
             chosen = list(dict.fromkeys([*shard_map.names, *members]))[:copies]
-            steps.append(AddCopies(coordinator.pod, name, tuple(sorted(chosen))))
+            steps.append(run_steps.AddCopies(coordinator.pod, name, tuple(sorted(chosen))))
     return Stage(steps)
 
 
@@ -372,7 +342,7 @@ def enable_peruser(observation: Observation) -> SetupStage:
     ``_users`` did not exist yet (src/couch_peruser/src/couch_peruser.erl)."""
     return Stage(
         [
-            EnablePeruser(node.pod)
+            run_steps.EnablePeruser(node.pod)
             for node in observation.target_nodes
             if node.pod in observation.peruser and node.config.peruser == "false"
         ]
@@ -388,13 +358,13 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
         name = observation.topology.statefulset
         yield Stage(wait=Wait(reason=f"The rollout of StatefulSet {name} has not ended."))
     if compare_settings(observation).secretless:
-        yield Stage([SetSessionSecret(coordinator.pod)])
+        yield Stage([run_steps.SetSessionSecret(coordinator.pod)])
         observation = _with_secret(observation, coordinator)
     differences = compare_settings(observation)
     # Pods that have started before could not tell that their UUID was lost.
     yield Stage(
         [
-            RestoreUuid(node.pod, kept_uuid(observation), UUID in node.config.identity)
+            run_steps.RestoreUuid(node.pod, kept_uuid(observation), UUID in node.config.identity)
             for node in observation.joined_nodes
             if node.pod in differences.without_uuid
         ]
@@ -413,7 +383,7 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
     )
 
 
-def _copy_settings(observation: Observation, repair: Repair) -> SyncSettings:
+def _copy_settings(observation: Observation, repair: Repair) -> run_steps.SyncSettings:
     """Returns the step for a repair. If a former member has another UUID or secret, either CouchDB
     has generated it after a restart, or the user has changed it."""
     node, replaced = observation.node(repair.pod), list[str]()
@@ -421,7 +391,9 @@ def _copy_settings(observation: Observation, repair: Repair) -> SyncSettings:
         keys = [SECRET] if node.name in observation.prior else []
         keys = [SECRET, UUID] if node.kept_uuid else keys  # else this run may have generated it
         replaced = [key for key in keys if key in repair.keys and key in node.config.identity]
-    return SyncSettings(repair.pod, repair.source, repair.keys, repair.agreed, tuple(replaced))
+    return run_steps.SyncSettings(
+        repair.pod, repair.source, repair.keys, repair.agreed, tuple(replaced)
+    )
 
 
 def _with_secret(observation: Observation, node: Node) -> Observation:
@@ -432,18 +404,18 @@ def _with_secret(observation: Observation, node: Node) -> Observation:
     return replace(observation, nodes=nodes)
 
 
-def mark_checksums(observation: Observation) -> list[MarkChecksums]:
+def mark_checksums(observation: Observation) -> list[run_steps.MarkChecksums]:
     """Notes on volumes that CouchDB 3.3 cannot read them. A run for the whole StatefulSet does so
     once a node is in use. A run in a pod does so at once, because it may end before that."""
     return [
-        MarkChecksums(node.pod, node.uuid)
+        run_steps.MarkChecksums(node.pod, node.uuid)
         for node in observation.target_nodes
         if needs_checksum_marker(node)
         and (observation.own_pod or node.finished or node.has_databases)
     ]
 
 
-def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[MarkVolume]:
+def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[run_steps.MarkVolume]:
     """Notes on the volumes of these nodes that they belong to them, unless this is known.
 
     A lost volume is reported until its successor gets a marker. So none is written while copies are
@@ -463,7 +435,7 @@ def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[MarkVo
             continue
         marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
         if node.marker is None or node.adopting or marker != replace(node.marker, at=""):
-            steps.append(MarkVolume(node.pod, marker))
+            steps.append(run_steps.MarkVolume(node.pod, marker))
     return steps
 
 

@@ -29,50 +29,35 @@ class EnableCluster(SetupStep, frozen=True):
     """Makes a node accept connections from other pods."""
 
     key = "enable_cluster"
+    words = Verb.ENABLE, "clustering on {0.pod}", "it accepts only local connections"
     symptom = "enabled clustering"
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.ENABLE, f"clustering on {self.pod}", "it accepts only local connections"
-        )
 
 
 class EnableSingleNode(SetupStep, frozen=True):
     """Finishes the setup of a node that is configured to run alone."""
 
     key = "enable_single_node"
+    words = Verb.SET, "up {0.pod} as a single node", "it is configured as one"
     symptom = "finished the setup"
-
-    def describe(self) -> Description:
-        return Description(Verb.SET, f"up {self.pod} as a single node", "it is configured as one")
 
 
 class SetSessionSecret(SetupStep, frozen=True):
     """Gives a node a session secret. Finishing the cluster fails without one."""
 
     key = "set_session_secret"
+    words = Verb.SET, "a session secret on {0.pod}", "the cluster needs one"
     symptom = "got a session secret"
-
-    def describe(self) -> Description:
-        return Description(Verb.SET, f"a session secret on {self.pod}", "the cluster needs one")
 
 
 class AddNode(SetupStep, frozen=True):
     """Adds a node to the cluster of the pod ``coordinator``."""
 
     key = "add_node"
+    words = Verb.ADD, "{0.pod} to the cluster", "it joins through {0.coordinator}"
+    source_field = "coordinator"
     symptom = "joined the cluster"
 
     coordinator: str
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.ADD, f"{self.pod} to the cluster", f"it joins through {self.coordinator}"
-        )
-
-    @property
-    def source_pod(self) -> str:
-        return self.coordinator
 
     def remember(self, memory: Memory) -> Memory:
         return replace(memory, added=memory.added | {self.pod, self.coordinator})
@@ -82,55 +67,34 @@ class IntroduceMember(SetupStep, frozen=True):
     """Tells a member that the node of the pod ``member`` is a member, too."""
 
     key = "add_node"
+    words = Verb.TELL, "{0.pod} that {0.member} is a member", "replication has not done it"
+    source_field = "member"
     symptom = "learned of all members"
 
     member: str
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.TELL, f"{self.pod} that {self.member} is a member", "replication has not done it"
-        )
-
-    @property
-    def source_pod(self) -> str:
-        return self.member
 
 
 class RemoveOldName(SetupStep, frozen=True):
     """Removes a member. ``new_name`` is the name of the node that has its volume now, if any."""
 
     key = "remove_old_name"
+    words = Verb.REMOVE, "old node name {0.name}", "no node uses it"
+    subject_fields = ("name", "new_name")
     symptom = "removed the former members"
 
     name: str
     new_name: str | None = None
-
-    def describe(self) -> Description:
-        return Description(Verb.REMOVE, f"old node name {self.name}", "no node uses it")
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return [self.name, self.new_name] if self.new_name else [self.name]
 
 
 class DeleteEmptyDatabases(SetupStep, frozen=True):
     """Deletes empty system databases of a node that is about to join."""
 
     key = "delete_empty_databases"
+    words = Verb.DELETE, "the empty {0.databases:names} on {0.pod}", "the cluster has its own"
+    subject_fields = ("databases",)
     symptom = "joined the cluster"
 
     databases: tuple[str, ...]
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.DELETE,
-            f"the empty {join_names(self.databases)} on {self.pod}",
-            "the cluster has its own",
-        )
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return self.databases
 
 
 class FinishCluster(SetupStep, frozen=True):
@@ -138,15 +102,11 @@ class FinishCluster(SetupStep, frozen=True):
     node's administrators, UUID and session secret."""
 
     key = "finish_cluster"
+    words = Verb.FINISH, "the cluster through {0.pod}", "all expected nodes are members"
     is_irreversible = True
     symptom = "finished the cluster setup"
 
     copies_settings: bool = True
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.FINISH, f"the cluster through {self.pod}", "all expected nodes are members"
-        )
 
     def remember(self, memory: Memory) -> Memory:
         return replace(memory, has_finished_cluster=True)
@@ -156,72 +116,51 @@ class CreateDatabase(SetupStep, frozen=True):
     """Creates a database of ``--ensure-db``."""
 
     key = "create_database"
+    words = Verb.CREATE, "database {0.database} through {0.pod}", "--ensure-db names it"
+    subject_fields = ("database",)
     symptom = "created the databases of --ensure-db"
 
     database: str
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.CREATE, f"database {self.database} through {self.pod}", "--ensure-db names it"
-        )
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return [self.database]
 
 
 class AddCopies(SetupStep, frozen=True):
     """Gives an empty system database a copy on each of the ``nodes``."""
 
     key = "add_copies"
+    words = (
+        Verb.CREATE,
+        "copies of {0.database} on {0.nodes:node}",
+        "it is empty and on one node only",
+    )
+    subject_fields = ("database", "nodes")
     symptom = "shared the system databases with other nodes"
 
     database: str
     nodes: tuple[str, ...]
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.CREATE,
-            f"{len(self.nodes)} copies of {self.database}",
-            "it is empty and on one node only",
-        )
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return [self.database, *self.nodes]
 
 
 class SetZone(SetupStep, frozen=True):
     """Writes the pod's zone into the document of its node, through the pod ``coordinator``."""
 
     key = "set_zone"
+    words = Verb.SET, "the zone of {0.pod} to {0.zone}", "`[cluster] placement` names it"
+    subject_fields = ("zone",)
     symptom = "got a zone for `[cluster] placement`"
 
     coordinator: str
     zone: str
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.SET, f"the zone of {self.pod} to {self.zone}", "`[cluster] placement` names it"
-        )
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return [self.zone]
 
 
 class EnablePeruser(SetupStep, frozen=True):
     """Enables ``couch_peruser`` again."""
 
     key = "enable_peruser"
+    words = (
+        Verb.ENABLE,
+        "couch_peruser on {0.pod} again",
+        "CouchDB disabled it, because _users did not exist yet",
+    )
     symptom = "enabled couch_peruser again"
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.ENABLE,
-            f"couch_peruser on {self.pod} again",
-            "CouchDB disabled it, because _users did not exist yet",
-        )
 
 
 class SyncSettings(SetupStep, frozen=True):
@@ -229,6 +168,8 @@ class SyncSettings(SetupStep, frozen=True):
     ``replaced`` are those of them whose present values the user could have chosen."""
 
     key = "sync_settings"
+    source_field = "source"
+    subject_fields = ("keys",)
     symptom = "got the shared settings"
 
     source: str
@@ -245,14 +186,6 @@ class SyncSettings(SetupStep, frozen=True):
         )
 
     @property
-    def source_pod(self) -> str:
-        return self.source
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return self.keys
-
-    @property
     def warning(self) -> str:
         return _replacement_warning(self.pod, self.replaced)
 
@@ -261,15 +194,11 @@ class RestoreUuid(SetupStep, frozen=True):
     """Gives a node the UUID from the volume markers. ``replaces`` is true if it has another one."""
 
     key = "restore_uuid"
+    words = Verb.SET, "the former UUID on {0.pod}", "replications find their checkpoints by it"
     symptom = "got the former UUID"
 
     uuid: str
     replaces: bool = False
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.SET, f"the former UUID on {self.pod}", "replications find their checkpoints by it"
-        )
 
     @property
     def warning(self) -> str:
@@ -290,39 +219,29 @@ class CopyShardMaps(SetupStep, frozen=True):
     """Gives a member the shard maps of the ``sources``, which are pods, as replication would."""
 
     key = "copy_shard_maps"
+    words = Verb.COPY, "shard maps to {0.pod}", "they have stopped arriving"
+    subject_fields = ("stalled.databases",)
     symptom = "got all shard maps"
 
     sources: tuple[str, ...]
     stalled: StalledMaps
-
-    def describe(self) -> Description:
-        return Description(Verb.COPY, f"shard maps to {self.pod}", "they have stopped arriving")
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return self.stalled.databases
 
 
 class RefillCopies(SetupStep, frozen=True):
     """Starts the internal replication of databases."""
 
     key = "sync_shards"
+    words = (
+        Verb.START,
+        "refilling the shard copies of {0.databases:names}",
+        "they could be incomplete",
+    )
+    subject_fields = ("databases",)
     symptom = "started to refill incomplete shard copies"
 
     databases: tuple[str, ...]
     stalls: int = 0
     """``Copies.stalls``. After each stall this is a new step, because pushes can be lost."""
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.START,
-            f"refilling the shard copies of {join_names(self.databases)}",
-            "they could be incomplete",
-        )
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return self.databases
 
     def remember(self, memory: Memory) -> Memory:
         earlier = memory.synced if memory.synced_after_stalls == self.stalls else frozenset()
@@ -333,16 +252,14 @@ class CopyFileSettings(SetupStep, frozen=True):
     """Gives refilled copies what CouchDB does not bring (``copies/file_settings.py``)."""
 
     key = "copy_database_settings"
+    words = (
+        Verb.COPY,
+        "permissions, limits and local documents of {0.subjects:names} to {0.pod}",
+        "CouchDB refills only the documents",
+    )
     symptom = "got the settings of refilled shard copies"
 
     files: FrozenFileSet
-
-    def describe(self) -> Description:
-        return Description(
-            Verb.COPY,
-            f"permissions, limits and local documents of {join_names(self.subjects)} to {self.pod}",
-            "CouchDB refills only the documents",
-        )
 
     @property
     def subjects(self) -> Sequence[str]:
@@ -357,10 +274,8 @@ class CloseNode(SetupStep, frozen=True):
     ``Planner.first_steps``."""
 
     key = "close_node"
+    words = Verb.CLOSE, "{0.pod} to clients", "its volume was lost"
     symptom = "been closed to clients"
-
-    def describe(self) -> Description:
-        return Description(Verb.CLOSE, f"{self.pod} to clients", "its volume was lost")
 
 
 class OpenNode(SetupStep, frozen=True):
@@ -368,12 +283,10 @@ class OpenNode(SetupStep, frozen=True):
     databases."""
 
     key = "open_node"
+    words = Verb.OPEN, "{0.pod} to clients", "its shard copies are complete"
     symptom = "been opened to clients"
 
     busy: tuple[str, ...] = ()
-
-    def describe(self) -> Description:
-        return Description(Verb.OPEN, f"{self.pod} to clients", "its shard copies are complete")
 
 
 class NoteBehind(SetupStep, frozen=True):
@@ -381,24 +294,20 @@ class NoteBehind(SetupStep, frozen=True):
     ``Planner.urgent_steps``. Without databases, it is a closing step that deletes the note."""
 
     key = "note_behind"
+    words = Verb.UPDATE, "the note on the incomplete shard copies of {0.pod}"
     symptom = "got a note on its incomplete shard copies"
 
     databases: tuple[str, ...] = ()
-
-    def describe(self) -> Description:
-        return Description(Verb.UPDATE, f"the note on the incomplete shard copies of {self.pod}")
 
 
 class MarkVolume(SetupStep, frozen=True, eq=False):
     """Writes the marker of a verified volume, with the present time. It is a closing step."""
 
     key = "mark_volume"
+    words = Verb.WRITE, "the volume marker of {0.pod}"
     symptom = "got a volume marker"
 
     marker: VolumeMarker
-
-    def describe(self) -> Description:
-        return Description(Verb.WRITE, f"the volume marker of {self.pod}")
 
 
 class MarkChecksums(SetupStep, frozen=True):
@@ -406,13 +315,11 @@ class MarkChecksums(SetupStep, frozen=True):
     ``Planner.urgent_steps``."""
 
     key = "mark_checksums"
+    words = Verb.CREATE, "the checksum marker of {0.pod}"
     symptom = "got a checksum marker"
 
     volume: str
     """The UUID of the volume: a new volume needs a new step."""
-
-    def describe(self) -> Description:
-        return Description(Verb.CREATE, f"the checksum marker of {self.pod}")
 
 
 BootstrapStep = (

@@ -6,7 +6,7 @@ from couchdiscover.asking import Readers
 from couchdiscover.check.plan import for_serving, plan_check, plan_serving
 from couchdiscover.check.write_test import run_write_test
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.watch import Depth
+from couchdiscover.copies.search import Depth
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.diagnose.problems import Role, find_problems
@@ -37,25 +37,26 @@ def check(session: Session) -> str:
 class Check(Planner[Never]):
     """Asks whether the cluster is healthy. It has no steps."""
 
-    depth = Depth.THOROUGH
+    depth = Depth.SAMPLE_AND_OLD_FILES
 
     def announce(self, nodes: str, statefulset: str) -> str:
         return f"Checking {nodes} of {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[Never]:
         may_wait = self.session.settings.wait
-        self.problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
-        return plan_check(observation, self.problems, may_wait=may_wait)
+        problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
+        self.session.history.problems = problems
+        return plan_check(observation, problems, may_wait=may_wait)
 
 
 class Serving(Check):
     """Asks only whether applications can work."""
 
-    depth = Depth.QUICK
+    depth = Depth.NEW_VOLUMES
 
     def plan(self, observation: Observation) -> Verdict[Never]:
         problems = find_problems(observation, Role.WAIT)
-        self.problems = [*map(for_serving, problems)]
+        self.session.history.problems = [*map(for_serving, problems)]
         return plan_serving(observation, problems, self._open_databases(observation))
 
     def _open_databases(self, observation: Observation) -> dict[str, str]:

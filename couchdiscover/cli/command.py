@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from couchdiscover.cli.exit import end, is_on_terminal
-from couchdiscover.cli.global_options import Format, LogLevel, Outputs
+from couchdiscover.cli.options import Format, LogLevel, Outputs
 from couchdiscover.cli.process import stop_if_interrupted
 from couchdiscover.cli.report import Ending
 from couchdiscover.engine.history import History

@@ -4,14 +4,12 @@ import logging
 import os
 import stat
 import sys
-import time
-from contextlib import suppress
 from pathlib import Path
 
 import typer
 from msgspec.structs import replace
 
-from couchdiscover.cli.global_options import Format, Outputs
+from couchdiscover.cli.options import Format, Outputs
 from couchdiscover.cli.report import Ending, make_report
 from couchdiscover.engine.history import History
 from couchdiscover.errors import Interrupted
@@ -21,12 +19,8 @@ from couchdiscover.output.log import LOGGER, Style, conclude, current_style
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.output.report import Report
 from couchdiscover.output.text import as_text, for_terminal
-from couchdiscover.settings import CommandName
 
 DEFAULT_TERMINATION_LOG = Path("/dev/termination-log")
-
-PIPE_LOOKS = 50
-"""How often to look whether the result was read, in half a second."""
 
 JSON_PIECES = 10_000
 """Pieces of JSON to write at once. A usual report needs only one write."""
@@ -48,13 +42,9 @@ def end(
             if style is not Style.HOOK:
                 LOGGER.info(whole)
             ending = replace(ending, message=f"{whole[: LONGEST - 4]} ...")
-        as_json = outputs.result_format is Format.JSON
-        with_conditions = as_json or history.command == CommandName.CHECK
-        report = make_report(
-            history, ending, elapsed_seconds, redactor.clean, with_conditions=with_conditions
-        )
+        report = make_report(history, ending, elapsed_seconds, redactor.clean)
         level = logging.INFO if ending.exit_code == 0 else logging.ERROR
-        if as_json:
+        if outputs.result_format is Format.JSON:
             for pieces in batches(report.as_json(), JSON_PIECES):
                 typer.echo("".join(pieces), nl=False)
         elif style is not Style.HOOK:
@@ -74,28 +64,13 @@ def is_on_terminal() -> bool:
 
 def _print_text(report: Report, style: Style, level: int, *, is_plan: bool) -> None:
     """The message appears once: a terminal shows the result, and a container's log, which merges
-    both streams, ends with the log's line. ``level`` is the level of this line."""
+    both streams, has the log's line. ``level`` is the level of this line."""
     if style is Style.TERMINAL:
         typer.echo(for_terminal(report, is_plan=is_plan))
         return
     with_message = is_on_terminal() or _stdout_is_separate() or not LOGGER.isEnabledFor(level)
     if text := as_text(report, is_plan=is_plan, with_message=with_message):
         typer.echo(text)
-        if not with_message and "KUBERNETES_SERVICE_HOST" in os.environ:
-            _wait_until_stdout_is_read()
-
-
-def _wait_until_stdout_is_read() -> None:
-    """A container's log merges two pipes in the order in which they are read. Without this, the
-    result could come after the log's last line."""
-    import fcntl  # pods run Linux, but other machines may lack these two
-    import termios
-
-    with suppress(OSError, ValueError):
-        for _ in range(PIPE_LOOKS):
-            if not any(fcntl.ioctl(sys.stdout.fileno(), termios.FIONREAD, bytes(4))):
-                return
-            time.sleep(0.01)
 
 
 def _stdout_is_separate() -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
-PREFIX = "COUCHDISCOVER_"
+from couchdiscover.cli.options import PREFIX, variable_of
 
 NAMING_RULE = (
     f"Variables: to set an option, write `{PREFIX}` and its name in capitals, with `_` for `-`. "
@@ -88,7 +88,7 @@ def _describe_variables(options: Sequence[TyperOption]) -> str:
     irregular = [
         f"`{variable}` sets `{name}`"
         for name, variable in variables.items()
-        if variable and variable != PREFIX + name.removeprefix("--").replace("-", "_").upper()
+        if variable and variable != variable_of(name)
     ]
     missing = [f"`{name}`" for name, variable in variables.items() if not variable]
     text = f"{NAMING_RULE} Exceptions: {', '.join(irregular)}."

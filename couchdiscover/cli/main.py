@@ -12,7 +12,7 @@ import typer.main
 from typer.core import TyperGroup
 
 from couchdiscover.cli.app import app
-from couchdiscover.cli.global_options import Format, LogLevel, Outputs
+from couchdiscover.cli.options import Format, LogLevel, Outputs
 from couchdiscover.cli.process import catch_signals, protect
 from couchdiscover.errors import Interrupted, InvalidConfig
 from couchdiscover.net.runtime import Runtime
@@ -22,10 +22,6 @@ _GENERAL = {"-h", "--help", "--version", "--install-completion", "--show-complet
 
 _EMPTY_OPTION = re.compile(r"--[a-z-]+=")
 """A template can render an option without a value. Like an empty variable, it is not given."""
-
-_BadCommandLine: Any = typer.BadParameter.__mro__[1]
-"""click's UsageError, the base class of all errors of the command line. Some versions of typer have
-their own copy of click, so it cannot be imported from there."""
 
 
 def begin() -> int:
@@ -44,17 +40,22 @@ def exit_code(
     try:
         prepare()  # inside of ``try``, because a signal may now arrive at any moment
         return program()(arguments, app.info.name, standalone_mode=False, obj=runtime) or 0
-    except _BadCommandLine as error:
-        path = error.ctx.command_path if error.ctx else app.info.name
-        failure: BaseException = InvalidConfig(
-            f"{error.format_message().rstrip('.')}. Run `{path} --help` for the valid options."
-        )
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug has its own exit code
-        failure = error
+        failure = _explain_usage_error(error) or error
     from couchdiscover.cli.command import report_early_failure
 
     command = arguments[0] if arguments[0] in program().commands else None
     return report_early_failure(command, read_outputs(arguments), failure)
+
+
+def _explain_usage_error(error: Any) -> InvalidConfig | None:
+    """Returns None for other errors. Their method identifies the errors of click, because some
+    versions of typer have a private copy of its classes."""
+    if not hasattr(error, "format_message"):
+        return None
+    path = error.ctx.command_path if getattr(error, "ctx", None) else app.info.name
+    message = error.format_message().rstrip(".")
+    return InvalidConfig(f"{message}. Run `{path} --help` for the valid options.")
 
 
 @functools.cache
@@ -80,7 +81,7 @@ def read_outputs(arguments: Sequence[str]) -> Outputs:
     )
     given = {name: str(value) for name, value in context.params.items() if value is not None}
     return Outputs(
-        Format(given.get("output", Format.TEXT)),
+        Format(given.get("result_format", Format.TEXT)),
         Format(given.get("log_format", Format.TEXT)),
         LogLevel(given["log_level"]) if "log_level" in given else None,
         Path(given["termination_log"]) if "termination_log" in given else None,

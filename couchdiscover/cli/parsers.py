@@ -4,7 +4,6 @@ text says what to use instead."""
 import re
 import ssl
 from collections.abc import Sequence
-from pathlib import Path
 
 import typer
 
@@ -20,10 +19,8 @@ def _invalid(text: str, advice: str) -> typer.BadParameter:
     return typer.BadParameter(f"{text!r}. {advice}")
 
 
-def duration(text: str | float) -> float:
-    """Returns the seconds of a duration such as ``90``, ``90s``, ``5m`` or ``1h``. typer also
-    passes the default, which is a number."""
-    text = str(text)
+def duration(text: str) -> float:
+    """Returns the seconds of a duration such as ``90``, ``90s``, ``5m`` or ``1h``."""
     match = _DURATION.fullmatch(text.strip())
     if match is None:
         raise _invalid(text, "Use a duration such as 90s, 5m or 1h.")
@@ -62,13 +59,13 @@ def port(text: str) -> int | None:
         raise _invalid(text, str(error)) from None
 
 
-def certificates(path: Path | None) -> Path | None:
-    """Checks that a file contains CA certificates."""
+def certificates(path: str) -> str:
+    """Returns the path of a file that contains CA certificates."""
     try:
-        if path is not None:
-            ssl.create_default_context(cafile=path)
-    except OSError:
-        raise _invalid(str(path), "Use a file with certificates in PEM format.") from None
+        ssl.create_default_context(cafile=path)
+    except OSError as error:
+        cause = "" if isinstance(error, ssl.SSLError) else f"{error.strerror}. "
+        raise _invalid(path, f"{cause}Use a file with certificates in PEM format.") from None
     return path
 
 

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.bootstrap.conditions import find_conditions
 from couchdiscover.cli.process import interruption
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
@@ -63,17 +62,14 @@ class Ending(Struct, frozen=True):
         return cls(error.result, error.exit_code, str(error), error.reason)
 
 
-def make_report(
-    history: History, ending: Ending, elapsed_seconds: float, clean: Clean, *, with_conditions: bool
-) -> Report:
-    """Returns the report. In a large cluster, the conditions take long.
+def make_report(history: History, ending: Ending, elapsed_seconds: float, clean: Clean) -> Report:
+    """Returns the report.
 
     Only free text is cleaned: a password such as ``null`` or ``couchdb`` must neither break the
     JSON nor hide the names of all pods.
     """
     observation = history.observation
     pods = history.topology.pod_names if history.topology else []
-    conditions = find_conditions(observation) if observation and with_conditions else []
     is_check = history.command == CommandName.CHECK
     return Report(
         command=history.command,
@@ -89,9 +85,6 @@ def make_report(
         nodes=[_placed_node(observation, pod, clean) for pod in pods] if observation else [],
         steps=[_step(step, step.describe().planned, clean) for step in history.planned]
         or [_step(step, step.describe().completed, clean) for step in history.completed],
-        conditions=[
-            replace(condition, message=clean(condition.message)) for condition in conditions
-        ],
         verified=[] if ending.exit_code else history.verified,
         not_checked=history.not_checked,
         warnings=[clean(warning) for warning in history.warnings],

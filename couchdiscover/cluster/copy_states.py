@@ -87,11 +87,11 @@ class Copies(Struct, frozen=True, dict=True):
     unshared: Mapping[ShardFile, bool] = {}
     """Files that no shard map names, with documents that no other copy is known to have. The value
     says whether the copies that the shard map names had other documents."""
-    doubtful: AbstractSet[Copy] = frozenset()
+    unverified_files: AbstractSet[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
     old_sizes: Mapping[Copy, int] = {}
     """The bytes of those unnamed files that were read, are not tiny, and have named copies."""
-    without_vote: AbstractSet[Copy] = frozenset()
+    not_sources: AbstractSet[Copy] = frozenset()
     """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()
     """Refilled copies that this observation has found to lack settings."""

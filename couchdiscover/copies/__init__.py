@@ -1,4 +1,5 @@
-"""Which shard copies are complete: what to read next, and how two copies compare. It only reads.
+"""Which shard copies are complete. It only reads.
 
-Read ``watch.py`` first: it uses all the other modules.
+``states.py`` says why a copy keeps a pod from becoming Ready, and ``watch.py`` what is read to find
+that out. The other modules are the tools of ``watch.py``.
 """

@@ -65,7 +65,7 @@ class _Read(Struct, frozen=True):
 
 
 def read_refills(
-    readers: Readers, copies: Iterable[Copy], without_vote: Collection[Copy], seen: set[int]
+    readers: Readers, copies: Iterable[Copy], not_sources: Collection[Copy], seen: set[int]
 ) -> dict[Copy, Refill]:
     """Returns what these copies lack. A copy is left out if it or an available voter was not read.
 
@@ -76,7 +76,7 @@ def read_refills(
 
     def voters(others: Iterable[Copy]) -> list[Copy]:
         return [
-            other for other in others if other.node in readers.names and other not in without_vote
+            other for other in others if other.node in readers.names and other not in not_sources
         ]
 
     everyone = {copy: voters(_copies_of(observation, copy.file.database)) for copy in copies}

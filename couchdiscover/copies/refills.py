@@ -14,29 +14,40 @@ STALL_SECONDS = 15.0
 """Seconds without progress after which a push counts as lost. CouchDB does not repeat it: a
 restarted node once got nothing for 170 s (src/mem3/src/mem3_sync_event.erl, ``wait_for_rexi``)."""
 
+WRITE_SECONDS = 1.5
+"""Seconds in which a write reaches all copies. CouchDB confirms it when most have it."""
 
-class Refills(Struct):
-    """``stalls`` counts how often the incomplete copies have stopped to advance. ``is_stalled`` is
-    true until they advance again."""
 
-    stalls: int = 0
+class Stalls(Struct):
+    """Counts how often the incomplete copies have stopped to advance."""
+
+    count: int = 0
     is_stalled: bool = False
+    """True until the copies advance again."""
+    is_new: bool = False
+    """Whether the last observation has counted a stall."""
     _received: int = 0
     _advances: int = 0
     _left: int = 0
     _changed_at: float = math.inf
+    _behind_since: float = math.inf
 
-    def note(self, received: int, left: int, now: float) -> bool:
+    def note(self, received: int, left: int, now: float) -> None:
         """Notes how many copies are incomplete. ``received`` is any number that grows when one of
-        them advances. Returns whether this is a new stall."""
+        them advances."""
+        self._behind_since = min(self._behind_since, now) if left else math.inf
+        self.is_new = False
         if (received, left) != (self._received, self._left) or self._changed_at == math.inf:
             self._advances += received > self._received
             self._received, self._left, self._changed_at = received, left, now
             self.is_stalled = False
         elif now - self._changed_at >= STALL_SECONDS:
-            self.stalls, self.is_stalled, self._changed_at = self.stalls + 1, True, now
-            return True
-        return False
+            self.count, self._changed_at = self.count + 1, now
+            self.is_stalled = self.is_new = True
+
+    def is_recent(self, now: float) -> bool:
+        """Whether copies have been incomplete so briefly that writes could be on their way."""
+        return now - self._behind_since < WRITE_SECONDS
 
     @property
     def progress(self) -> list[Progress]:

@@ -1,7 +1,9 @@
 """Searches for shard copies that could be incomplete. With many databases, it reads only some."""
 
+import math
 import random
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from enum import Enum, auto
 from itertools import chain, islice
 
 from msgspec import Struct, field
@@ -21,6 +23,27 @@ SAMPLE = 160
 RANGES_AT_ONCE = 80
 """The shard ranges whose readings are in memory at once."""
 
+SEARCH_SECONDS = 20.0
+"""The longest time for which one observation searches. A pod searches no longer if no other pod
+serves clients."""
+
+SHORTEST_SEARCH = 1.0
+"""Seconds that a search may take even if the deadline is near."""
+
+
+class Depth(Enum):
+    """What a command reads beyond the questions that every node gets. Each depth includes the
+    copies on lost volumes, those whose files are missing, and a sample of the unnamed files."""
+
+    NEW_VOLUMES = auto()
+    """A sample of the copies on volumes without a marker."""
+    COPIES_BEHIND = auto()
+    """A sample of the copies on the nodes of this run, with their security objects. If a copy is
+    behind, all their copies, for at most ``--timeout``."""
+    SAMPLE_AND_OLD_FILES = auto()
+    """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
+    drains and shard splits."""
+
 
 class Findings(Struct, frozen=True):
     """What a search has found in some shard ranges."""
@@ -31,7 +54,7 @@ class Findings(Struct, frozen=True):
     """Transfers whose checkpoints do not prove that the target has everything."""
     empty: Collection[Copy]
     """Copies that are empty although others are not."""
-    doubtful: Collection[Copy]
+    uncompared: Collection[Copy]
     """Copies one of whose sources was not read."""
     unread: Collection[Copy]
     """Copies for which a request has failed."""
@@ -40,17 +63,49 @@ class Findings(Struct, frozen=True):
 
 
 class Search(Struct):
-    """Reads shard ranges of the nodes ``names`` once, on all ``available`` nodes: a random sample,
-    and with ``reads_all`` the rest, too. ``began_at`` is on the program's clock.
+    """Reads shard ranges of the nodes ``names`` once: a random sample, and with ``reads_all`` the
+    rest, too. Times are on the program's clock.
 
     Ranges with two copies come first: if the next pod stops, an outdated copy is the only one.
     """
 
     names: NodeNames = frozenset()
-    available: NodeNames = frozenset()
-    began_at: float = 0.0
     reads_all: bool = False
+    has_found_lag: bool = False
+    """Whether a copy was found behind, on a volume that was not lost."""
+    older: set[str] = field(default_factory=set)
+    """Databases with a copy that is older than its peers remember."""
+    _available: NodeNames = frozenset()
+    _began_at: float = 0.0
+    _first_began_at: float = math.inf
     _read: FileSet = field(default_factory=FileSet)
+
+    def begin(self, names: NodeNames, readers: Readers, *, reads_all: bool = False) -> None:
+        """Forgets what was read, and searches the copies of these nodes from now on."""
+        self.names, self._available, self.reads_all = names, readers.names, reads_all
+        self._began_at, self._read = readers.pool.runtime.clock.now(), FileSet()
+
+    def prepare(self, readers: Readers, depth: Depth) -> float:
+        """Begins again if more nodes answer. Returns the time at which the search gives up."""
+        policy, names = readers.observation.policy, _nodes_to_search(readers.observation, depth)
+        if names - self.names or (names and readers.names - self._available):
+            self.begin(names, readers, reads_all=policy.all_copies)
+            self._first_began_at = min(self._first_began_at, self._began_at)
+        self.extend(depth)
+        if policy.all_copies or depth is not Depth.COPIES_BEHIND:
+            return math.inf
+        seconds = min(SEARCH_SECONDS, policy.timeout / 4 or SEARCH_SECONDS)
+        end = self._began_at + max(SHORTEST_SEARCH, seconds)
+        return max(end, self._first_began_at + policy.timeout) if _may_search_long(readers) else end
+
+    def note_lag(self, observation: Observation, copies: Iterable[Copy]) -> None:
+        """Notes copies that are behind. A lost volume needs no search: all its copies are new."""
+        names = self.names - lost_volumes(observation).keys()
+        self.has_found_lag |= any(copy.node in names for copy in copies)
+
+    def extend(self, depth: Depth) -> None:
+        """Goes beyond the sample if that has shown that the node has missed writes."""
+        self.reads_all |= depth is Depth.COPIES_BEHIND and self.has_found_lag
 
     @property
     def files_read(self) -> FileSet:
@@ -67,8 +122,10 @@ class Search(Struct):
         for files in self._batches(observation):
             is_sampled = not any(self._room(group, False) for group in self._groups(observation))
             only_lag = is_sampled and not observation.policy.all_copies and len(self.names) == 1
-            doubtful = _without_caught_up(readers, min(self.names), files) if only_lag else files
-            yield _read_ranges(readers, self.names, doubtful)
+            wanted = _without_caught_up(readers, min(self.names), files) if only_lag else files
+            findings = _read_ranges(readers, self.names, wanted)
+            self.older.update(findings.older)
+            yield findings
             self._read.update(files)
             if readers.pool.runtime.clock.now() >= until:
                 return
@@ -135,7 +192,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
         if copy.node in readers.names
     )
     answers = readers.ask_copies(copies, read_copy)
-    readings, empty, doubtful = answers.values, set[Copy](), set[Copy]()
+    readings, empty, uncompared = answers.values, set[Copy](), set[Copy]()
     transfers = [
         Transfer(source, target)
         for target in copies
@@ -147,7 +204,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
     for source, target in transfers:
         own, peer = readings.get(target), readings.get(source)
         if peer is None:
-            doubtful.add(target)
+            uncompared.add(target)
         elif own is not None and own.is_blank and not peer.is_blank:
             empty.add(target)
         is_same_range = source.file == target.file
@@ -156,7 +213,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
     behind = Comparison().judge(transfers, readings)
     older = _still_older(readers, witnesses)
     unread = answers.failures.keys()
-    return Findings(files, readings, behind.keys(), empty, doubtful, unread, older)
+    return Findings(files, readings, behind.keys(), empty, uncompared, unread, older)
 
 
 def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) -> set[str]:
@@ -167,3 +224,40 @@ def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) 
         for copy, reading in readers.ask_copies(witnesses, read_copy).values.items()
         if reading.info and any(knows_later_state(peer, reading.info) for peer in witnesses[copy])
     }
+
+
+def finished_members(observation: Observation) -> NodeNames:
+    """Returns the members of finished clusters with several nodes."""
+    return frozenset(
+        node.name
+        for cluster in observation.clusters
+        if cluster.finished and len(cluster.names) > 1
+        for node in cluster.nodes
+    )
+
+
+def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:
+    nodes = observation.target_nodes
+    if depth is Depth.NEW_VOLUMES:
+        nodes = tuple(
+            node
+            for node in nodes
+            if node.name in observation.prior
+            and not (node.marker and node.marker.node == node.name)
+        )
+    return finished_members(observation) & {node.name for node in nodes}
+
+
+def _may_search_long(readers: Readers) -> bool:
+    """Whether the run waits for copies, and clients do not wait for this run meanwhile."""
+    observation = readers.observation
+    is_served = observation.own_pod is None or observation.topology.ready_pods > 0
+    return is_served and observation.policy.wait_for_copies and readers.pool.deadline.allows_waiting
+
+
+def seconds_per_observation(readers: Readers) -> float:
+    """Returns how long an observation may search. Most of the run's time is for the rest."""
+    deadline = readers.pool.deadline
+    if not deadline.allows_waiting:
+        return SEARCH_SECONDS
+    return max(SHORTEST_SEARCH, min(SEARCH_SECONDS, deadline.seconds_left / 4))

@@ -34,11 +34,11 @@ NEGLIGIBLE_BYTES = 10_000
 
 
 class UnnamedFiles(Struct, frozen=True):
-    """``unshared``, ``doubtful`` and ``old_sizes`` are as in ``Copies``. Other copies have
-    everything that is in the ``shared`` files, so these need not be read again."""
+    """The result for ``Copies``, which describes the fields. Other copies have everything that is
+    in the ``shared`` files, so these need not be read again."""
 
     unshared: Mapping[ShardFile, bool] = {}
-    doubtful: AbstractSet[Copy] = frozenset()
+    unverified: AbstractSet[Copy] = frozenset()
     shared: AbstractSet[Copy] = frozenset()
     old_sizes: Mapping[Copy, int] = {}
 
@@ -55,15 +55,15 @@ def read_unnamed_files(
     candidates = {node: _candidates(readers.observation, node) for node in nodes}
     copies = (Copy(node.name, file) for node in nodes for file in candidates[node].in_order())
     chosen = spread_sample(copies, sum(map(len, candidates.values())), sample)
-    unshared, doubtful, shared = dict[ShardFile, bool](), CopySet(), CopySet(previous.shared)
+    unshared, unverified, shared = dict[ShardFile, bool](), CopySet(), CopySet(previous.shared)
     unread, sizes = CopySet(chosen) - shared, {**previous.old_sizes}
     for batch in report_batches(report, Work.COMPARING, unread, FILES_AT_ONCE, "old shard files"):
         found = _read_some(readers, comparison, batch)
         unshared |= found.unshared
-        doubtful.update(found.doubtful)
+        unverified.update(found.unverified)
         shared.update(found.shared)
         sizes |= found.old_sizes
-    return UnnamedFiles(unshared, doubtful, shared, sizes)
+    return UnnamedFiles(unshared, unverified, shared, sizes)
 
 
 def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]) -> UnnamedFiles:
@@ -101,8 +101,8 @@ def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]
     sizes = {
         copy: info.size for copy, info in infos.items() if info and info.size >= NEGLIGIBLE_BYTES
     }
-    doubtful = frozenset(named_instead.keys() - shared)
-    return UnnamedFiles(unshared, doubtful, frozenset(shared), sizes)
+    unverified = frozenset(named_instead.keys() - shared)
+    return UnnamedFiles(unshared, unverified, frozenset(shared), sizes)
 
 
 def _candidates(observation: Observation, node: Node) -> FileSet:

@@ -175,7 +175,7 @@ class FileSet(MutableSet[ShardFile]):
 _NONE = BitMap()
 
 
-class Alike:
+class FileGroup:
     """Files of one range that have given the same answer to each question so far.
 
     A question returns the answer for ``file``, and sets aside the files with another answer.
@@ -186,7 +186,7 @@ class Alike:
         self.file = file_of(self._first, range_)
 
     @classmethod
-    def of(cls, file: ShardFile) -> "Alike":
+    def of(cls, file: ShardFile) -> "FileGroup":
         """Returns a single file."""
         return cls(BitMap([CATALOG.register(file.database, file.suffix)]), file.range)
 
@@ -210,15 +210,15 @@ class Alike:
         return answer
 
 
-def group_alike(
-    files: FileSet, ask: Callable[[Alike], Answers]
+def group_by_answers(
+    files: FileSet, ask: Callable[[FileGroup], Answers]
 ) -> Iterator[tuple[Answers, FileSet]]:
     """Yields each result of ``ask``, with the files that gave the same answers to it."""
     for range_ in files.ranges:
         left = files.numbers(range_)
         while left:
-            alike = Alike(left, range_)
-            answers, same = ask(alike), alike.files
+            group = FileGroup(left, range_)
+            answers, same = ask(group), group.files
             yield answers, same
             left = left - same.numbers(range_)
 
@@ -252,6 +252,13 @@ class CopySet(MutableSet[Copy]):
     def __init__(self, copies: Iterable[Copy] = ()) -> None:
         self._by_node = dict[str, FileSet]()
         self.update(copies)
+
+    @classmethod
+    def on_node(cls, node: str, files: Iterable[ShardFile]) -> "CopySet":
+        """Returns the copies of these files on a node."""
+        copies = cls()
+        copies.add_files(node, files)
+        return copies
 
     def on(self, node: str) -> FileSet:
         """Returns the files of the copies on a node. Do not change them."""
@@ -299,10 +306,6 @@ class CopySet(MutableSet[Copy]):
         """Removes a copy if the set has it."""
         self.on(value.node).discard(value.file)
 
-    def discard_node(self, node: str) -> None:
-        """Removes all copies on a node."""
-        self._by_node.pop(node, None)
-
     def update(self, copies: Iterable[Copy]) -> None:
         """Adds copies."""
         if isinstance(copies, CopySet):
@@ -316,6 +319,9 @@ class CopySet(MutableSet[Copy]):
         copies = CopySet(self)
         copies.update(other)
         return copies
+
+    def __and__(self, other: Iterable[Copy]) -> "CopySet":
+        return self - (self - other)
 
     def __sub__(self, other: Iterable[Copy]) -> "CopySet":
         unwanted, copies = CopySet(other), CopySet()

@@ -10,41 +10,8 @@ from urllib.parse import quote, urlencode
 from msgspec import Struct, field, json
 from msgspec.structs import replace
 
-from couchdiscover.couch.answers import (
-    OWN_LOCAL_DOCUMENTS,
-    ActiveTask,
-    Changes,
-    Document,
-    DocumentWithHistory,
-    ErrorAnswer,
-    MapRows,
-    Membership,
-    MissingRevisions,
-    MoveNote,
-    Named,
-    NoAnswer,
-    RestartNote,
-    Revisions,
-    Row,
-    Rows,
-    SchedulerJob,
-    SchedulerJobs,
-    SessionInfo,
-    SetUp,
-    SetupState,
-    Shards,
-    SplitJobs,
-    System,
-    Up,
-    Welcome,
-    checkpoint_of,
-    databases_behind,
-    marker_of,
-    names_in,
-    plain,
-    traces_of,
-    valid_names,
-)
+from couchdiscover.couch import answers
+from couchdiscover.couch.answers import Document, ErrorAnswer, Revisions
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
@@ -196,43 +163,45 @@ class NodeReader:
         The message has the version also if a proxy or ``[chttpd] server_header_versions`` removes
         it from the headers.
         """
-        answer = self._read("/", Welcome)
+        answer = self._read("/", answers.Welcome)
         if re.fullmatch(r"[0-9]+\.[\w.+-]{1,30}", answer.version):
             self._connection.version = answer.version
-        return frozenset(plain(feature, 64) for feature in answer.features)
+        return frozenset(answers.plain(feature, 64) for feature in answer.features)
 
     def authentication_handlers(self) -> frozenset[str]:
         """Returns how the node accepts logins: ``default`` is basic authentication. It asks without
         a login."""
         request = Request("GET", SESSION, anonymous=True)
-        return self._connection.fetch(request, SessionInfo).info.authentication_handlers
+        return self._connection.fetch(request, answers.SessionInfo).info.authentication_handlers
 
     def local_name(self) -> str:
         """Returns the node name."""
         path = "/_node/_local"
-        name = self._read(path, Named).name
+        name = self._read(path, answers.Named).name
         if "@" not in name or not name.isprintable():
-            raise NoAnswer(f"GET {path} returned an invalid node name")
+            raise answers.NoAnswer(f"GET {path} returned an invalid node name")
         return name
 
-    def setup_state(self, databases: Collection[str] = DEFAULT_DATABASES) -> SetupState:
+    def setup_state(self, databases: Collection[str] = DEFAULT_DATABASES) -> answers.SetupState:
         """Returns the state of the cluster set-up. It is finished only if this node can open
         ``databases``."""
         query = urlencode({"ensure_dbs_exist": jsonlib.dumps(sorted(databases))})
-        return self._read(f"/_cluster_setup?{query}", SetUp).state
+        return self._read(f"/_cluster_setup?{query}", answers.SetUp).state
 
-    def membership(self) -> Membership:
+    def membership(self) -> answers.Membership:
         """Returns the connected nodes and the members, as this node knows them."""
         path = "/_membership"
-        answer = self._read(path, Membership)
-        return Membership(valid_names(answer.connected, path), valid_names(answer.members, path))
+        answer = self._read(path, answers.Membership)
+        return answers.Membership(
+            answers.valid_names(answer.connected, path), answers.valid_names(answer.members, path)
+        )
 
     def config(self) -> Mapping[str, Mapping[str, str]]:
         """Returns the node's configuration by section and key. It contains secrets."""
         path = "/_node/_local/_config"
         sections = self._read(path, dict[str, dict[str, str]])
         if not sections:  # otherwise couchdiscover would see missing settings, and set new ones
-            raise NoAnswer(f"GET {path} returned an empty configuration")
+            raise answers.NoAnswer(f"GET {path} returned an empty configuration")
         return sections
 
     def administrators_of(self, name: str) -> Mapping[str, str]:
@@ -251,7 +220,7 @@ class NodeReader:
 
     def map_versions(self, databases: Sequence[str]) -> dict[str, str]:
         """Returns the revisions of these databases' shard maps, "" for unknown ones."""
-        rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": databases}).rows
+        rows = self._read("/_node/_local/_dbs/_all_docs", answers.Rows, {"keys": databases}).rows
         return {row.id: row.value.get("rev", "") for row in rows}
 
     def shard_maps(self) -> ShardMaps:
@@ -268,16 +237,16 @@ class NodeReader:
                 return
             query["startkey"] = jsonlib.dumps(page.next_key)  # without "skip", as in `_pages`
 
-    def rows_of(self, database: str) -> Iterator[Row]:
+    def rows_of(self, database: str) -> Iterator[answers.Row]:
         """Yields the documents at a database's path with their conflicts, except design documents.
         Some come twice."""
         rows = self._pages(f"{database}/_all_docs", include_docs="true", conflicts="true")
         return (row for row in rows if not row.id.startswith("_design/"))
 
-    def _pages(self, path: str, **query: str) -> Iterator[Row]:
+    def _pages(self, path: str, **query: str) -> Iterator[answers.Row]:
         query["limit"] = str(PAGE)
         while True:
-            rows = self._read(f"{path}?{urlencode(query)}", Rows).rows
+            rows = self._read(f"{path}?{urlencode(query)}", answers.Rows).rows
             yield from rows
             if len(rows) < PAGE:
                 return
@@ -287,7 +256,7 @@ class NodeReader:
     def up(self) -> str:
         """Returns the status from ``/_up``: ``ok``, or why the node should not get requests."""
         try:
-            return plain(self._read("/_up", Up).status, 64)
+            return answers.plain(self._read("/_up", answers.Up).status, 64)
         except ErrorAnswer as failure:
             if failure.status != 404:
                 raise
@@ -303,7 +272,7 @@ class NodeReader:
         request = Request("GET", "/_node/_local/_all_dbs", patient=True)
         files = self._connection.stream(request, _parse_files)
         if not files:  # every node has _dbs
-            raise NoAnswer(f"{request.what} returned no file")
+            raise answers.NoAnswer(f"{request.what} returned no file")
         return files - map(ShardFile.of, LOCAL_FILES)
 
     def dbs_info(self, name: str = "_local") -> FileInfo:
@@ -313,18 +282,22 @@ class NodeReader:
 
     def volume_history(self) -> VolumeHistory:
         """Returns what the volume says about the node to which it belongs."""
-        documents = self._read("/_node/_local/_dbs/_local_docs?include_docs=true", Rows).documents
+        documents = self._read(
+            "/_node/_local/_dbs/_local_docs?include_docs=true", answers.Rows
+        ).documents
         by_id = {document.get("_id"): document for document in documents}
-        traces = {trace for document in documents for trace in traces_of(document)}
+        traces = {trace for document in documents for trace in answers.traces_of(document)}
         newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
         marker, note = by_id.get(VOLUME_MARKER, {}), by_id.get(BEHIND_NOTE, {})
-        return VolumeHistory(marker_of(marker), tuple(newest), databases_behind(note))
+        return VolumeHistory(
+            answers.marker_of(marker), tuple(newest), answers.databases_behind(note)
+        )
 
     def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:
         """Returns the documents of shard maps by database, with their conflicts, without those of
         deleted databases."""
         path = "/_node/_local/_dbs/_all_docs?include_docs=true&conflicts=true"
-        rows = self._read(path, Rows, {"keys": list(databases)}).rows
+        rows = self._read(path, answers.Rows, {"keys": list(databases)}).rows
         return {row.id: row.doc for row in rows if row.doc}
 
     def deleted_databases(self, databases: Collection[str]) -> dict[str, str]:
@@ -332,7 +305,7 @@ class NodeReader:
         the deletion. CouchDB remembers it."""
         deleted = dict[str, str]()
         for names in batches(sorted(databases), PAGE):
-            rows = self._read("/_node/_local/_dbs/_all_docs", Rows, {"keys": names}).rows
+            rows = self._read("/_node/_local/_dbs/_all_docs", answers.Rows, {"keys": names}).rows
             deleted |= {
                 row.id: str(row.value.get("rev")) for row in rows if row.value.get("deleted")
             }
@@ -346,7 +319,7 @@ class NodeReader:
         """Whether a system database, or a file of it on this node, has documents that CouchDB did
         not write itself."""
         path = path_of(file) if file else f"/{database}"
-        rows = self._read(f"{path}/_all_docs?limit={FIRST_DOCUMENTS}", Rows).rows
+        rows = self._read(f"{path}/_all_docs?limit={FIRST_DOCUMENTS}", answers.Rows).rows
         ids = [f"{database}/{row.id}" for row in rows]
         return len(ids) >= FIRST_DOCUMENTS or not all(map(OWN_DOCUMENTS.fullmatch, ids))
 
@@ -354,15 +327,15 @@ class NodeReader:
         """Returns the checkpoints of internal replication in a file, by document id."""
         return {
             row.id: checkpoint
-            for row in self._read(f"{path_of(file)}/_local_docs?{CHECKPOINTS}", Rows).rows
-            if (checkpoint := checkpoint_of(row.id, row.doc)) is not None
+            for row in self._read(f"{path_of(file)}/_local_docs?{CHECKPOINTS}", answers.Rows).rows
+            if (checkpoint := answers.checkpoint_of(row.id, row.doc)) is not None
         }
 
     def file_revisions(self, file: ShardFile, seq: int, limit: int) -> ChangedDocuments:
         """Returns the documents that changed after a sequence. Purges and settings do not count as
         changes."""
         path = f"{path_of(file)}/_changes?since={seq}&limit={limit}&style=all_docs"
-        rows = self._read(path, Changes).results
+        rows = self._read(path, answers.Changes).results
         revisions = {row.id: [change.rev for change in row.changes] for row in rows}
         return ChangedDocuments(revisions, max((row.seq for row in rows), default=seq))
 
@@ -373,13 +346,17 @@ class NodeReader:
 
     def file_lacks(self, file: ShardFile, revisions: Revisions) -> Revisions:
         """Returns the revisions that a file on this node does not have. Both are by document id."""
-        answer = self._read(f"{path_of(file)}/_revs_diff", dict[str, MissingRevisions], revisions)
+        answer = self._read(
+            f"{path_of(file)}/_revs_diff", dict[str, answers.MissingRevisions], revisions
+        )
         return {document: difference.missing for document, difference in answer.items()}
 
     def file_ancestors(self, file: ShardFile, revisions: Revisions) -> Revisions:
         """Returns the leaves in a file that could be ancestors of these revisions, if it lacks
         them. Both are by document id."""
-        answer = self._read(f"{path_of(file)}/_revs_diff", dict[str, MissingRevisions], revisions)
+        answer = self._read(
+            f"{path_of(file)}/_revs_diff", dict[str, answers.MissingRevisions], revisions
+        )
         found = {name: difference.possible_ancestors for name, difference in answer.items()}
         return {name: leaves for name, leaves in found.items() if leaves}
 
@@ -406,9 +383,9 @@ class NodeReader:
         """Returns the local documents in a file on this node."""
         found = LocalDocuments({}, {})
         for row in self._pages(f"{path_of(file)}/_local_docs", include_docs="true"):
-            if checkpoint := checkpoint_of(row.id, row.doc):
+            if checkpoint := answers.checkpoint_of(row.id, row.doc):
                 found.checkpoints[row.id] = checkpoint
-            elif row.doc and not row.id.startswith(OWN_LOCAL_DOCUMENTS):
+            elif row.doc and not row.id.startswith(answers.OWN_LOCAL_DOCUMENTS):
                 found.clients[row.id] = row.doc
         return found
 
@@ -429,7 +406,7 @@ class NodeReader:
         """Returns all leaf revisions in a file like ``file_documents_at``, None if the file has
         more than ``limit`` documents, or more than ``SINGLE_READS`` that each need a request."""
         path = f"{path_of(file)}/_changes?limit={limit + 1}&style=all_docs&include_docs=true"
-        rows = self._read(path, Changes).results
+        rows = self._read(path, answers.Changes).results
         if len(rows) > limit:
             return None
         documents, single = list[Document](), dict[str, list[str]]()
@@ -457,7 +434,7 @@ class NodeReader:
         """Returns the revisions of those of these shard maps that have not changed on this node
         after a sequence of its ``_dbs``."""
         path = "/_node/_local/_dbs/_changes?filter=_doc_ids"
-        rows = self._read(path, Changes, {"doc_ids": list(databases)}).results
+        rows = self._read(path, answers.Changes, {"doc_ids": list(databases)}).results
         return {row.id: change.rev for row in rows if row.seq <= seq for change in row.changes}
 
     def deleted_revision(self, database: str, revision: str) -> str | None:
@@ -465,25 +442,25 @@ class NodeReader:
         is not a deletion."""
         query = urlencode({"rev": revision, "revs": "true"})
         path = f"/_node/_local/_dbs/{quote(database, safe='')}?{query}"
-        document = self._read(path, DocumentWithHistory)
+        document = self._read(path, answers.DocumentWithHistory)
         earlier = document.history.ids[1:]
         return (
             f"{document.history.start - 1}-{earlier[0]}" if document.deleted and earlier else None
         )
 
-    def move_note(self) -> MoveNote | None:
+    def move_note(self) -> answers.MoveNote | None:
         """Returns when a shard map last named fewer copies on this node, None if not known."""
         try:
-            return self._read(MOVE_NOTE, MoveNote)
+            return self._read(MOVE_NOTE, answers.MoveNote)
         except ErrorAnswer as failure:
             if failure.status != 404:
                 raise
             return None
 
-    def restart_note(self) -> RestartNote | None:
+    def restart_note(self) -> answers.RestartNote | None:
         """Returns when ``drain`` has last tried to restart this node, None if never."""
         try:
-            return self._read(RESTART_NOTE, RestartNote)
+            return self._read(RESTART_NOTE, answers.RestartNote)
         except ErrorAnswer as failure:
             if failure.status != 404:
                 raise
@@ -496,14 +473,14 @@ class NodeReader:
     def local_document_ids(self, database: str, prefix: str) -> list[str]:
         """Returns the ids with this prefix of the local documents at a database's path."""
         query = urlencode({"startkey": f'"{prefix}"', "endkey": f'"{prefix}~"'})
-        rows = self._read(f"{database}/_local_docs?{query}", Rows).rows
+        rows = self._read(f"{database}/_local_docs?{query}", answers.Rows).rows
         return [row.id for row in rows if row.id.startswith(prefix)]
 
     # --- the cluster, through this node ---
 
     def shards(self, database: str) -> dict[str, list[str]]:
         """Returns the sorted node names by range that this node presently uses for a database."""
-        answer = self._read(f"/{quote(database, safe='')}/_shards", Shards)
+        answer = self._read(f"/{quote(database, safe='')}/_shards", answers.Shards)
         return {range_: sorted(names) for range_, names in answer.shards.items()}
 
     def database_info(self, database: str) -> None:
@@ -517,7 +494,7 @@ class NodeReader:
     def indexed_designs(self, database: str) -> list[Document]:
         """Returns the design documents of a database whose indexes CouchDB builds by itself."""
         query = {"startkey": '"_design/"', "endkey": '"_design0"', "include_docs": "true"}
-        rows = self._read(f"/{quote(database, safe='')}/_all_docs?{urlencode(query)}", Rows)
+        rows = self._read(f"/{quote(database, safe='')}/_all_docs?{urlencode(query)}", answers.Rows)
         return [
             document
             for document in rows.documents
@@ -542,11 +519,13 @@ class NodeReader:
             return False
         return True
 
-    def transient_replications(self) -> list[SchedulerJob]:
+    def transient_replications(self) -> list[answers.SchedulerJob]:
         """Returns the replications of all nodes that have no document."""
-        found = list[SchedulerJob]()
+        found = list[answers.SchedulerJob]()
         for skip in count(0, PAGE):
-            jobs = self._read(f"/_scheduler/jobs?limit={PAGE}&skip={skip}", SchedulerJobs).jobs
+            jobs = self._read(
+                f"/_scheduler/jobs?limit={PAGE}&skip={skip}", answers.SchedulerJobs
+            ).jobs
             found += [job for job in jobs if job.database is None]
             if len(jobs) < PAGE:
                 break
@@ -557,13 +536,13 @@ class NodeReader:
         state and the id of a job."""
         return {
             ShardFile.of(job.source).database: f"{job.job_state}, job {job.id}"
-            for job in self._read("/_reshard/jobs", SplitJobs).jobs
+            for job in self._read("/_reshard/jobs", answers.SplitJobs).jobs
             if job.job_state != "completed"
         }
 
-    def active_tasks(self) -> list[ActiveTask]:
+    def active_tasks(self) -> list[answers.ActiveTask]:
         """Returns what all nodes are doing in the background."""
-        return self._read("/_active_tasks", list[ActiveTask])
+        return self._read("/_active_tasks", list[answers.ActiveTask])
 
     def is_replicator_stable(self) -> bool:
         """Whether the node has chosen its replications since a node has last come or gone. Newer
@@ -574,7 +553,7 @@ class NodeReader:
 
     def uptime(self) -> float:
         """Returns the seconds since the node started."""
-        return self._read("/_node/_local/_system", System).uptime
+        return self._read("/_node/_local/_system", answers.System).uptime
 
 
 class _MapPage(Struct, frozen=True):
@@ -585,7 +564,7 @@ class _MapPage(Struct, frozen=True):
 
 
 def _parse_maps(chunks: Iterable[bytes]) -> _MapPage:
-    page = json.decode(b"".join(chunks), type=MapRows)
+    page = json.decode(b"".join(chunks), type=answers.MapRows)
     return _MapPage(page.shard_maps, page.rows[-1].id if len(page.rows) >= PAGE else None)
 
 
@@ -599,7 +578,7 @@ def _skip_changes(chunks: Iterable[bytes]) -> None:
 
 def _parse_files(chunks: Iterable[bytes]) -> FileSet:
     files = FileSet()
-    for paths in batches(names_in(chunks), PATHS_AT_ONCE):
+    for paths in batches(answers.names_in(chunks), PATHS_AT_ONCE):
         files.update(_files_at(paths))
     return files
 

@@ -26,18 +26,9 @@ from couchdiscover.couch.answers import (
     without_stack_trace,
 )
 from couchdiscover.couch.failures import FailureLog
+from couchdiscover.net import http
 from couchdiscover.net.address import Address, Credentials, Route
 from couchdiscover.net.deadline import Deadline
-from couchdiscover.net.http import (
-    BoundedAdapter,
-    Transport,
-    chunks_of,
-    explain,
-    has_broken_off,
-    is_success,
-    new_session,
-    tls_context,
-)
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.redaction import Confidential, Redactor
 
@@ -122,7 +113,7 @@ class Connection:
         server: Server,
         access: CouchAccess,
         deadline: Deadline,
-        transport: Transport | None = None,
+        transport: http.Transport | None = None,
         failures: FailureLog | None = None,
         before_request: Callable[[], None] | None = None,
     ) -> None:
@@ -148,9 +139,9 @@ class Connection:
         }
         # Bytes, because requests would encode a str as Latin-1.
         self._login = HTTPBasicAuth(user.encode(), password.encode())
-        self._session = new_session()
-        adapter = BoundedAdapter(
-            partial(tls_context, access.verify), tls_name=server.host_name, transport=transport
+        self._session = http.new_session()
+        adapter = http.BoundedAdapter(
+            partial(http.tls_context, access.verify), tls_name=server.host_name, transport=transport
         )
         self._session.mount(f"{access.scheme}://", adapter)
 
@@ -262,7 +253,7 @@ class Connection:
         if match := re.match(r"CouchDB/([\w.+-]{1,32})", response.headers.get("Server", "")):
             self.version = match[1]
         self._note_session(request, response)
-        if parse and is_success(response):
+        if parse and http.is_success(response):
             return Reply(response.status_code, self._parsed(request, response, parse))
         return Reply(response.status_code, self._checked(request, response))
 
@@ -281,7 +272,7 @@ class Connection:
     ) -> object:
         """Returns what ``parse`` makes of an answer. Raises NoAnswer."""
         try:
-            with closing(chunks_of(response)) as chunks:
+            with closing(http.chunks_of(response)) as chunks:
                 return parse(chunks)
         except (requests.RequestException, OSError) as error:
             raise _failure_of(request, error) from error
@@ -299,7 +290,7 @@ class Connection:
             answer = None
         status = response.status_code
         content = answer if isinstance(answer, dict) else {}
-        succeeded = is_success(response)
+        succeeded = http.is_success(response)
         if content and not succeeded:
             error = self._clean(content.get("error", ""), 80)
             reason = content.get("reason") or content.get("status", "")  # /_up has a status
@@ -317,4 +308,6 @@ class Connection:
 
 
 def _failure_of(request: Request, error: Exception) -> NoAnswer:
-    return (BrokenAnswer if has_broken_off(error) else NoAnswer)(explain(error, request.what))
+    return (BrokenAnswer if http.has_broken_off(error) else NoAnswer)(
+        http.explain(error, request.what)
+    )

@@ -1,5 +1,5 @@
-"""Finds the pods, members or databases that have a problem. Each function has the name of its
-problem in ``problems.py``. Pure."""
+"""Finds the pods, members or databases that have a problem. ``problems.py`` has the message
+for each function. Pure."""
 
 import re
 from collections import Counter
@@ -19,18 +19,10 @@ from couchdiscover.cluster.nodes import (
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, ShardMap, count_copies, is_replicator
+from couchdiscover.diagnose import volumes
 from couchdiscover.diagnose.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.diagnose.identity import compare_settings
 from couchdiscover.diagnose.spread import domains_of, parse_placement
-from couchdiscover.diagnose.volumes import (
-    duplicated_volumes,
-    former_names_of,
-    incomplete_databases,
-    lost_volumes,
-    pods_by_old_name,
-    retired_names,
-    unmapped_databases,
-)
 from couchdiscover.output.listing import clip, counted, describe_size, join_names
 from couchdiscover.settings import ClusterState
 
@@ -369,7 +361,7 @@ def _differences(by_pod: Mapping[str, Mapping[str, str]]) -> Subjects:
 def members_external(observation: Observation) -> Subjects:
     """Connected members without a pod, except for nodes on copies of this cluster's volumes."""
     members = observation.members_without_pod & observation.connected
-    return without_details(members - {*duplicated_volumes(observation).originals.values()})
+    return without_details(members - {*volumes.duplicated_volumes(observation).originals.values()})
 
 
 def volumes_empty(observation: Observation) -> Subjects:
@@ -387,19 +379,19 @@ def volumes_empty(observation: Observation) -> Subjects:
 
 def shards_underreplicated(observation: Observation) -> Subjects:
     """Databases with copies on nodes that are not members."""
-    known = observation.listed | pods_by_old_name(observation).keys()
+    known = observation.listed | volumes.pods_by_old_name(observation).keys()
     members = observation.listed & observation.names_in_use
     return {
         database: f"{observation.maps[database].count_copies(members)} left"
         for database in observation.maps.where(lambda layout: layout.names - known)
-        if database not in incomplete_databases(observation)
+        if database not in volumes.incomplete_databases(observation)
     }
 
 
 def files_unmapped(observation: Observation) -> Subjects:
     """Databases with a range that only exists in files that no shard map names."""
-    old_names = pods_by_old_name(observation).keys()
-    unmapped = unmapped_databases(observation)
+    old_names = volumes.pods_by_old_name(observation).keys()
+    unmapped = volumes.unmapped_databases(observation)
     return without_details(unmapped.where(lambda layout: not layout.names & old_names))
 
 
@@ -408,14 +400,14 @@ def files_obsolete(observation: Observation) -> Subjects:
 
     The databases were deleted, or replaced by new ones with the same name, or lack a range.
     """
-    maps = observation.maps.with_maps(unmapped_databases(observation).values())
+    maps = observation.maps.with_maps(volumes.unmapped_databases(observation).values())
     return _databases_with(observation, maps.other_files)
 
 
 def files_unsaved(observation: Observation) -> Subjects:
     """Databases with files that no shard map names, with documents that no other copy is known to
     have."""
-    unmapped = unmapped_databases(observation)
+    unmapped = volumes.unmapped_databases(observation)
     unsaved = FileSet(file for file in observation.copies.unshared if file.database not in unmapped)
     return _databases_with(observation, lambda files: files & unsaved)
 
@@ -468,7 +460,7 @@ def _databases_with(observation: Observation, select: Callable[[FileSet], FileSe
 
 def _old_node_names(observation: Observation) -> Subjects:
     """Pods whose volumes have files that the shard maps expect under an old node name."""
-    old_names = pods_by_old_name(observation) if not replications_held(observation) else {}
+    old_names = volumes.pods_by_old_name(observation) if not replications_held(observation) else {}
     return {
         pod: f"{'was' if len(pods) == 1 else 'may be'} {name}"
         for name, pods in old_names.items()
@@ -493,7 +485,7 @@ def shard_maps_outdated(observation: Observation) -> Subjects:
 
 def volume_unidentified(observation: Observation) -> Subjects:
     """Old node names whose volume may be that of several pods."""
-    old_names = pods_by_old_name(observation) if not observation.unavailable else {}
+    old_names = volumes.pods_by_old_name(observation) if not observation.unavailable else {}
     return {
         name: f"may be {' or '.join(pods)}" for name, pods in old_names.items() if len(pods) > 1
     }
@@ -503,13 +495,13 @@ def old_node_running(observation: Observation) -> Subjects:
     """Pods whose volumes had the name of a node that runs outside this StatefulSet."""
     running = observation.connected & observation.members_without_pod
     return _pods_where(
-        observation, lambda node: join_names(running.intersection(former_names_of(node)))
+        observation, lambda node: join_names(running.intersection(volumes.former_names_of(node)))
     )
 
 
 def seedlist_outdated(observation: Observation) -> Subjects:
     """Pods whose seedlist contains node names that an adoption replaces."""
-    old_names = retired_names(observation)
+    old_names = volumes.retired_names(observation)
     return _pods_where(observation, lambda node: join_names(node.config.seeds & old_names))
 
 
@@ -537,7 +529,7 @@ def volume_in_several_pods(observation: Observation) -> Subjects:
 
 def replications_held(observation: Observation) -> Subjects:
     """Replicator databases that ``adopt --replications hold`` has left under old node names."""
-    old_names = pods_by_old_name(observation).keys()
+    old_names = volumes.pods_by_old_name(observation).keys()
     databases = observation.maps.where(lambda layout: layout.names & old_names)
     adopted = any(node.marker is not None and node.marker.was for node in observation.nodes)
     return without_details(databases) if adopted and all(map(is_replicator, databases)) else {}
@@ -616,7 +608,7 @@ def is_last_copy(observation: Observation, copy: Copy) -> bool:
     ranges = tuple(
         other.file.range
         for other in observation.copies_near(copy.file)
-        if other.node in observation.names and other not in copies.without_vote
+        if other.node in observation.names and other not in copies.not_sources
         if other not in copies.unreadable and other not in copies.incomplete
     )
     return not count_copies(ranges, copy.file.range)
@@ -644,7 +636,7 @@ def documents_lost(observation: Observation) -> Subjects:
 def volume_unverified(observation: Observation) -> Subjects:
     """Pods with a new volume whose copies are complete, which only ``run`` can record."""
     states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED, CopyState.LOST
-    lost = lost_volumes(observation).keys() & observation.named.keys()
+    lost = volumes.lost_volumes(observation).keys() & observation.named.keys()
     return _pods_where(
         observation,
         lambda node: (

@@ -4,21 +4,15 @@ CONTRIBUTING.md says how to add a problem.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.diagnose import finders
+from couchdiscover.diagnose import finders, identity
 from couchdiscover.diagnose.finders import Finder, Subjects, pods_where, without_details
-from couchdiscover.diagnose.identity import (
-    changed_uuids,
-    compare_settings,
-    differing_administrators,
-    uuid_at_risk,
-)
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.spread import concentrated_databases, misplaced_databases
 from couchdiscover.diagnose.volumes import duplicated_volumes, incomplete_databases
@@ -26,7 +20,7 @@ from couchdiscover.errors import CouchdiscoverError, Denied, Incomplete, Invalid
 from couchdiscover.output.listing import SHOWN, first_names, first_of, shorten
 
 
-class Role(Enum):
+class Role(StrEnum):
     """The columns of the table: in which role a command judges the problems."""
 
     RUN = auto()
@@ -75,27 +69,13 @@ SEVERITIES = dict.fromkeys(Effect, "error") | {Effect.WARNING: "warning", Effect
 
 
 class Effects(Struct, frozen=True):
-    """What a problem does in each ``Role``."""
+    """What a problem does in each ``Role``, whose value is the name of the field."""
 
     run: Effect = Effect.NOTHING
     pod: Effect = Effect.NOTHING
     check: Effect = Effect.NOTHING
     wait: Effect = Effect.NOTHING
     adopt: Effect = Effect.NOTHING
-
-    def in_role(self, role: Role) -> Effect:
-        """Returns the effect in one role."""
-        match role:
-            case Role.RUN:
-                return self.run
-            case Role.POD:
-                return self.pod
-            case Role.CHECK:
-                return self.check
-            case Role.WAIT:
-                return self.wait
-            case Role.ADOPT:
-                return self.adopt
 
 
 def _everywhere(effect: Effect) -> Effects:
@@ -159,7 +139,7 @@ def find_problems(observation: Observation, role: Role) -> list[FoundProblem]:
     """
     problems = list[FoundProblem]()
     for row in PROBLEMS:
-        effect = row.effects.in_role(role)
+        effect: Effect = getattr(row.effects, role)
         if effect is Effect.NOTHING:
             continue
         subjects = row.find(observation)
@@ -468,7 +448,7 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
-        ProblemKey.ZONE_EMPTY,
+        ProblemKey.ZONE_TOO_SMALL,
         finders.zone_empty,
         "`[cluster] placement` names zones without members: {}. CouchDB cannot create databases. "
         "Set COUCHDB_ZONE on the members, or correct the setting. It must have no spaces.",
@@ -546,7 +526,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.SETTINGS_DIFFER,
-        lambda observation: without_details(compare_settings(observation).without_uuid),
+        lambda observation: without_details(identity.compare_settings(observation).without_uuid),
         "Nodes have lost the cluster's UUID in a restart: {}. Replications would start from the "
         "beginning. Run `couchdiscover run` to restore it.",
         FAILS_EXCEPT_WAIT,
@@ -554,7 +534,9 @@ PROBLEMS = (
     Problem(
         ProblemKey.SESSION_SECRET_MISSING,
         lambda observation: without_details(
-            node.pod for node in observation.nodes if compare_settings(observation).secretless
+            node.pod
+            for node in observation.nodes
+            if identity.compare_settings(observation).secretless
         ),
         "No session secret is set: {}. Sessions from one node fail on the others. Run "
         "`couchdiscover run`, and set COUCHDB_SECRET to keep the secret.",
@@ -563,7 +545,9 @@ PROBLEMS = (
     Problem(
         ProblemKey.SESSION_SECRETS_DIFFER,
         lambda observation: without_details(
-            compare_settings(observation).intended if not observation.topology.rollout else ()
+            identity.compare_settings(observation).intended
+            if not observation.topology.rollout
+            else ()
         ),
         "COUCHDB_SECRET was changed, but not all of these pods use the new value: {}. Sessions may "
         "fail. Run `kubectl rollout restart` for the StatefulSet.",
@@ -612,7 +596,7 @@ PROBLEMS = (
         WARNS_CHECK,
     ),
     Problem(
-        ProblemKey.COPIES_SINGLE,
+        ProblemKey.COPIES_TOO_FEW,
         finders.copies_single,
         "Databases have only one copy of a range: {}. They are closed while its node is down, and "
         "lost with its volume. Add copies with `couchdiscover rebalance`, or use "
@@ -634,7 +618,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.ADMINISTRATORS_DIFFER,
-        differing_administrators,
+        identity.differing_administrators,
         "Administrators differ between nodes: {}. If you deleted one, delete it on all nodes. "
         "Otherwise run `couchdiscover run --sync-settings-from POD` with a pod that has the right "
         "passwords.",
@@ -662,15 +646,15 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        ProblemKey.UUID_CHANGED,
-        changed_uuids,
+        ProblemKey.UUID_NOT_CONFIGURED,
+        identity.changed_uuids,
         "The UUID has changed, so replications start from the beginning. If you did not intend "
         "this, set `[couchdb] uuid` in an ini file to the former value: {}.",
         WARNS,
     ),
     Problem(
         ProblemKey.UUID_NOT_CONFIGURED,
-        uuid_at_risk,
+        identity.uuid_at_risk,
         "No UUID seems to be configured. After a restart, replications could start from the "
         "beginning. Set `[couchdb] uuid` in an ini file to the present value: {}.",
         WARNS,
@@ -721,7 +705,7 @@ PROBLEMS = (
         WARNS,
     ),
     Problem(
-        ProblemKey.SHARDS_UNDERREPLICATED,
+        ProblemKey.COPIES_TOO_FEW,
         finders.shards_underreplicated,
         "Databases have copies on nodes that are not members: {}. Run `couchdiscover rebalance` to "
         "remove these nodes from the shard maps, and to create new copies.",

@@ -28,6 +28,7 @@ from couchdiscover.engine.verdicts import (
     Apply,
     Confirm,
     Done,
+    ObserveAgain,
     Refuse,
     Verdict,
     Wait,
@@ -37,7 +38,6 @@ from couchdiscover.errors import ApiUnavailable, Incomplete, NotReadyYet, TimedO
 from couchdiscover.kube.client import DeniedForNow
 from couchdiscover.output.listing import LONGEST, counted, first_of
 from couchdiscover.output.log import LOGGER, introduce
-from couchdiscover.progress import Work
 from couchdiscover.settings import CommandName
 
 Answer = TypeVar("Answer")
@@ -104,18 +104,18 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
 
     Raises the errors in ``errors``.
     """
-    session.watchdog.start(session.settings.timeout, planner.summarize)
-    patience = _Patience(session)
-    steps = _StepRunner(session, planner, applier, patience)
+    session.watchdog.start(session.settings.timeout)
+    waiter = _Waiter(session)
+    steps = _StepRunner(session, planner, applier, waiter)
     session.act_early = steps.apply_first
     while True:
         verdict = _ask_planner(session, planner)
-        patience.note_copies()
+        waiter.note_copies()
         steps.apply_urgent()
         if isinstance(verdict, Apply):
             verdict = steps.reason_to_wait(verdict.steps) or verdict
-        if isinstance(verdict, Wait) and patience.is_over(verdict):
-            verdict = patience.give_up(planner, verdict)
+        if isinstance(verdict, Wait) and waiter.is_over(verdict):
+            verdict = waiter.give_up(planner, verdict)
         elif isinstance(verdict, Confirm) and _is_too_late_to_confirm(session):
             wait = Wait(reason=NOT_CONFIRMED, failure=session.failures.take())
             verdict = planner.at_timeout(wait) or Refuse(_not_confirmed(wait))
@@ -123,7 +123,7 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
             case Apply():
                 steps.apply(verdict)
             case Wait():
-                patience.wait(verdict)
+                waiter.wait(verdict)
             case Confirm():
                 _confirm(session, verdict)
             case Done() | Refuse():
@@ -141,15 +141,15 @@ def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
     if session.settings.dry_run:
         return _ask_twice(session, question)
     session.watchdog.start(session.settings.timeout)
-    patience = _Patience(session)
+    waiter = _Waiter(session)
     while True:
         session.stop_if_interrupted()
         try:
             return question()
         except NotReadyYet as missing:
             wait = Wait(reason=str(missing), pause=missing.retry_after)
-            if not patience.is_over(wait):
-                patience.wait(wait)
+            if not waiter.is_over(wait):
+                waiter.wait(wait)
             elif isinstance(missing, DeniedForNow):
                 raise missing.denial from None
             else:
@@ -170,12 +170,12 @@ def _ask_twice(session: Session, question: Callable[[], Answer]) -> Answer:
 # --- what both ways share ---
 
 
-class _Blind(Wait, frozen=True):
+class _WaitForApi(Wait, frozen=True):
     """The Kubernetes API has not answered, so nothing is known about the cluster."""
 
 
 def _wait_for(missing: NotReadyYet) -> Wait:
-    kind = _Blind if isinstance(missing, ApiUnavailable) else Wait
+    kind = _WaitForApi if isinstance(missing, ApiUnavailable) else Wait
     return kind(reason=str(missing), pause=missing.retry_after)
 
 
@@ -186,6 +186,8 @@ def _ask_planner(session: Session, planner: Planner[OwnStep]) -> Verdict[OwnStep
     session.stop_if_interrupted()
     if isinstance(verdict, Confirm):
         return verdict
+    if isinstance(verdict, ObserveAgain):
+        session.ignore_pods(verdict.ignored_pods)
     failure = session.failures.take()
     return replace(verdict, failure=failure) if isinstance(verdict, Wait) else verdict
 
@@ -197,7 +199,6 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
             _announce(session, planner)
         observation = _observe(session, planner)
         verdict = planner.plan(observation)
-        session.history.problems = planner.problems
         if isinstance(verdict, Apply | Done):
             session.lock.confirm()
         if isinstance(verdict, Apply) and session.pods_changed(observation):
@@ -212,12 +213,10 @@ def _observe_and_plan(session: Session, planner: Planner[OwnStep]) -> Verdict[Ow
 
 
 def _observe(session: Session, planner: Planner[OwnStep]) -> Observation:
-    session.ignore_pods(planner.ignored_pods)
     observation = session.observe(planner.depth)
     if session.lock.take(observation):  # only an observation under the lock counts
         observation = session.observe(planner.depth)
         session.lock.confirm()
-    observation = session.history.observation = planner.read_more(observation)
     return observation
 
 
@@ -284,7 +283,7 @@ def _confirm_or_give_up(session: Session, verdict: Confirm) -> None:
 
 
 def _not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
-    if isinstance(wait, _Blind):
+    if isinstance(wait, _WaitForApi):
         return TimedOut(f"Nothing is known about the cluster. {wait.reason}")
     starts = "The cluster is not ready. Expected", "The cluster is not ready:"
     return Incomplete(f"{wait.describe(*starts, _known_cause(session))}.")
@@ -311,15 +310,12 @@ def _report_plan(session: Session, plan: Apply[Step]) -> None:
 # --- converge ---
 
 
-class _Patience:
-    """Waits, tells the watchdog which work is new, and says why a command has timed out."""
+class _Waiter:
+    """Waits, logs what for, and says why a command has timed out."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._watchdog = session.watchdog
-        self._has_failed = False
-        """Whether a step has failed since the last one that has completed work."""
-        self._is_waiting = False
         self._last_wait: Wait | None = None
         self._failed: Outcome | None = None
         self._logged_at = -math.inf
@@ -331,16 +327,6 @@ class _Patience:
                 self._watchdog.report(progress)
 
     def note_outcome(self, outcome: Outcome) -> None:
-        self._note_cause(outcome)
-        if outcome.failure:
-            if not self._has_failed:  # the first retry may need another wait for old requests
-                self._watchdog.forget(Work.OLD_REQUESTS)
-            self._has_failed = True
-        elif outcome.step.completes_work:
-            self._has_failed = False
-            self._watchdog.complete_all()
-
-    def _note_cause(self, outcome: Outcome) -> None:
         """Remembers the last failed step until it succeeds, or another step completes work."""
         step, last = outcome.step, self._failed
         if not outcome.failure:
@@ -365,6 +351,8 @@ class _Patience:
         return self._session.deadline.passed
 
     def wait(self, wait: Wait) -> None:
+        if isinstance(wait, ObserveAgain):
+            return
         self._session.warn(wait.warnings)
         self._log(wait)
         pause = random.uniform(*OBSERVATION_PAUSE) if wait.pause is None else wait.pause  # noqa: S311
@@ -373,7 +361,7 @@ class _Patience:
     def give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
         # The deadline has cut the last observation short, so the wait before it has the reason.
         session, last = self._session, self._last_wait
-        if last is None and isinstance(wait, _Blind) and session.history.attempts:
+        if last is None and isinstance(wait, _WaitForApi) and session.history.attempts:
             last = Wait(reason="No time is left to verify the last step.")
         wait = self._with_failure(last or wait, wait.failure)
         return planner.at_timeout(wait) or Refuse(self._timed_out(wait), wait.warnings)
@@ -402,19 +390,11 @@ class _Patience:
     # waiting within a step
 
     def until_done(self, poll: Callable[[], Wait | None]) -> None:
-        """A wait is new work, unless it is part of another wait, or of a retry."""
-        is_inner, self._is_waiting = self._is_waiting, True
-        is_new = not (is_inner or self._has_failed)
-        try:
-            if is_new:
-                self._watchdog.forget(Work.WAITING_IN_STEP)
+        """See ``Waiter``."""
+        with self._watchdog.waiting_in_step() as report:
             for wait in self._polls(poll):
-                if is_new and wait.progress is not None:
-                    self._watchdog.report(wait.progress)
-            if is_new:
-                self._watchdog.complete(Work.WAITING_IN_STEP)
-        finally:
-            self._is_waiting = is_inner
+                if wait.progress is not None:
+                    report(wait.progress)
 
     def _polls(self, poll: Callable[[], Wait | None]) -> Iterator[Wait]:
         """Yields what ``poll`` returns, with pauses, until that is None. Raises TimedOut."""
@@ -441,14 +421,15 @@ class _StepRunner(Generic[OwnStep]):
         session: Session,
         planner: Planner[OwnStep],
         applier: Applier[OwnStep],
-        patience: _Patience,
+        waiter: _Waiter,
     ) -> None:
         self._session = session
         self._planner = planner
         self._applier = applier
-        self._patience = patience
+        self._waiter = waiter
         self._attempts = session.history.attempts
         self._log_lines = Counter[str]()
+        self._stage_lines = set[str]()
         self._tried_urgent = set[Step]()
 
     def reason_to_wait(self, steps: Sequence[Step]) -> Wait | None:
@@ -495,6 +476,7 @@ class _StepRunner(Generic[OwnStep]):
         for step in self._attempts.keys() - verdict.steps:
             # It had its effect, so it is a new step if it is needed again.
             self._attempts[step] = replace(self._attempts[step], count=0)
+        self._stage_lines.clear()
         for outcome in self._outcomes(verdict.steps):
             self._record(outcome)
 
@@ -531,7 +513,7 @@ class _StepRunner(Generic[OwnStep]):
         ended, failure = set[Step](), ""
         try:
             self._session.stop_if_interrupted()
-            for outcome in self._applier(steps, observation, self._patience):
+            for outcome in self._applier(steps, observation, self._waiter):
                 ended.add(outcome.step)
                 failure = outcome.failure or failure
                 yield outcome
@@ -547,15 +529,23 @@ class _StepRunner(Generic[OwnStep]):
         changed = previous.changed or (outcome.changed and not failure)
         now = self._session.runtime.clock.now()
         self._attempts[step] = Attempts(previous.count + 1, now, failure, changed)
-        self._patience.note_outcome(outcome)
+        self._session.watchdog.note_step(outcome)
+        self._waiter.note_outcome(outcome)
         if outcome.final:
             raise Incomplete(_failed(step, failure))
         if not failure:
             self._session.memory = step.remember(self._session.memory)
         if outcome.changed and not failure:
-            self._log_lines[step.key] += 1
-            if self._log_lines[step.key] <= STEP_LINES:
-                LOGGER.info(step.describe().completed)
+            self._log_once(step)
+
+    def _log_once(self, step: Step) -> None:
+        """A step on several nodes can have the same words on each."""
+        self._log_lines[step.key] += 1
+        if self._log_lines[step.key] <= STEP_LINES:
+            line = step.describe().completed
+            if line not in self._stage_lines:
+                self._stage_lines.add(line)
+                LOGGER.info(line)
 
 
 def _failed(step: Step, reason: str) -> str:

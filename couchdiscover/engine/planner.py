@@ -5,28 +5,20 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Generic, Protocol, TypeVar
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.watch import Depth
-from couchdiscover.diagnose.problems import FoundProblem
+from couchdiscover.copies.search import Depth
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
-from couchdiscover.progress import Overall, Progress
 from couchdiscover.settings import Settings
 
 OwnStep = TypeVar("OwnStep", bound=Step)
 
 
 class Planner(ABC, Generic[OwnStep]):
-    """Decides what a command does next. It may read more from the nodes, and it may warn. But it
-    writes nothing, and changes nothing in the session: it returns what it wants to the loop."""
+    """Decides what a command does next. It may read more from the nodes, warn, and add to the
+    history. But it writes nothing to the cluster: it returns what it wants to the loop."""
 
-    depth: ClassVar[Depth] = Depth.QUICK
-
-    ignored_pods = frozenset[str]()
-    """The pods that the next observation neither asks nor waits for."""
-
-    problems: Sequence[FoundProblem] = ()
-    """The problems that the report lists."""
+    depth: ClassVar[Depth] = Depth.NEW_VOLUMES
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -34,10 +26,6 @@ class Planner(ABC, Generic[OwnStep]):
     @abstractmethod
     def announce(self, nodes: str, statefulset: str) -> str:
         """Returns the first line of the log, from "3 nodes" and "StatefulSet default/couchdb"."""
-
-    def read_more(self, observation: Observation) -> Observation:
-        """Returns the observation with what only this command needs. May raise CouchFailure."""
-        return observation
 
     @abstractmethod
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
@@ -60,10 +48,6 @@ class Planner(ABC, Generic[OwnStep]):
     def settings_without(self, step: Step) -> Settings | None:
         """Returns settings with which a step is not planned, if the command can do without it. The
         loop asks when the step keeps failing, or has no effect."""
-        return None
-
-    def summarize(self, progress: Progress) -> Overall | None:
-        """Returns how far the whole command is, if the user should see that instead of a part."""
         return None
 
 

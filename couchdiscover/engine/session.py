@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Memory, Observation
-from couchdiscover.copies.watch import CopyWatch, Depth
+from couchdiscover.copies.search import Depth
+from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import CouchAccess
@@ -103,7 +104,7 @@ class Session:
         """Called in each observation before its slow part. Only ``converge`` sets it."""
         self.copies_verified_at = self.elapsed
         """``elapsed`` when more shard copies were verified than ever before."""
-        self._ignored_pods = frozenset[str]()
+        self.ignored_pods = frozenset[str]()
         self._topology_read_at = -math.inf
         self._refused_logins = 0
         self._most_verified = 0
@@ -117,7 +118,8 @@ class Session:
         """Returns a session for the next part of a command that combines several. Like a run of its
         own, it relies on nothing that was observed before. The report keeps steps and warnings."""
         self.history.topology = self.history.observation = None
-        self.watchdog.begin_part()
+        self.watchdog.display.close()
+        self.watchdog.begin_new_work()
         return Session(self._run, settings)
 
     def warn(self, warnings: Iterable[str]) -> None:
@@ -155,8 +157,8 @@ class Session:
 
     def ignore_pods(self, pods: frozenset[str]) -> None:
         """From now on, it neither asks exactly these pods, nor waits for them."""
-        if pods != self._ignored_pods:
-            self._ignored_pods = pods
+        if pods != self.ignored_pods:
+            self.ignored_pods = pods
             self.forget_topology()
 
     def forget_topology(self) -> None:
@@ -164,7 +166,7 @@ class Session:
         self._topology_read_at = -math.inf
 
     def _read_topology(self) -> Topology:
-        topology = self.history.topology = self.discovery.topology().without(self._ignored_pods)
+        topology = self.history.topology = self.discovery.topology().without(self.ignored_pods)
         self._topology_read_at = self.runtime.clock.now()
         self.warn(topology.warnings)
         return topology

@@ -2,11 +2,14 @@
 
 from collections.abc import Sequence
 from enum import Enum
-from typing import ClassVar
+from operator import attrgetter
+from string import Formatter
+from typing import Any, ClassVar
 
 from msgspec import Struct
 
 from couchdiscover.cluster.observation import Memory
+from couchdiscover.output.listing import counted, describe_size, join_names
 
 
 class Verb(Enum):
@@ -56,11 +59,30 @@ class Description(Struct, frozen=True):
         return f"{self.verb.value.capitalize()} {self.rest}."
 
 
+class _StepWords(Formatter):
+    """Knows three formats: ``names`` for a list, ``size`` for bytes, and a noun to count a list."""
+
+    def format_field(self, value: Any, format_spec: str) -> str:
+        if format_spec == "names":
+            return join_names(value)
+        if format_spec == "size":
+            return describe_size(value)
+        return counted(len(value), format_spec) if format_spec else str(value)
+
+
+_STEP_WORDS = _StepWords()
+
+
 class Step(Struct, frozen=True):
     """One change. ``pod`` is the pod whose node changes, or through which the cluster changes."""
 
     key: ClassVar[str]
     """The name in the JSON output (docs/output.md)."""
+    words: ClassVar[tuple[Verb, *tuple[str, ...]]]
+    """The fields of its ``Description``. In the texts, ``{0.pod}`` is the step's ``pod``."""
+    source_field: ClassVar[str] = ""
+    subject_fields: ClassVar[tuple[str, ...]] = ()
+    """The fields that have ``source_pod`` and ``subjects``."""
     completes_work: ClassVar[bool] = False
     """Whether the work after its success is new work (``watchdog.py``). So a move can have any
     number of steps."""
@@ -71,17 +93,19 @@ class Step(Struct, frozen=True):
 
     def describe(self) -> Description:
         """Says what the step does."""
-        raise AssertionError(f"{type(self).__name__} must describe itself")
+        verb, *templates = self.words
+        return Description(verb, *(_STEP_WORDS.format(text, self) for text in templates))
 
     @property
     def source_pod(self) -> str | None:
         """For the JSON output: the pod from which settings, members or shards come."""
-        return None
+        return attrgetter(self.source_field)(self) if self.source_field else None
 
     @property
     def subjects(self) -> Sequence[str]:
         """For the JSON output: the databases, settings, files or node names concerned."""
-        return ()
+        values = (attrgetter(name)(self) or () for name in self.subject_fields)
+        return [name for value in values for name in ([value] if isinstance(value, str) else value)]
 
     def remember(self, memory: Memory) -> Memory:
         """Returns what the run remembers after this step has succeeded."""

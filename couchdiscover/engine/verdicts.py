@@ -86,6 +86,13 @@ class Wait(Struct, frozen=True):
         return shorten(sentence)
 
 
+class ObserveAgain(Wait, frozen=True):
+    """Observe again at once. From now on, neither ask the ``ignored_pods``, nor wait for them."""
+
+    ignored_pods: frozenset[str] = frozenset()
+    reason: str = "The pods to observe keep changing."
+
+
 class Confirm(Struct, frozen=True):
     """Observe again after a pause. While a change spreads between the nodes, it can look like a
     problem. So two observations in a row must show the same ``doubts``."""
@@ -174,7 +181,9 @@ def final_check(
     """Judges the problems that are left when there is nothing more to do. Errors, doubtful files
     and other ``doubts`` must be confirmed first. Files of deleted databases need not."""
     errors = [problem.error for problem in problems if problem.error is not None]
-    files = [copy for copy in observation.copies.doubtful if observation.copies_near(copy.file)]
+    files = [
+        copy for copy in observation.copies.unverified_files if observation.copies_near(copy.file)
+    ]
     doubts = [*map(str, errors), *map(str, files), *doubts]
     if verdict := unconfirmed(observation, doubts):
         return verdict

@@ -2,44 +2,44 @@
 
 **The rule.** The deadline starts again whenever some work gets further than ever before.
 
-The same kind of work can come again, as copying does in each round of a move. So that it counts
-again, ``loop.py`` says when it is new work: after a step that ``completes_work``, and for each wait
-within a step. Work after a failed step is not new, so endless retries time out. Only the first
-retry may wait for old requests again.
+The same kind of work can come again, as copying does in each round of a move. It counts as new work
+after a step that ``completes_work``, and so does each wait within a step. Work after a failed step
+is not new, so endless retries time out. Only the first retry may wait for old requests again.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from couchdiscover.engine.steps import Outcome
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.output.display import ProgressDisplay
-from couchdiscover.progress import Overall, Progress, Work
-
-Summarize = Callable[[Progress], Overall | None]
-"""Returns how far a whole command is, given the progress of a part. None if it has no parts."""
+from couchdiscover.progress import Progress, Report, Work
 
 
 class Watchdog:
-    """Takes the reports of all work, moves the deadline, and feeds the display."""
+    """Takes the reports of all work, moves the deadline, and feeds the ``display``."""
 
     def __init__(self, deadline: Deadline, display: ProgressDisplay) -> None:
+        self.display = display
         self._deadline = deadline
-        self._display = display
         self._timeout: float | None = None
-        self._summarize: Summarize = lambda _: None
         self._furthest = dict[Work, float]()
+        self._is_retry = False
+        """Whether a step has failed since the last one that has completed work."""
+        self._is_waiting = False
 
-    def start(self, timeout: float, summarize: Summarize = lambda _: None) -> None:
+    def start(self, timeout: float) -> None:
         """Allows ``timeout`` seconds without progress from now on. Before, no report moves the
         deadline."""
-        self._timeout, self._summarize = timeout, summarize
-        self.complete_all()
+        self._timeout = timeout
+        self.begin_new_work()
 
-    def begin_part(self) -> None:
-        """Begins the next part of a command. All of its work is new."""
-        self._summarize = lambda _: None
-        self._display.close()
-        self.complete_all()
+    def begin_new_work(self) -> None:
+        """Counts the next report of each kind as progress."""
+        self._furthest.clear()
+        self._is_retry = False
+        self._restart()
 
     def report(self, progress: Progress) -> None:
         """Applies the rule, and shows the progress if it has a total."""
@@ -47,20 +47,28 @@ class Watchdog:
             self._furthest[progress.work] = progress.done
             self._restart()
         if progress.total is not None:
-            self._display.show(self._summarize(progress) or progress)
+            self.display.show(progress)
 
-    def forget(self, work: Work) -> None:
-        """Counts the next report of this kind as new work."""
-        self._furthest.pop(work, None)
+    def note_step(self, outcome: Outcome) -> None:
+        """Notes whether the work after a step is new."""
+        if outcome.failure and not self._is_retry:
+            self._furthest.pop(Work.OLD_REQUESTS, None)
+            self._is_retry = True
+        elif not outcome.failure and outcome.step.completes_work:
+            self.begin_new_work()
 
-    def complete(self, work: Work) -> None:
-        """Notes that nothing is left of this work. What follows of its kind is new work."""
-        self.forget(work)
-        self._restart()
-
-    def complete_all(self) -> None:
-        """Does the same for all kinds of work."""
-        self._furthest.clear()
+    @contextmanager
+    def waiting_in_step(self) -> Iterator[Report]:
+        """Yields where a wait reports. It is not new work within another wait, or in a retry."""
+        if self._is_waiting or self._is_retry:
+            yield lambda _: None
+            return
+        self._furthest.pop(Work.WAITING_IN_STEP, None)
+        self._is_waiting = True
+        try:
+            yield self.report
+        finally:
+            self._is_waiting = False
         self._restart()
 
     def _restart(self) -> None:

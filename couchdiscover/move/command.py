@@ -6,7 +6,7 @@ from functools import partial
 from couchdiscover.asking import Readers
 from couchdiscover.bootstrap.copies import copy_stalled_maps
 from couchdiscover.cluster.observation import Observation, describe_cluster
-from couchdiscover.copies.watch import Depth
+from couchdiscover.copies.search import Depth
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import NodeNames
@@ -16,58 +16,15 @@ from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.verdicts import Apply, Done, Refuse, Stage, Verdict, next_stage, refusal
 from couchdiscover.errors import Incomplete
+from couchdiscover.move import observe, phases, plan, results
 from couchdiscover.move.apply import apply_moves
 from couchdiscover.move.goals import CancelDrain, Drain, Goal, Rebalance
 from couchdiscover.move.journal import Journal, map_digest
 from couchdiscover.move.lease import holding_lease
-from couchdiscover.move.observe import (
-    find_late_writes,
-    find_restarted,
-    find_undeleted,
-    find_unknown_file,
-    move_readers,
-    read_departures,
-    read_sizes,
-    warn_of_lost_work,
-)
-from couchdiscover.move.phases import (
-    accept_moving_copies,
-    continue_moves,
-    countdown,
-    find_sources,
-    rounds_of,
-    wait_for_requests,
-)
 from couchdiscover.move.placement import Rules, needed_moves
-from couchdiscover.move.plan import (
-    DrainScope,
-    copy_shards,
-    cordon_nodes,
-    deletable_copies,
-    delete_files,
-    final_doubts,
-    find_scope,
-    judge_problems,
-    old_copies,
-    refuse_immovable,
-    refuse_other_drain,
-    refuse_unknown_file,
-    resume_traffic,
-    save_late_writes,
-    wait_until_ready,
-)
-from couchdiscover.move.progress import Course
-from couchdiscover.move.results import (
-    describe_balance,
-    describe_drain,
-    measure_old_files,
-    warn_of_drops,
-    warn_of_narrower_spread,
-    warn_of_old_files,
-)
+from couchdiscover.move.plan import DrainScope
 from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
 from couchdiscover.output.listing import counted, describe_size, join_names
-from couchdiscover.progress import Overall, Progress
 
 
 def rebalance(session: Session) -> str:
@@ -100,7 +57,7 @@ def _verified_files(old_copies: Sized) -> list[str]:
 class Mover(Planner[MoveStep]):
     """Plans in four parts: wait for the cluster, continue moves, begin moves, verify."""
 
-    depth = Depth.THOROUGH
+    depth = Depth.SAMPLE_AND_OLD_FILES
 
     def __init__(self, session: Session, goal: Goal, journal: Journal) -> None:
         super().__init__(session)
@@ -108,10 +65,7 @@ class Mover(Planner[MoveStep]):
         self._journal = journal
         self._moves_seen_at = session.runtime.clock.now()
         self._first_maps: ShardMaps | None = None
-        self._course = Course(session.runtime.clock.now)
-
-    def summarize(self, progress: Progress) -> Overall | None:
-        return self._course.summarize(progress)
+        self._subject = ""
 
     def announce(self, nodes: str, statefulset: str) -> str:
         match self._goal:
@@ -125,35 +79,35 @@ class Mover(Planner[MoveStep]):
     def plan(self, observation: Observation) -> Verdict[MoveStep]:
         if not observation.topology.expected:
             return Refuse(Incomplete(describe_cluster(observation)))
-        observation = accept_moving_copies(observation)
-        readers = move_readers(self.session, observation)
+        observation = phases.accept_moving_copies(observation)
+        readers = observe.move_readers(self.session, observation)
         problems = find_problems(observation, Role.WAIT)
         if verdict := (
             refusal(observation, problems)
             or self._delete_again(readers)
             or next_stage([Stage[MoveStep](copy_stalled_maps(observation))], problems)
-            or wait_until_ready(observation, problems)
-            or resume_traffic(observation)
+            or plan.wait_until_ready(observation, problems)
+            or plan.resume_traffic(observation)
         ):
             return verdict
-        cordoned, emptied = scope = find_scope(observation, self._goal)
+        cordoned, emptied = scope = plan.find_scope(observation, self._goal)
         moves = self._plan_moves(readers, scope)  # first: nothing is written for too few nodes
-        sources = find_sources(observation) & cordoned
-        to_restart = sources - find_restarted(readers, sources)
-        begun = continue_moves(observation, to_restart, self._age_of_moves(observation))
-        self._note_course(moves, cordoned)
-        cordon = cordon_nodes(observation, cordoned)
+        sources = phases.find_sources(observation) & cordoned
+        to_restart = sources - observe.find_restarted(readers, sources)
+        begun = phases.continue_moves(observation, to_restart, self._age_of_moves(observation))
+        self._show_round(moves, cordoned)
+        cordon = plan.cordon_nodes(observation, cordoned)
         stages = [*cordon, *begun]
         if observation.policy.dry_run and any(stages):  # it also shows what would move afterwards
-            stages.append(copy_shards(observation, moves))
+            stages.append(plan.copy_shards(observation, moves))
         return (
-            (None if any(cordon) else refuse_other_drain(observation, emptied, sources))
+            (None if any(cordon) else plan.refuse_other_drain(observation, emptied, sources))
             or next_stage(stages, problems)
             or next_stage([self._begin(readers, emptied, moves)], problems)
-            or judge_problems(
+            or plan.judge_problems(
                 observation,
                 problems,
-                final_doubts(observation, emptied, self.session.history.completed),
+                plan.final_doubts(observation, emptied, self.session.history.completed),
             )
             or self._verify(readers, scope, problems)
         )
@@ -161,13 +115,20 @@ class Mover(Planner[MoveStep]):
     def _plan_moves(self, readers: Readers, scope: DrainScope) -> Sequence[Move]:
         """Returns all moves that have not begun, and warns of what a drain costs."""
         session, journal, observation = self.session, self._journal, readers.observation
-        read_sizes(readers, journal.sizes, session.watchdog.report)
+        observe.read_sizes(readers, journal.sizes, session.watchdog.report)
         later = self._find_later_databases(observation) if isinstance(self._goal, Rebalance) else ()
         rules = Rules(scope.emptied, scope.cordoned, blocked=journal.kept, ignored=later)
         moves = needed_moves(observation, self._goal, journal.sizes, rules, journal.planned)
         if scope.emptied:
-            session.warn([*warn_of_drops(moves), *warn_of_narrower_spread(observation, moves)])
-            session.warn(warn_of_lost_work(readers, [observation.pods[n] for n in scope.emptied]))
+            session.warn(
+                [
+                    *results.warn_of_drops(moves),
+                    *results.warn_of_narrower_spread(observation, moves),
+                ]
+            )
+            session.warn(
+                observe.warn_of_lost_work(readers, [observation.pods[n] for n in scope.emptied])
+            )
         return moves
 
     def _find_later_databases(self, observation: Observation) -> set[str]:
@@ -190,7 +151,7 @@ class Mover(Planner[MoveStep]):
             return None
         steps = [
             DeleteAgain(observation.first_node.pod, shard_map.database, shard_map.revision)
-            for shard_map in find_undeleted(readers, self._journal)
+            for shard_map in observe.find_undeleted(readers, self._journal)
         ]
         return Apply(steps) if steps else None
 
@@ -211,9 +172,17 @@ class Mover(Planner[MoveStep]):
         journal.seen_moves = moving
         return now - self._moves_seen_at
 
-    def _note_course(self, moves: Sequence[Move], cordoned: NodeNames) -> None:
-        journal, rounds = self._journal, rounds_of(moves, cordoned)
-        self._course.note_plan(journal.finished_rounds, rounds, has_begun=bool(journal.seen_moves))
+    def _show_round(self, moves: Sequence[Move], cordoned: NodeNames) -> None:
+        """Puts what moves, and the round, before each line of progress."""
+        finished, has_begun = self._journal.finished_rounds, bool(self._journal.seen_moves)
+        rounds = finished + has_begun + len(phases.rounds_of(moves, cordoned))
+        if has_begun and not self._subject:  # by a run that was stopped
+            self._subject = "the remaining shard copies"
+        elif moves and not self._subject:
+            copies = counted(len(moves), "shard copy", "shard copies")
+            self._subject = f"{copies} ({describe_size(sum(move.size for move in moves))})"
+        heading = f"Moving {self._subject}, round {min(finished + 1, rounds)} of {rounds}"
+        self.session.watchdog.display.set_heading(heading if rounds else "")
 
     def _seconds_since_change(self) -> float:
         """Returns how long no run has changed any shard map."""
@@ -225,15 +194,17 @@ class Mover(Planner[MoveStep]):
     ) -> Stage[MoveStep]:
         """Deletes unused files, or else begins moves, or else waits for the last old requests."""
         observation = readers.observation
-        departures = read_departures(readers, {copy.node for copy in old_copies(observation)})
-        stage = delete_files(observation, self._goal, self._journal, departures)
-        if stage := stage or copy_shards(observation, moves):
+        departures = observe.read_departures(
+            readers, {copy.node for copy in plan.old_copies(observation)}
+        )
+        stage = plan.delete_files(observation, self._goal, self._journal, departures)
+        if stage := stage or plan.copy_shards(observation, moves):
             return stage
         is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
         if is_in_use and not observation.policy.dry_run:
-            if wait := wait_for_requests(self._seconds_since_change()):
+            if wait := phases.wait_for_requests(self._seconds_since_change()):
                 return Stage(wait=wait)
-            self.session.watchdog.report(countdown(0))
+            self.session.watchdog.report(phases.countdown(0))
         return Stage()
 
     def _verify(
@@ -247,22 +218,24 @@ class Mover(Planner[MoveStep]):
             return Done(f"These pods get new databases: {join_names(pods)}.")
         if isinstance(self._goal, Rebalance):
             return Done(self._describe_balance(observation, scope.cordoned, self._goal))
-        if refused := refuse_immovable(observation, emptied):
+        if refused := plan.refuse_immovable(observation, emptied):
             return refused
-        copies = CopySet(copy for copy in old_copies(observation) if copy.node in emptied)
-        unsaved = find_late_writes(readers, journal, copies, self.session.watchdog.report)
+        copies = CopySet(copy for copy in plan.old_copies(observation) if copy.node in emptied)
+        unsaved = observe.find_late_writes(readers, journal, copies, self.session.watchdog.report)
         return (
-            next_stage([save_late_writes(observation, journal, unsaved)], problems)
-            or refuse_unknown_file(observation, find_unknown_file(readers, journal, emptied))
-            or Done(describe_drain(observation, emptied), verified=_verified_files(copies))
+            next_stage([plan.save_late_writes(observation, journal, unsaved)], problems)
+            or plan.refuse_unknown_file(
+                observation, observe.find_unknown_file(readers, journal, emptied)
+            )
+            or Done(results.describe_drain(observation, emptied), verified=_verified_files(copies))
         )
 
     def _describe_balance(
         self, observation: Observation, cordoned: NodeNames, goal: Rebalance
     ) -> str:
         sizes = self._journal.sizes
-        copies = (copy for copy in deletable_copies(observation) if copy.node not in cordoned)
-        old = measure_old_files(observation, copies, sizes)
-        self.session.warn(warn_of_old_files(observation, old))
+        copies = (copy for copy in plan.deletable_copies(observation) if copy.node not in cordoned)
+        old = results.measure_old_files(observation, copies, sizes)
+        self.session.warn(results.warn_of_old_files(observation, old))
         kept = f" Old files still take {describe_size(old.total())}." if old else ""
-        return describe_balance(observation, sizes, cordoned, goal.tolerance) + kept
+        return results.describe_balance(observation, sizes, cordoned, goal.tolerance) + kept

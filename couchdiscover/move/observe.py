@@ -276,7 +276,7 @@ def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> C
         """A newer database has its name, and the file had no changes of its own."""
         shard_map = observation.maps.get(copy.file.database)
         is_older = shard_map is not None and "" < copy.file.suffix < shard_map.suffix
-        return is_older and copy not in observation.copies.doubtful
+        return is_older and copy not in observation.copies.unverified_files
 
     copies = {
         Copy(node.name, file)

@@ -183,7 +183,7 @@ def accept_moving_copies(observation: Observation) -> Observation:
         for range_, note in (shard_map.moving or {}).items()
         if note.target in shard_map.by_range.get(range_, ()) and note.target in observation.names
         for name in ([note.target, note.source] if note.removes_source else [note.target])
-    } - copies.without_vote
+    } - copies.not_sources
     states = {
         copy: state
         for copy, state in copies.states.items()

@@ -76,7 +76,7 @@ class _Range(Struct, frozen=True):
     is_planned: bool = False
 
 
-class _Way(NamedTuple):
+class _Choice(NamedTuple):
     """Some moves of one range, and the nodes that have a copy afterwards, without emptied ones."""
 
     moves: tuple[Move, ...]
@@ -304,13 +304,13 @@ class _Chooser:
         owners = () if is_fixed else range_.owners
         self._movable = [name for name in reversed(emptiest_first) if name in owners]
 
-    def ways(self, rounds: int) -> Sequence[_Way]:
+    def ways(self, rounds: int) -> Sequence[_Choice]:
         """Returns none if too few nodes remain, in total or for the placement."""
         owners, rules = self._range.owners, self._rules
         if self._range.is_planned:
-            return [_Way((), frozenset(owners))]
+            return [_Choice((), frozenset(owners))]
         emptied = sorted(name for name in owners if name in rules.emptied)
-        ways = [_Way((), frozenset(owners).difference(emptied))]
+        ways = [_Choice((), frozenset(owners).difference(emptied))]
         for source in [*emptied, *[None] * (rules.copies - len(owners))]:
             ways = [longer for way in ways for longer in self._with_new_copy(way, source)]
         placed = self._spread(frozenset(owners)).placed
@@ -321,37 +321,37 @@ class _Chooser:
             ways += [longer for way in short for longer in self._for_balance(way, source)]
         return ways
 
-    def _with_new_copy(self, way: _Way, source: str | None) -> list[_Way]:
+    def _with_new_copy(self, way: _Choice, source: str | None) -> list[_Choice]:
         """Replaces the copy of an emptied ``source``. With None, the range gets one more."""
         file, size = self._range.file, self._range.size
         if source and self._rules.may_drop and way.owners.issuperset(self._staying):
             drop = Move(file, source, min(self._staying), size, drops=True)
-            return [_Way((*way.moves, drop), way.owners)]
+            return [_Choice((*way.moves, drop), way.owners)]
         free = (name for name in self._free if name not in way.owners)
         spreads = {name: self._spread(way.owners | {name}) for name in free}
         best = max(spreads.values(), default=None)
         origin = source or self._range.owners[0]
         return [
-            _Way((*way.moves, Move(file, origin, name, size, bool(source))), way.owners | {name})
+            _Choice((*way.moves, Move(file, origin, name, size, bool(source))), way.owners | {name})
             for name in [name for name in spreads if spreads[name] == best][: self._breadth]
         ]
 
-    def _spread_out(self, way: _Way) -> list[_Way]:
+    def _spread_out(self, way: _Choice) -> list[_Choice]:
         """Moves copies for as long as that spreads the range further."""
         sources = (name for name in self._movable if name in way.owners)
         swaps = self._rules.domains.best_swaps(way.owners, sources, self._free)
         longer = (self._swapped(way, swap) for swap in swaps[: self._breadth])
         return [best for way in longer for best in self._spread_out(way)] or [way]
 
-    def _for_balance(self, way: _Way, source: str) -> list[_Way]:
+    def _for_balance(self, way: _Choice, source: str) -> list[_Choice]:
         swaps = (Swap(source, name) for name in self._free if name not in way.owners)
         present = self._spread(way.owners)
         harmless = [swap for swap in swaps if self._spread(swap.applied_to(way.owners)) >= present]
         return [self._swapped(way, swap) for swap in harmless[: self._breadth]]
 
-    def _swapped(self, way: _Way, swap: Swap) -> _Way:
+    def _swapped(self, way: _Choice, swap: Swap) -> _Choice:
         move = Move(self._range.file, swap.source, swap.target, self._range.size)
-        return _Way((*way.moves, move), swap.applied_to(way.owners))
+        return _Choice((*way.moves, move), swap.applied_to(way.owners))
 
 
 def _nodes_needed(ranges: Iterable[_Range], domains: Domains) -> str:

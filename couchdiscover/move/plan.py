@@ -28,20 +28,11 @@ from couchdiscover.engine.verdicts import (
     waiting_for,
 )
 from couchdiscover.errors import Incomplete
+from couchdiscover.move import steps as move_steps
 from couchdiscover.move.goals import CancelDrain, Goal, Rebalance, chosen_pods
 from couchdiscover.move.journal import Departure, Journal
 from couchdiscover.move.placement import immovable_databases
-from couchdiscover.move.steps import (
-    CopyLateWrites,
-    CopyShard,
-    CordonNode,
-    DeleteFile,
-    DropCopy,
-    Move,
-    MoveStep,
-    ResumeTraffic,
-    UncordonNode,
-)
+from couchdiscover.move.steps import Move, MoveStep
 from couchdiscover.output.listing import join_names
 
 REPORTED_LAST = frozenset({ProblemKey.FILES_UNMAPPED, ProblemKey.SHARDS_LOST})
@@ -50,7 +41,9 @@ REPORTED_LAST = frozenset({ProblemKey.FILES_UNMAPPED, ProblemKey.SHARDS_LOST})
 
 def resume_traffic(observation: Observation) -> Apply[MoveStep] | None:
     """Takes back what a killed run has prepared for a restart, which then starts over."""
-    steps = [ResumeTraffic(n.pod, n.name) for n in observation.nodes if n.config.is_leaving]
+    steps = [
+        move_steps.ResumeTraffic(n.pod, n.name) for n in observation.nodes if n.config.is_leaving
+    ]
     return Apply(steps) if steps else None
 
 
@@ -125,9 +118,9 @@ def cordon_nodes(observation: Observation, cordoned: NodeNames) -> list[Stage[Mo
     steps = list[MoveStep]()
     for node in sorted(observation.nodes, key=lambda node: node.name):
         if node.name in cordoned and not first_node.knows_as_cordoned(node.name):
-            steps.append(CordonNode(node.pod, node.name))
+            steps.append(move_steps.CordonNode(node.pod, node.name))
         elif node.name not in cordoned and first_node.knows_as_cordoned(node.name):
-            steps.append(UncordonNode(node.pod, node.name))
+            steps.append(move_steps.UncordonNode(node.pod, node.name))
     unsettled = [observation.pods[name] for name in cordoned ^ observation.cordoned]
     return [
         Stage(steps),
@@ -194,7 +187,9 @@ def delete_files(
         )
     return Stage(
         [
-            DeleteFile(observation.pods[copy.node], copy, journal.sizes.get(copy.file, 0))
+            move_steps.DeleteFile(
+                observation.pods[copy.node], copy, journal.sizes.get(copy.file, 0)
+            )
             for copy in unused
             if copy not in journal.kept
             and (copy not in journal.prepared or is_deleted(observation, copy.file))
@@ -213,9 +208,9 @@ def copy_shards(observation: Observation, moves: Iterable[Move]) -> Stage[MoveSt
     pods = observation.pods
     return Stage(
         [
-            DropCopy(pods[move.source], move)
+            move_steps.DropCopy(pods[move.source], move)
             if move.drops
-            else CopyShard(pods[move.target], pods[move.source], move)
+            else move_steps.CopyShard(pods[move.target], pods[move.source], move)
             for move in moves
         ]
     )
@@ -260,7 +255,9 @@ def save_late_writes(observation: Observation, journal: Journal, unsaved: Seqs) 
     """
     pods = observation.pods
     steps = [
-        CopyLateWrites(pods[transfer.target.node], pods[transfer.source.node], transfer, seq)
+        move_steps.CopyLateWrites(
+            pods[transfer.target.node], pods[transfer.source.node], transfer, seq
+        )
         for transfer, seq in unsaved.items()
         if seq > 0
     ]

@@ -22,7 +22,8 @@ from couchdiscover.cluster.nodes import (
     release_of,
 )
 from couchdiscover.cluster.observation import Observation, Unaware
-from couchdiscover.copies.watch import CopyWatch, Depth
+from couchdiscover.copies.search import Depth
+from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader, ReaderPool
@@ -87,7 +88,7 @@ class Observer(Struct):
         observation = replace(
             observation,
             others=self._read_other_volumes(observation, previous),
-            splits=self._read_splits(observation) if depth is Depth.THOROUGH else None,
+            splits=self._read_splits(observation) if depth is Depth.SAMPLE_AND_OLD_FILES else None,
             has_replications=self._read_replications(observation, previous),
             prior=previous.prior | _prior_members(observation),
             peruser=previous.peruser | _pods_with_early_peruser(observation),
@@ -292,7 +293,11 @@ class Observer(Struct):
             wanted = sorted(policy.extra_databases)
             unreadable = [name for name in wanted if not reader.setup_state([name]).finished]
             node = replace(node, unreadable=tuple(unreadable))
-        if depth is Depth.THOROUGH and node.features is None and UUID in node.config.identity:
+        if (
+            depth is Depth.SAMPLE_AND_OLD_FILES
+            and node.features is None
+            and UUID in node.config.identity
+        ):
             node = replace(node, features=reader.welcome())
         return node
 
@@ -308,7 +313,7 @@ class Observer(Struct):
             if CHECKSUM_MARKER in files and reads_only_md5(reader.version):
                 return _rolled_back(node.address)
             could_be_drained = not node.members <= node.connected
-            if has_placement or could_be_drained or depth is Depth.THOROUGH:
+            if has_placement or could_be_drained or depth is Depth.SAMPLE_AND_OLD_FILES:
                 node = replace(node, member_settings=read_member_settings(reader))
             has_marker = CHECKSUM_MARKER in files
             return replace(node, files=files - {CHECKSUM_MARKER}, has_checksum_marker=has_marker)

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from couchdiscover.output.listing import describe_size
 from couchdiscover.output.log import LOGGER, Output, terminal_output
-from couchdiscover.progress import Overall, Progress
+from couchdiscover.progress import BYTES, Progress, Work
 
 if TYPE_CHECKING:
     import rich.progress
@@ -22,7 +23,10 @@ pauses, which take up to 5 s, so the lines are at most 15 s apart."""
 STILL_READING = "Still reading the nodes."
 
 QUIET_SECONDS = 2.0
-"""Work that ends within so many seconds is not shown."""
+"""Work that ends within so many seconds is not shown, unless it is a phase under a heading."""
+
+RATE_SECONDS = 5.0
+"""Seconds of copying after which the rate is shown."""
 
 
 class _Line(Struct, frozen=True):
@@ -30,14 +34,6 @@ class _Line(Struct, frozen=True):
 
     title: str
     numbers: str
-
-    @classmethod
-    def of(cls, progress: Progress | Overall) -> "_Line":
-        if isinstance(progress, Overall):
-            return cls(progress.title, progress.left)
-        left, total = math.ceil(progress.left), progress.total or 0
-        numbers = f"{total - left:,} of {total:,} {progress.unit} done, {left:,} left"
-        return cls(progress.work.value, numbers)
 
     def __str__(self) -> str:
         return f"{self.title}: {self.numbers}"
@@ -48,6 +44,8 @@ class ProgressDisplay:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
+        self._heading = ""
+        self._copying_since = math.inf
         self._line: _Line | None = None
         self._due_at = dict[str, float]()
         """When each title is shown next."""
@@ -56,13 +54,17 @@ class ProgressDisplay:
         self._mutex = threading.Lock()
         self._bar: rich.progress.Progress | None = None
 
-    def show(self, progress: Progress | Overall) -> None:
+    def set_heading(self, heading: str) -> None:
+        """Shows all work from now on as a phase of something larger, such as a round of a move."""
+        self._heading, self._copying_since = heading, math.inf
+
+    def show(self, progress: Progress) -> None:
         """Updates the bar, or logs a line if one is due."""
-        line, now = _Line.of(progress), self._now()
-        if isinstance(progress, Progress) and progress.left <= 0:
+        line, now = self._line_of(progress), self._now()
+        if progress.left <= 0 and not self._heading:
             self._finish(line)
             return
-        quiet = QUIET_SECONDS if isinstance(progress, Progress) else 0.0
+        quiet = 0.0 if self._heading else QUIET_SECONDS
         due_at = self._due_at.setdefault(line.title, now + quiet)
         self._line = line
         if (output := terminal_output()) is None:
@@ -72,6 +74,26 @@ class ProgressDisplay:
             bar = self._bar = self._bar or _start_bar(output)
             (task,) = bar.task_ids
             bar.update(task, description=str(line), completed=progress.share, total=1)
+
+    def _line_of(self, progress: Progress) -> _Line:
+        left, total, unit = math.ceil(progress.left), progress.total or 0, progress.unit
+        if not self._heading:
+            numbers = f"{total - left:,} of {total:,} {unit} done, {left:,} left"
+            return _Line(progress.work.value, numbers)
+        amount = describe_size(left) if unit == BYTES else f"{left:,} {unit}"
+        title = f"{self._heading}, {progress.work.value.lower()}"
+        return _Line(title, f"{amount} left{self._describe_rate(progress)}")
+
+    def _describe_rate(self, progress: Progress) -> str:
+        """Returns for example ", 1.8 MB/s, about 3 min", from the average under this heading."""
+        if progress.work is not Work.COPYING or progress.unit != BYTES:
+            return ""
+        self._copying_since = min(self._copying_since, self._now())
+        seconds = self._now() - self._copying_since
+        if seconds < RATE_SECONDS or progress.done <= 0 or progress.left <= 0:
+            return ""
+        rate = progress.done / seconds
+        return f", {describe_size(rate)}/s, about {math.ceil(progress.left / rate / 60):,} min"
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -108,7 +130,7 @@ class ProgressDisplay:
     def close(self) -> None:
         """Removes the bar. The next ``show`` begins again."""
         self._stop()
-        self._due_at, self._shown = {}, set()
+        self._due_at, self._shown, self._heading = {}, set(), ""
 
     def _stop(self) -> None:
         self._line = None

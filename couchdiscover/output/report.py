@@ -37,15 +37,6 @@ class StepReport(Struct, frozen=True):
     message: str
 
 
-class Condition(Struct, frozen=True):
-    """A condition in the style of Kubernetes. ``status`` is True, False or Unknown."""
-
-    type: str
-    status: str
-    reason: str
-    message: str
-
-
 class ProblemReport(Struct, frozen=True):
     """A problem that ``check`` has found."""
 
@@ -71,7 +62,6 @@ class Report(Struct, frozen=True, omit_defaults=True):
     coordinator: str | None
     nodes: Sequence[NodeReport]
     steps: Sequence[StepReport]
-    conditions: Sequence[Condition]
     verified: Sequence[str]
     not_checked: Sequence[str]
     warnings: Sequence[str]

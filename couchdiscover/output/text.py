@@ -23,23 +23,14 @@ def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
     ``with_message``, the result is left to the log."""
     lines = align(_node_rows(report.nodes)) if report.nodes else []
     lines += _step_lines(report, is_plan=is_plan)
-    if report.conditions:
-        rows = [(row.type, row.status, row.message) for row in report.conditions]
-        lines += ["", *align(rows), ""]
     return "\n".join(lines + _result_lines(report, with_message=with_message))
 
 
 def for_terminal(report: Report, *, is_plan: bool) -> str:
-    """Like ``as_text``, but it fits the terminal, and names only the conditions that are false."""
+    """Like ``as_text``, but it fits the terminal."""
     table = _narrow_table(report.nodes) if report.nodes else []
     lines = [_with_pod(node.pod, node.message) for node in report.nodes if node.message]
     lines += _step_lines(report, is_plan=is_plan)
-    shown = {node.message for node in report.nodes}
-    lines += [
-        f"Not {condition.type.lower()}: {condition.message}"
-        for condition in report.conditions
-        if condition.status == "False" and condition.message not in shown
-    ]
     lines += _result_lines(report, with_message=True)
     return "\n".join([*table, *map(wrap, lines)])
 

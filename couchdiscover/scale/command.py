@@ -25,28 +25,9 @@ from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import holding_lease
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.output.log import LOGGER, introduce
+from couchdiscover.scale import plan, planners
 from couchdiscover.scale.apply import set_replicas, try_permission
 from couchdiscover.scale.managers import find_manager, manifest_warnings, refusal_for, scale_through
-from couchdiscover.scale.plan import (
-    changed_meanwhile,
-    has_replicas,
-    is_rollback,
-    lacks_copies,
-    refuse_orphans,
-    refuse_other_name,
-    refuse_without_volumes,
-    start_warnings,
-)
-from couchdiscover.scale.planners import (
-    EarlierDrains,
-    Grow,
-    Join,
-    OldClaims,
-    Rollback,
-    Shrink,
-    SingleNode,
-    read_old_claims,
-)
 from couchdiscover.scale.preview import summarize
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 from couchdiscover.settings import RELEASE_VARIABLE, ScalePhase
@@ -105,8 +86,8 @@ class Scaler:
             self._shrink(change)
         self._settle(rebalance=self._settings.rebalance and change.new >= change.old)
         topology = session.history.topology
-        if topology is None or not has_replicas(topology, change, replicas):
-            raise changed_meanwhile(change)
+        if topology is None or not plan.has_replicas(topology, change, replicas):
+            raise plan.changed_meanwhile(change)
         return self._describe()
 
     def run_before(self, replicas: int) -> str:
@@ -117,9 +98,15 @@ class Scaler:
         if statefulset is None:
             return ask_kubernetes(session, partial(self._allow_creation, replicas))
         version = self._settings.couchdb_version
-        if version and is_rollback(self._image_of(statefulset), version):
+        if version and plan.is_rollback(self._image_of(statefulset), version):
             part = session.next_part(self._settings)
-            introduce(inspect(part, Rollback(part, version)))
+            text = f"Checking whether {{}} can go back to {version}."
+            introduce(
+                inspect(
+                    part,
+                    planners.Question(part, text, partial(plan.judge_rollback, version=version)),
+                )
+            )
         change = Change.of(statefulset, replicas)
         if change.old == 0:
             ask_kubernetes(session, partial(self._warn_of_smaller_start, change))
@@ -133,11 +120,8 @@ class Scaler:
             self._require_volumes(statefulset)
         if replicas > change.old == 1:
             self._refuse_single_node()
-        if replicas > change.old and ask_kubernetes(
-            session, partial(read_old_claims, session, change)
-        ):
-            part = session.next_part(self._settings)
-            converge(part, OldClaims(part, change), lambda *_: ())
+        if replicas > change.old:
+            self._refuse_old_claims(change)
         self._try_to_cancel_drains(change)
         if replicas >= change.old:
             session.history.observation = None  # the result claims nothing about the nodes
@@ -170,7 +154,7 @@ class Scaler:
             statefulset = discovery.read_statefulset()
         if statefulset is None or release is not None:
             present = discovery.kube.statefulsets(discovery.target.namespace)
-            if error := refuse_other_name(discovery.target.statefulset, release, present):
+            if error := plan.refuse_other_name(discovery.target.statefulset, release, present):
                 raise error
         return statefulset
 
@@ -179,7 +163,7 @@ class Scaler:
         name = discovery.target.statefulset
         claims = discovery.kube.claims(discovery.target.namespace)
         others = discovery.kube.statefulsets(discovery.target.namespace)
-        if error := refuse_orphans(name, self._release, replicas, claims, others):
+        if error := plan.refuse_orphans(name, self._release, replicas, claims, others):
             raise error
         return f"No drain is needed: StatefulSet {name} does not exist yet."
 
@@ -217,14 +201,14 @@ class Scaler:
 
     def _require_volumes(self, statefulset: StatefulSet) -> None:
         volumes = statefulset.volumes(statefulset.container(self._settings.container))
-        if error := refuse_without_volumes(statefulset.metadata.name, volumes):
+        if error := plan.refuse_without_volumes(statefulset.metadata.name, volumes):
             raise error
 
     def _warn_of_smaller_start(self, change: Change) -> None:
         discovery = self._session.discovery
         with contextlib.suppress(Forbidden):  # a start needs no permission for claims
             claims = discovery.kube.claims(discovery.target.namespace)
-            self._session.warn(start_warnings(change, discovery.read_statefulset(), claims))
+            self._session.warn(plan.start_warnings(change, discovery.read_statefulset(), claims))
 
     def _refuse_fixed_size(self) -> None:
         if self._session.discovery.fixed_size() is not None:
@@ -235,10 +219,29 @@ class Scaler:
 
     # --- until the replicas are set ---
 
+    def _refuse_old_claims(self, change: Change) -> None:
+        """Asks the nodes only if there are old claims: the pods of these could still be members."""
+        read = partial(planners.read_old_claims, self._session, change)
+        if ask_kubernetes(self._session, read):
+            part = self._session.next_part(self._settings)
+            text = "Checking whether new pods of {} may use their old claims."
+            question = planners.Question(
+                part,
+                text,
+                lambda seen: plan.wait_for_a_node(seen) or plan.judge_old_claims(seen, read()),
+            )
+            converge(part, question, lambda *_: ())
+
     def _refuse_single_node(self) -> None:
+        """If the only node is down, the upgrade could be its repair."""
         part = self._session.next_part(self._settings)
         try:
-            inspect(part, SingleNode(part))
+            inspect(
+                part,
+                planners.Question(
+                    part, "Checking whether {} can get more nodes.", plan.refuse_single_node
+                ),
+            )
         except Unsafe:
             raise
         except CouchdiscoverError as error:
@@ -249,10 +252,14 @@ class Scaler:
         if self._settings.keep_drains or self._settings.dry_run:
             return
         session = self._session.next_part(self._for_moves)
-        planner = EarlierDrains(session)
+        cordoned = list[str]()
+
+        def read(observation: Observation) -> None:
+            cordoned[:] = planners.read_cordoned(session, observation)
+
         try:
-            inspect(session, planner)
-            if staying := tuple(pod for pod in planner.cordoned if pod not in change.pods):
+            inspect(session, planners.Question(session, "Looking for earlier drains in {}.", read))
+            if staying := tuple(pod for pod in cordoned if pod not in change.pods):
                 self._cancel_drains(staying, min(self._settings.timeout, CANCEL_SECONDS))
         except CouchdiscoverError as error:
             session.warn([f"Earlier drains, if any, were not cancelled. {error}"])
@@ -266,15 +273,15 @@ class Scaler:
     def _grow(self, change: Change) -> None:
         session = self._session.next_part(self._settings)
         if self._settings.dry_run:
-            inspect(session, Grow(session, change))
+            inspect(session, planners.Grow(session, change))
             return
         step = SetReplicas.of(change)
-        converge(session, Grow(session, change), lambda *_: [set_replicas(session, step)])
+        converge(session, planners.Grow(session, change), lambda *_: [set_replicas(session, step)])
 
     def _shrink(self, change: Change) -> str:
         session, goal = self._session.next_part(self._for_moves), Drain((), change.new)
         journal = Journal(maps_changed_at=session.runtime.clock.now())
-        planner = Shrink(session, change, Mover(session, goal, journal))
+        planner = planners.Shrink(session, change, Mover(session, goal, journal))
         if self._settings.dry_run:
             return inspect(session, planner)
 
@@ -293,8 +300,8 @@ class Scaler:
                 result = converge(session, planner, apply)
         except InvalidConfig:  # the lease knows the goal, and finds too few pods for it
             topology = session.history.topology
-            if topology is not None and not has_replicas(topology, change, change.old):
-                raise changed_meanwhile(change) from None
+            if topology is not None and not plan.has_replicas(topology, change, change.old):
+                raise plan.changed_meanwhile(change) from None
             raise
         self._unused_claims = planner.unused_claims
         return result
@@ -315,7 +322,7 @@ class Scaler:
         elif join.cordoned:
             session.warn([STILL_DRAINED.format(pods=join_names(join.cordoned))])
         is_scale_down = self._has_removed_pods(observation) and not cordoned
-        if rebalance and (lacks_copies(observation) or not is_scale_down):
+        if rebalance and (plan.lacks_copies(observation) or not is_scale_down):
             goal = Rebalance(self._settings.tolerance, self._settings.extra_databases)
             self._balance = f" {move_data(session.next_part(self._for_moves), goal)}"
         if cordoned or rebalance:  # also for the warnings that the first one has left out
@@ -327,9 +334,9 @@ class Scaler:
         names = [step.name for step in steps if isinstance(step, RemoveOldName)]
         return bool(former_ordinals(observation, names))
 
-    def _join(self, *, before_rebalance: bool) -> Join:
+    def _join(self, *, before_rebalance: bool) -> planners.Join:
         session = self._session.next_part(self._settings)
-        planner = Join(session, before_rebalance=before_rebalance)
+        planner = planners.Join(session, before_rebalance=before_rebalance)
         if self._settings.dry_run:
             inspect(session, planner)
         else:

@@ -152,7 +152,10 @@ def with_advice(
     """Says why pods that are about to go must run first. Repeating the command does not help."""
     down = set(pods) - connected_members(observation, pods)
     if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= down:
-        advice = "Start these pods: they could have data. Or give it up with --remove-unread POD."
+        advice = (
+            "Start these pods, because they could have data. To remove a pod without its data, use "
+            "--remove-unread POD."
+        )
         return replace(verdict, advice=advice)
     return verdict
 

@@ -1,10 +1,8 @@
 """The only step that ``scale`` adds to those of the commands that it combines."""
 
-from collections.abc import Sequence
-
 from msgspec import Struct
 
-from couchdiscover.engine.steps import Description, Step, Verb
+from couchdiscover.engine.steps import Step, Verb
 from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.move.steps import MoveStep
 
@@ -38,6 +36,11 @@ class SetReplicas(Step, frozen=True):
     """Scales the StatefulSet. ``pod`` is the first pod that is added or removed."""
 
     key = "set_replicas"
+    words = (
+        Verb.SCALE,
+        "StatefulSet {0.change.statefulset} from {0.change.old} to {0.change.new} replicas",
+    )
+    subject_fields = ("change.pods",)
     completes_work = True
 
     change: Change
@@ -46,14 +49,6 @@ class SetReplicas(Step, frozen=True):
     def of(cls, change: Change) -> "SetReplicas":
         """Returns the step for a change that adds or removes pods."""
         return cls(change.pods[0], change)
-
-    def describe(self) -> Description:
-        name, old, new = self.change.statefulset, self.change.old, self.change.new
-        return Description(Verb.SCALE, f"StatefulSet {name} from {old} to {new} replicas")
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return self.change.pods
 
 
 ScaleStep = SetReplicas | MoveStep

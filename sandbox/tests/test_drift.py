@@ -48,7 +48,7 @@ def outcome(sandbox: Sandbox, *words: str, pod: str | None = None, **variables: 
         "reason": ended.reason,
         "steps": sorted(ended.steps_except_syncs),
         "problems": ended.problems if "problems" in ended.json else None,
-        "conditions": ended.conditions,
+        "connections": ended.connections,
     }
 
 

@@ -110,4 +110,5 @@ def test_the_pod_of_a_job() -> None:
     pod = {"containers": [{"name": "run", "image": "couchdiscover", **mount("typo")}]}
     job = {"kind": "Job", "metadata": {"name": "form"}, "spec": {"template": {"spec": pod}}}
     code, output = rehearse([*with_helper("containers", {}), {"apiVersion": "batch/v1", **job}])
-    assert (code, "Job form cannot start" in output) == (4, True)
+    assert code == 4
+    assert "Job form cannot start" in output

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.copies import backlog
+from couchdiscover.copies import watch
 from couchdiscover.copies.search import SAMPLE
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File
@@ -56,12 +56,12 @@ def assert_adopted(sandbox: Sandbox, *databases: str) -> None:
     planned = run(sandbox, "adopt", "--dry-run")
     assert planned.written == set(), planned.err
     ended = run(sandbox, "adopt")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert planned.code == (3 if planned.steps else 0)  # swapped volumes can be harmless
     assert bool(planned.steps) is ("update_shard_maps" in ended.step_kinds)
     assert_readable(sandbox, databases or (*DATABASES,))
     again = run(sandbox, "adopt")
-    assert (again.code, again.written) == (0, set()), again.err
+    again.expect(0, written=set())
     assert run(sandbox).code == run(sandbox, "check").code == 0
 
 
@@ -211,7 +211,8 @@ def test_an_original_that_does_not_answer_at_first(
 
     copy.intercept = intercept
     ended = run(copy, "adopt")
-    assert (ended.code, ended.reason, ended.written, lost) == (6, "volume_duplicated", set(), 12)
+    ended.expect(6, reason="volume_duplicated", written=set())
+    assert lost == 12
 
 
 @pytest.mark.parametrize("method", ["DELETE", "PUT"])
@@ -227,9 +228,9 @@ def test_an_unreadable_database_that_users_deleted(make_sandbox: Make, method: s
         send_request(sandbox, "couchdb-2", "/three", method)
     ended = run(sandbox, "adopt", *QUICK)
     if method == "PUT":
-        assert (ended.code, ended.written) == (6, set()), ended.err
+        ended.expect(6, written=set())
         return
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert send_request(sandbox, "couchdb-0", "/three").status_code == 404
     assert run(sandbox, "adopt", "--undelete=three").code == 0
     assert_readable(sandbox, ["three"])
@@ -297,7 +298,7 @@ def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox: Make) -> None:
         make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]
     )
     ended = run(sandbox, "adopt")
-    assert (ended.code, ended.reason) == (3, "shard_maps_conflicting"), ended.err
+    ended.expect(3, reason="shard_maps_conflicting")
     assert_readable(sandbox, ["two"])
 
 
@@ -330,7 +331,7 @@ def one_volume_for_two_pods(make: Make, sandbox: Sandbox) -> Sandbox:
 def test_blocked_adoptions(make_sandbox: Make, situation: Any) -> None:
     sandbox = situation(make_sandbox, make_cluster(make_sandbox, 2, ["three"]))
     ended = run(sandbox, "adopt", *QUICK)
-    assert (ended.code, ended.written) == (6, set()), ended.err
+    ended.expect(6, written=set())
 
 
 def test_a_volume_named_by_the_user(make_sandbox: Make) -> None:
@@ -341,7 +342,7 @@ def test_a_volume_named_by_the_user(make_sandbox: Make) -> None:
     assert run(sandbox, "adopt", option).code == 0
     assert_readable(sandbox, ["three"])
     again = run(sandbox, "adopt", option)
-    assert (again.code, again.written) == (0, set()), again.err
+    again.expect(0, written=set())
 
 
 @pytest.mark.parametrize("words", ["nonsense", "couchdb@nobody.example=couchdb-0", "{}=couchdb-9"])
@@ -350,7 +351,7 @@ def test_invalid_former_names(make_sandbox: Make, words: str) -> None:
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")
     ended = run(sandbox, "adopt", f"--former-name={words.format(former)}")
-    assert (ended.code, ended.written) == (2, set()), ended.err
+    ended.expect(2, written=set())
 
 
 def test_one_older_volume_with_many_databases(make_sandbox: Make) -> None:
@@ -398,7 +399,7 @@ def test_more_unequal_copies_than_fit_in_memory(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All databases are readable at once. Their copies are verified in batches."""
-    monkeypatch.setattr(backlog, "OPEN", 2)
+    monkeypatch.setattr(watch, "ADOPTED_AT_ONCE", 2)
     sandbox = start_with_an_older_volume(make_sandbox)
     sandbox.pause_replication("couchdb-0")
     stuck = run(sandbox, "adopt", *QUICK)
@@ -408,7 +409,7 @@ def test_more_unequal_copies_than_fit_in_memory(
 
     sandbox = start_with_an_older_volume(make_sandbox)
     ended = run(sandbox, "adopt")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert "Verified: 36 shard copies" in ended.last_line
     assert all(has_equal_copies(sandbox, name) for name in BEHIND)
 

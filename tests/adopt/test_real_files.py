@@ -35,7 +35,7 @@ WRITE = re.compile(r"(?:PUT|POST|DELETE) /(?!_session)\S*: 2\d\d after")
 
 def succeed(sandbox: Sandbox, *words: str) -> Result:
     ended = run(sandbox, *words)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     return ended
 
 
@@ -117,7 +117,7 @@ def test_a_database_that_one_node_has_split(real_sandbox: Make) -> None:
     for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
         assert succeed(sandbox, *words).json["warnings"] == []
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, "too few nodes would remain" in ended.last_line) == (6, True)
+    ended.expect(6, "too few nodes would remain")
     succeed(sandbox, "drain", "--cancel")
     sandbox.lose_volume("couchdb-2")
     succeed_after_kills(sandbox)
@@ -150,7 +150,8 @@ def test_a_killed_drain_that_cannot_move_one_database(real_sandbox: Make) -> Non
         running.kill()
         assert running.over.wait(60)
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, "big" in ended.json["message"]) == (3, True), ended.err
+    ended.expect(3)
+    assert "big" in ended.json["message"], ended.err
     assert sandbox.nodes["couchdb-2"].name not in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
     assert (counts(sandbox, "big"), counts(sandbox, "orders")) == ([20] * 4, documents[:1] * 4)
 
@@ -184,7 +185,8 @@ def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
     for pod, volume in volumes.items():
         shutil.copytree(f"{volume}/shards", node(sandbox, pod).data / "shards", dirs_exist_ok=True)
     ended = succeed(sandbox, "check")
-    assert (ended.problems, "orders" in ended.out) == ({"files_obsolete": "info"}, True)
+    assert ended.problems == {"files_obsolete": "info"}
+    assert "orders" in ended.out
     succeed(sandbox, "adopt")
     assert counts(sandbox, "orders") == [404] * 3
     succeed_after_kills(sandbox, "adopt", "--undelete=orders")

@@ -53,7 +53,8 @@ def uneven(make_sandbox: Make) -> Sandbox:
 def test_a_database_that_one_node_has_split(uneven: Sandbox) -> None:
     for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
         ended = run(uneven, *words)
-        assert (ended.code, ended.json["warnings"]) == (0, []), ended.err
+        ended.expect(0)
+        assert ended.json["warnings"] == [], ended.err
 
 
 def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven: Sandbox) -> None:
@@ -149,7 +150,8 @@ def test_shards_are_being_split(make_sandbox: Make, state: str) -> None:
     intercept(sandbox, lambda _, r: Response(200, jobs) if r.path == "/_reshard/jobs" else None)
     for words in (["check"], ["check", "--wait"], ["rebalance"]):
         ended = run(sandbox, *words)
-        assert (ended.code, len(ended.json["warnings"])) == (0, 1), ended.err
+        ended.expect(0)
+        assert len(ended.json["warnings"]) == 1, ended.err
         assert f"{state}, job 001-a" in ended.json["warnings"][0]
     assert files_of(sandbox, "couchdb-3", "orders")
     assert not files_of(sandbox, "couchdb-3", "big")
@@ -217,14 +219,15 @@ def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
     sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
     for command in ("run", "check"):
         ended = run(sandbox, command)
-        assert (ended.code, ended.reason) == (3, "files_unmapped"), ended.err
+        ended.expect(3, reason="files_unmapped")
         assert "finish_cluster" not in ended.step_kinds
     ended = run(sandbox, "adopt")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert count(sandbox) == {DOCUMENTS}
     for command in ("run", "check"):
         ended = run(sandbox, command)
-        assert (ended.code, ended.json["warnings"]) == (0, []), ended.err
+        ended.expect(0)
+        assert ended.json["warnings"] == [], ended.err
 
 
 def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
@@ -262,11 +265,14 @@ def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> Non
     sandbox = make_cluster(make_sandbox)
     restore_files_of_deleted(sandbox)
     ended = run(sandbox, "check")
-    assert (ended.code, "files_obsolete" in ended.problems) == (0, True), ended.err
+    ended.expect(0)
+    assert "files_obsolete" in ended.problems, ended.err
     ended = run(sandbox, "adopt")
-    assert (ended.code, ended.written, count(sandbox)) == (0, set(), {404})
+    ended.expect(0, written=set())
+    assert count(sandbox) == {404}
     ended = run(sandbox, "adopt", "--undelete=orders")
-    assert (ended.code, count(sandbox)) == (0, {DOCUMENTS}), ended.err
+    ended.expect(0)
+    assert count(sandbox) == {DOCUMENTS}, ended.err
     assert run(sandbox, "adopt", "--undelete=orders").written == set()
     assert run(sandbox, "check").problems == {}
 
@@ -298,7 +304,8 @@ def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: boo
     sandbox.start("couchdb-2")
     sandbox.network.skip(60)
     ended = run(sandbox)
-    assert (ended.code, ended.json["warnings"]) == (0, [])
+    ended.expect(0)
+    assert ended.json["warnings"] == []
     assert run(sandbox, "check").problems == {"files_obsolete": "info"}
     for path, file in files_of(sandbox, "couchdb-2", "orders").items():
         if path not in _named_files(sandbox, "couchdb-2"):
@@ -335,7 +342,7 @@ def test_a_script_removed_a_running_node_from_the_maps(make_sandbox: Make) -> No
     sandbox = make_cluster(make_sandbox)
     name = name_wrong_node(sandbox)
     ended = run(sandbox, "check")
-    assert (ended.code, ended.reason) == (3, "files_unmapped"), ended.err
+    ended.expect(3, reason="files_unmapped")
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox, name) == {DOCUMENTS}
     assert run(sandbox, "check").code == 0
@@ -356,7 +363,7 @@ def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: 
     assert count(sandbox, name) == {0}
     for command in ("check", "run"):
         ended = run(sandbox, command)
-        assert (ended.code, ended.reason) == (3, "files_unmapped"), ended.err
+        ended.expect(3, reason="files_unmapped")
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox, name) == {DOCUMENTS}
     assert run(sandbox, "check").code == 0
@@ -377,7 +384,7 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(
     put(sandbox, "couchdb-0", f"/{name}/new", {})
     for command in ("run", "adopt"):
         ended = run(sandbox, command)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         assert any("no other copy" in warning for warning in ended.json["warnings"])
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
     assert count(sandbox, name) == {1}
@@ -411,7 +418,8 @@ def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: st
     call_after_requests(sandbox, "_membership", lambda: sandbox.start("couchdb-2"), times=8)
     ended = run(sandbox, *command.split(), "--timeout=20s")
     if command == "adopt":
-        assert (ended.code, count(sandbox, name)) == (0, {DOCUMENTS}), ended.err
+        ended.expect(0)
+        assert count(sandbox, name) == {DOCUMENTS}, ended.err
     else:
         assert "Shard maps do not name the files" in ended.json["message"], ended.err
 
@@ -470,7 +478,7 @@ def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> No
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
     renamed = start_on_volumes(make_sandbox, volumes, [0, 1, None])
     refused = run(renamed, "adopt")
-    assert (refused.code, refused.reason, refused.written) == (3, "shards_lost", set())
+    refused.expect(3, reason="shards_lost", written=set())
     assert run(renamed, "adopt", f"--undelete={name}").code == 0
     assert count(renamed, name) == {DOCUMENTS}
 
@@ -502,7 +510,7 @@ def test_thousands_of_old_files(make_sandbox: Make) -> None:
         sandbox.node(sandbox.pods[number % 3]).volume.shards[path] = File()
     assert len(run(sandbox).requests) < 2000
     ended = run(sandbox, "check")
-    assert (ended.code, ended.reason) == (3, "files_unmapped"), ended.err
+    ended.expect(3, reason="files_unmapped")
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox, name) == {DOCUMENTS}
 
@@ -536,7 +544,7 @@ def test_a_name_that_no_node_has(make_sandbox: Make) -> None:
         assert any("not members" in warning for warning in run(sandbox, command).json["warnings"])
         assert DEAD in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
     ended = run(sandbox, "rebalance")
-    assert (ended.code, ended.reason) == (3, "shards_lost"), ended.err
+    ended.expect(3, reason="shards_lost")
     assert DEAD not in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
     assert DEAD in ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{name}")["by_node"]
 
@@ -553,7 +561,7 @@ def test_volumes_whose_pods_are_numbered_from_1(make_sandbox: Make) -> None:
         sandbox.restore(pod, volume)
     sandbox.network.skip(60)
     ended = run(sandbox, "adopt")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert (count(sandbox), count(sandbox, alone)) == ({DOCUMENTS}, {1})
     assert run(sandbox).code == run(sandbox, "check").code == 0
 

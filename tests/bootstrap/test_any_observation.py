@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from couchdiscover.adopt.plan import AdoptionNotes, remaining_adoption
-from couchdiscover.bootstrap.conditions import find_conditions
 from couchdiscover.bootstrap.plan import plan_statefulset, remaining_stages
 from couchdiscover.bootstrap.start import may_start
 from couchdiscover.bootstrap.steps import (
@@ -272,7 +271,6 @@ def test_whatever_is_seen_can_be_told(changes: list[dict[str, Any]], more: dict[
         for told in find_problems(seen, role):
             assert told.subjects
             assert len(told.text) <= LONGEST
-    assert find_conditions(seen)
     for stage in (
         *remaining_stages(seen),
         *remaining_adoption(seen, AdoptionNotes(begun=True)),

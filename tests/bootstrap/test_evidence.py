@@ -15,7 +15,7 @@ def test_the_pods_of_another_cluster(make_sandbox: Make) -> None:
         endpoint["addresses"] = [f"127.9.9.{number}"]
     sandbox.api.put(part)
     ended = run(sandbox)
-    assert (ended.code, ended.step_kinds) == (0, ["add_node", "add_node", "finish_cluster"])
+    ended.expect(0, step_kinds=["add_node", "add_node", "finish_cluster"])
     assert "127.9.9." not in ended.err
 
 

@@ -70,7 +70,8 @@ def test_empty_pods_start_if_all_of_them_answer(make_sandbox: Make, size: int) -
 
 def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
     ended = run(make_sandbox(2), "adopt")
-    assert (ended.code, "volumes have no data" in str(ended.json["warnings"])) == (0, True)
+    ended.expect(0)
+    assert "volumes have no data" in str(ended.json["warnings"])
 
 
 def test_the_last_line_names_the_pod_that_is_missing(make_sandbox: Make) -> None:
@@ -109,7 +110,7 @@ def test_at_the_timeout_the_pods_start_without_the_missing_one(
     run(sandbox, "--start-alone", pod="couchdb-1")
     for pod in ("couchdb-1", "couchdb-0"):
         ended = run(sandbox, f"--timeout={timeout}", pod=pod)
-        assert ended.code == 0, ended.last_line
+        ended.expect(0)
         assert "These pods have not joined yet: couchdb-2." in ended.last_line
         assert "could get too few copies" in str(ended.json["warnings"])
 
@@ -120,5 +121,6 @@ def test_pods_that_do_not_wait_for_each_other(make_sandbox: Make, way: str) -> N
     if way == "postStart":
         sandbox.edit_container(lifecycle={"postStart": {"exec": {"command": ["/join.sh"]}}})
     ended = run(sandbox, *words, pod="couchdb-0")
-    assert (ended.code, ended.json["warnings"]) == (0, [])
+    ended.expect(0)
+    assert ended.json["warnings"] == []
     assert ended.json["elapsed_seconds"] < 10

@@ -40,14 +40,17 @@ def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, 
     former = begin_rollout(sandbox, 2, **changes)
     own = {"COUCHDB_USER": sandbox.deployment.user, "COUCHDB_PASSWORD": NEW, **former}
     behind = run(sandbox, "--timeout=3s", pod=POD, **own)
-    assert (behind.code, "complete shard copies" in behind.last_line) == (4, True)
+    behind.expect(4, "complete shard copies")
 
     sandbox.resume_replication(POD)
     started = run(sandbox, pod=POD, **own)
-    assert (started.code, started.json["not_checked"], refused_logins(started)) == (0, [], 0)
+    started.expect(0)
+    assert started.json["not_checked"] == []
+    assert refused_logins(started) == 0
     job = run(sandbox, "--sync-settings-from=couchdb-0", **own)
     assert "former user or password: couchdb-0, couchdb-1" in str(job.json["warnings"])
-    assert (job.code, refused_logins(job)) == (0, 0)
+    job.expect(0)
+    assert refused_logins(job) == 0
     assert not [r for r in (*started.requests, *job.requests) if "/admins/" in r.path]
     assert sandbox.node("couchdb-0").config.admins == hashes
 
@@ -64,7 +67,8 @@ def test_the_former_login_alone_is_enough(make_sandbox: Make) -> None:
     former = begin_rollout(sandbox, 2, password=NEW)
     sandbox.resume_replication(POD)
     started = run(sandbox, pod=POD, **former)
-    assert (started.code, started.json["not_checked"]) == (0, []), started.last_line
+    started.expect(0)
+    assert started.json["not_checked"] == [], started.last_line
 
 
 @pytest.mark.proof
@@ -74,13 +78,14 @@ def test_on_any_release(any_sandbox: Make, tmp_path: Path) -> None:
     (old,) = begin_rollout(sandbox, 2, password=NEW).values()
     for _ in range(6):  # Kubernetes repeats the container
         refused = run(sandbox, "--timeout=2s", pod=POD)
-        assert (refused.code, "set COUCHDB_FORMER_PASSWORD" in refused.last_line) == (5, True)
+        refused.expect(5, "set COUCHDB_FORMER_PASSWORD")
     if not sandbox.is_real:
         sandbox.resume_replication(POD)
     (tmp_path / "former").write_text(old)
     own = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": NEW}
     started = run(sandbox, pod=POD, COUCHDB_FORMER_PASSWORD_FILE=str(tmp_path / "former"), **own)
-    assert (started.code, started.json["not_checked"]) == (0, []), started.last_line
+    started.expect(0)
+    assert started.json["not_checked"] == [], started.last_line
     sandbox.stop("couchdb-1")
     assert ask(sandbox, POD, "/orders")["doc_count"] == 12
 
@@ -90,7 +95,8 @@ def test_without_the_former_login(make_sandbox: Make, copies: int, option: list[
     sandbox = form_cluster(make_sandbox(3))
     begin_rollout(sandbox, copies, password=NEW)
     ended = run(sandbox, *option, pod=POD)
-    assert (ended.code, refused_logins(ended)) == (0, 0)
+    ended.expect(0)
+    assert refused_logins(ended) == 0
     assert "could lack documents of nodes that refuse the login" in str(ended.json["warnings"])
 
 
@@ -114,5 +120,5 @@ def test_a_former_password_does_not_use_up_the_tries(make_sandbox: Make) -> None
 
     intercept(sandbox, refuse_at_first)
     ended = run(sandbox, pod=POD, COUCHDB_FORMER_PASSWORD="of-last-year")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert refused_logins(ended) == 3

@@ -60,10 +60,12 @@ def test_a_damaged_file_is_named(
     subject = f"{damaged} (file shards/00000000-ffffffff/{database}."
 
     started = run(sandbox, pod=POD)
-    assert (started.code, subject in str(started.json["warnings"])) == (0, True), started.last_line
+    started.expect(0)
+    assert subject in str(started.json["warnings"]), started.last_line
     checked = run(sandbox, "check")
-    assert (checked.code, checked.reason) == (3, "copies_unreadable")
-    assert (subject in checked.last_line, "copies_incomplete" in checked.problems) == (True, False)
+    checked.expect(3, reason="copies_unreadable")
+    assert subject in checked.last_line
+    assert "copies_incomplete" not in checked.problems
 
 
 @pytest.mark.proof
@@ -85,11 +87,12 @@ def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
     sandbox.replace(POD)
 
     started = run(sandbox, pod=POD)
-    assert started.code == 0, started.last_line
+    started.expect(0)
     assert f"couchdb-1 (file {file.relative_to(peer.data)}" in str(started.json["warnings"])
     assert str(peer.data) not in str(started.json["warnings"])
     checked = run(sandbox, "check")
-    assert (checked.reason, "move the file" in checked.last_line) == ("copies_unreadable", True)
+    assert checked.reason == "copies_unreadable"
+    assert "move the file" in checked.last_line
 
     file.rename(peer.data.parent / file.name)
     sandbox.replace("couchdb-1")
@@ -123,7 +126,8 @@ def test_clients_create_and_delete_databases(
 
     intercept(sandbox, churn)
     ended = run(sandbox, *words, "--timeout=20s", pod=pod)
-    assert (ended.code, ended.json["warnings"]) == (0, []), ended.last_line
+    ended.expect(0)
+    assert ended.json["warnings"] == [], ended.last_line
     assert "timeout" not in ended.last_line
 
 
@@ -154,7 +158,7 @@ def test_each_timeout_goes_through_may_start(
     sandbox = form_cluster(make_sandbox(1))
     monkeypatch.setattr(command, "may_start", may_start)
     ended = run(sandbox, f"--timeout={timeout}", pod="couchdb-0")
-    assert (ended.code, ended.last_line) == (0, "It was asked.")
+    ended.expect(0, last_line="It was asked.")
 
 
 def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
@@ -165,7 +169,7 @@ def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
     stop_pods(sandbox, "couchdb-1", POD)
     sandbox.replace("couchdb-0", data=False)
     stuck = run(sandbox, "--timeout=2s", pod="couchdb-0")
-    assert (stuck.code, "Parallel and --cluster-state existing" in stuck.last_line) == (4, True)
+    stuck.expect(4, "Parallel and --cluster-state existing")
     assert run(sandbox, "--timeout=2s", existing, pod="couchdb-0").code == 4
     for pod in ("couchdb-1", POD):
         start_pod(sandbox, pod)
@@ -176,4 +180,4 @@ def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
 
 def test_pods_form_no_cluster_if_one_must_exist(make_sandbox: Make) -> None:
     ended = run(make_sandbox(2), "--cluster-state=existing", pod="couchdb-0")
-    assert (ended.code, ended.reason, ended.written) == (6, "volumes_empty", set())
+    ended.expect(6, reason="volumes_empty", written=set())

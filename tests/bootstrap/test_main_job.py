@@ -27,13 +27,13 @@ def assert_whole(sandbox: Sandbox) -> None:
     assert_ready(sandbox)
     assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {MANY_DOCUMENTS}
     again = run(sandbox)
-    assert (again.code, again.steps_except_syncs) == (0, []), again.err
+    again.expect(0, steps_except_syncs=[])
 
 
 def test_forming(real_sandbox: Make) -> None:
     sandbox = real_sandbox(3)
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     steps = ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
     assert ended.steps_except_syncs == steps
     create_documents(sandbox, "couchdb-2", "orders")
@@ -46,7 +46,8 @@ def test_a_scale_up(real_sandbox: Make) -> None:
     sandbox = form_cluster_with_documents(real_sandbox)
     sandbox.scale(4)
     ended = run(sandbox, pod="couchdb-3")
-    assert (ended.code, "add_node couchdb-3" in ended.steps) == (0, True), ended.err
+    ended.expect(0)
+    assert "add_node couchdb-3" in ended.steps, ended.err
     assert_whole(sandbox)
 
 
@@ -58,7 +59,7 @@ def test_a_rolling_restart(real_sandbox: Make) -> None:
     for pod in reversed(sandbox.pods):
         sandbox.restart(pod)
         ended = run(sandbox, pod=pod)
-        assert (ended.code, ended.steps_except_syncs) == (0, [f"sync_settings {pod}"]), ended.err
+        ended.expect(0, steps_except_syncs=[f"sync_settings {pod}"])
     assert ask(sandbox, "couchdb-0", "/")["uuid"] == uuid
     assert_whole(sandbox)
 
@@ -67,6 +68,6 @@ def test_a_lost_volume(real_sandbox: Make) -> None:
     sandbox = form_cluster_with_documents(real_sandbox)
     sandbox.lose_volume("couchdb-1")
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
     assert_whole(sandbox)

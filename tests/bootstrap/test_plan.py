@@ -49,11 +49,11 @@ def restarted(make: Make) -> Sandbox:
 def test_run_does_what_was_told(make_sandbox: Make, situation: Callable[[Make], Sandbox]) -> None:
     sandbox = situation(make_sandbox)
     told = run(sandbox, "plan")
-    assert (told.code, told.json["result"], told.written) == (3, "incomplete", set()), told.err
+    told.expect(3, result="incomplete", written=set())
     assert steps(run(sandbox, "run", "--dry-run")) == steps(told) != []
     assert steps(run(sandbox)) == steps(told)
     nothing = run(sandbox, "plan")
-    assert (nothing.code, nothing.json["result"], nothing.steps) == (0, "done", [])
+    nothing.expect(0, result="done", steps=[])
 
 
 def test_in_a_pod_it_is_that_pods_plan(make_sandbox: Make) -> None:
@@ -67,6 +67,6 @@ def test_it_looks_once(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")
     ended = run(sandbox, "plan")
-    assert (ended.code, ended.written) == (3, set())
+    ended.expect(3, written=set())
     assert "couchdb-1" in ended.json["message"]
     assert ended.json["elapsed_seconds"] < 10

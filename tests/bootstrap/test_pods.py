@@ -20,7 +20,7 @@ from tests.support.sandbox import Sandbox
 def own(sandbox: Sandbox, pod: str, *words: str) -> list[str]:
     """A run in the pod, which must be able to start, and may write to no other node; its steps."""
     ended = run(sandbox, *words, pod=pod)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert {step.rpartition(" ")[2] for step in ended.steps} <= {pod, "couchdb-0"}
     return ended.step_kinds
 
@@ -48,7 +48,8 @@ def test_one_after_the_other(make_sandbox: Make) -> None:
     for pod in sandbox.pods:
         sandbox.start(pod)
         ended = run(sandbox, "--timeout", "20s", pod=pod)
-        assert (ended.code, ended.json["warnings"]) == (0, [])
+        ended.expect(0)
+        assert ended.json["warnings"] == []
     assert_ready(sandbox)
 
 
@@ -107,7 +108,7 @@ def test_a_member_whose_peers_are_down(make_sandbox: Make) -> None:
     sandbox.stop("couchdb-1")
     sandbox.stop("couchdb-2")
     ended = run(sandbox, pod="couchdb-0")
-    assert (ended.code, ended.written) == (0, set()), ended.err
+    ended.expect(0, written=set())
     assert ended.json["warnings"]
     assert ended.json["elapsed_seconds"] < 10
 
@@ -118,7 +119,7 @@ def test_a_fresh_pod_waits_for_every_other(make_sandbox: Make, pod: str, code: i
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
     ended = run(sandbox, "--timeout", "5s", "--start-alone", pod=pod)
-    assert ended.code == code, ended.err
+    ended.expect(code)
     assert "finish_cluster" not in ended.step_kinds
     assert any("couchdb-2" in each for each in [ended.json["message"], *ended.json["warnings"]])
 
@@ -129,5 +130,5 @@ def test_a_pod_waits_for_its_own_node(make_sandbox: Make) -> None:
     sandbox.scale(3)
     sandbox.stop("couchdb-2")
     ended = run(sandbox, "--timeout", "2s", pod="couchdb-2")
-    assert ended.code == 4, ended.err
+    ended.expect(4)
     assert "couchdb-2" in ended.json["message"]

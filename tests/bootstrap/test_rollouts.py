@@ -56,7 +56,7 @@ def test_a_rollout(make_sandbox: Make, kind: str) -> None:
     for pod in reversed(sandbox.pods):
         replace(sandbox, pod)
         ended = run(sandbox, pod=pod)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
     assert_logins(sandbox)
     assert run(sandbox).code == run(sandbox, "check").code == 0
     assert_ready(sandbox)
@@ -70,7 +70,7 @@ def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make
     sandbox.restart("couchdb-2")
     for words, code in (QUICK, 4), (["check"], 3), (["check", "--wait", *QUICK], 4):
         ended = run(sandbox, *words)
-        assert ended.code == code, ended.err
+        ended.expect(code)
         assert ended.last_line.count("Erlang cookie") == ended.last_line.count("9100") == 1
         assert "couchdb-2" in ended.last_line
         assert "couchdb-0" not in ended.last_line
@@ -94,7 +94,7 @@ def test_the_cookie_is_changed_while_all_pods_are_down(make_sandbox: Make) -> No
         start_pod(sandbox, pod)
         sandbox.restart(pod)
         ended = run(sandbox, "--timeout=60s", pod=pod)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         assert "finish_cluster" not in ended.step_kinds
     assert run(sandbox).code == 0
     assert_ready(sandbox)

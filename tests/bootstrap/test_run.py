@@ -19,14 +19,12 @@ from tests.support.processes import PASSWORD
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 
-CONDITIONS = ["Reachable", "Enabled", "Joined", "Connected", "Finished", "Consistent"]
-
 
 def settled(sandbox: Sandbox) -> None:
     """Every node is a member, and another run takes no step and writes nothing."""
     assert_ready(sandbox)
     ended = run(sandbox)
-    assert (ended.code, ended.steps_except_syncs, ended.written) == (0, [], set()), ended.err
+    ended.expect(0, steps_except_syncs=[], written=set())
 
 
 # --- what it makes of a set ---
@@ -45,10 +43,9 @@ def test_a_fresh_set(
 ) -> None:
     sandbox = any_sandbox(nodes, **options)
     ended = run(sandbox)
-    assert (ended.code, ended.reason) == (0, None), ended.err
+    ended.expect(0, reason=None)
     assert sorted(step.split()[0] for step in ended.steps_except_syncs) == steps
-    assert ended.conditions == dict.fromkeys(CONDITIONS, "True")
-    assert list(ended.conditions) == CONDITIONS
+    assert ended.connections == [nodes] * nodes
     assert ended.json["coordinator"] == "couchdb-0"
     put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", "/orders/first", {"amount": 1})
@@ -71,7 +68,7 @@ def test_shard_maps_are_read_from_one_node(make_sandbox: Make) -> None:
     sandbox.network.skip(60)
     for asked in (1, 3):
         ended = run(sandbox, "check")
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         paths = [request.request.target for request in ended.requests]
         assert sum("_dbs/_all_docs?" in path for path in paths) == asked
         sandbox.node("couchdb-1").dbs.local.clear()
@@ -96,10 +93,11 @@ def test_a_scale_up(any_sandbox: Make, nodes: int) -> None:
     put(sandbox, "couchdb-0", "/orders")
     sandbox.scale(nodes + 2)
     checked = run(sandbox, "check")
-    assert (checked.code, "error" in checked.problems.values()) == (3, False)
+    checked.expect(3)
+    assert "error" not in checked.problems.values()
     assert "have not joined the cluster. Run `couchdiscover run`." in checked.last_line
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert ended.step_kinds.count("add_node") == 2
     assert "finish_cluster" not in ended.step_kinds
     assert ended.step_kinds.count("add_copies") == (2 if nodes == 1 else 0)
@@ -110,7 +108,7 @@ def test_a_cluster_that_was_finished_too_early(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     finish_setup(sandbox, "couchdb-1")
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert "finish_cluster" not in ended.step_kinds
     settled(sandbox)
 
@@ -123,13 +121,13 @@ def test_empty_system_databases_on_each_node(any_sandbox: Make) -> None:
         put(sandbox, pod, "/_replicator")
     assert run(sandbox, "check").code == 3
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert ended.step_kinds.count("delete_empty_databases") == 2
     put(sandbox, "couchdb-0", ANN, USER)
     assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
     settled(sandbox)
     checked = run(sandbox, "check")
-    assert (checked.code, checked.problems) == (0, {}), checked.err
+    checked.expect(0, problems={})
     for pod in sandbox.pods:
         files = ask(sandbox, pod, "/_node/_local/_all_dbs")
         assert len({file.partition(".")[2] for file in files if "/_users." in file}) == 1, files
@@ -141,7 +139,7 @@ def test_a_user_on_one_node_before_it_joins(make_sandbox: Make) -> None:
         put(sandbox, pod, "/_users")
     put(sandbox, "couchdb-2", ANN, USER)
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
 
 
@@ -185,7 +183,8 @@ def test_other_names_ordinals_and_domain(make_sandbox: Make) -> None:
 
 def test_options_that_leave_something_out(make_sandbox: Make) -> None:
     fewer = run(make_sandbox(3), "--size", "2")
-    assert (fewer.code, fewer.json["expected_pods"]) == (0, ["couchdb-0", "couchdb-1"])
+    fewer.expect(0)
+    assert fewer.json["expected_pods"] == ["couchdb-0", "couchdb-1"]
     single = make_sandbox(2, ini={"cluster": {"n": "1"}})
     assert run(single).reason == "single_node_configured"
     assert run(single, "--allow-one-copy").code == 0
@@ -199,7 +198,7 @@ def test_a_node_that_stays_down(make_sandbox: Make) -> None:
     sandbox.stop("couchdb-1")
     for timeout in ("0", "10s"):
         ended = run(sandbox, "--timeout", timeout)
-        assert (ended.code, ended.written) == (4, set()), ended.err
+        ended.expect(4, written=set())
         assert "couchdb-1" in ended.json["message"]
         assert "couchdb-2" not in ended.json["message"]
         assert ended.termination == ended.last_line == ended.json["message"]
@@ -223,9 +222,9 @@ def test_a_node_with_another_cookie(any_sandbox: Make) -> None:
     """It never connects, and the cluster is not finished without it."""
     sandbox = any_sandbox(2, pod_options={"couchdb-1": {"cookie": "another"}})
     ended = run(sandbox, "--timeout", "6s")
-    assert ended.code == 4, ended.err
+    ended.expect(4)
     assert "couchdb-1" in ended.json["message"]
-    assert ended.conditions["Connected"] == "False"
+    assert ended.connections == [1, 1]
     assert ask(sandbox, "couchdb-0", "/_cluster_setup")["state"] == "cluster_enabled"
 
 
@@ -250,7 +249,7 @@ def test_a_wrong_password_locks_nobody_out(any_sandbox: Make) -> None:
     """CouchDB locks an account after five refusals."""
     sandbox = any_sandbox(2)
     ended = run(sandbox, **WRONG)
-    assert (ended.code, ended.reason, ended.written) == (5, "credentials_refused", set())
+    ended.expect(5, reason="credentials_refused", written=set())
     for pod in sandbox.pods:
         assert len([each for each in ended.requests if each.pod == pod and each.status == 401]) <= 3
     assert run(sandbox).code == 0
@@ -261,7 +260,7 @@ def test_a_locked_account_is_not_asked_again(make_sandbox: Make) -> None:
     for _ in range(2):
         run(sandbox, **WRONG)
     ended = run(sandbox)
-    assert (ended.code, ended.reason) == (5, "credentials_refused")
+    ended.expect(5, reason="credentials_refused")
     assert len([each for each in ended.requests if each.status in (401, 403)]) == 1
 
 

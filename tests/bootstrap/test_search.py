@@ -62,7 +62,8 @@ def test_each_run_reads_another_sample(sandbox: Sandbox, pod: str | None) -> Non
 def test_two_copies_come_first(sandbox: Sandbox) -> None:
     put(sandbox, "couchdb-0", "/pair?n=2&q=3")
     first, *others = databases_read(run(sandbox, pod=POD))
-    assert (first, len(others) >= SAMPLE - 2) == ("pair", True)
+    assert first == "pair"
+    assert len(others) >= SAMPLE - 2
 
 
 @pytest.mark.parametrize("pod", [POD, None])
@@ -71,7 +72,9 @@ def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None)
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=1)
     ended = run(sandbox, pod=pod)
-    assert (ended.code, ended.json["not_checked"], ended.json["warnings"]) == (0, [], [])
+    ended.expect(0)
+    assert ended.json["not_checked"] == []
+    assert ended.json["warnings"] == []
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
 
 
@@ -80,7 +83,7 @@ def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=2)
     ended = run(sandbox, "--timeout=60s", pod=POD)
-    assert (ended.code, "outside the sample" in ended.last_line) == (0, True)
+    ended.expect(0, "outside the sample")
     assert "`couchdiscover run --all-copies`" in str(ended.json["warnings"])
     sandbox.intercept = None
     assert run(sandbox, "--all-copies").code == 0
@@ -118,7 +121,7 @@ def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
     sandbox.publish()
     bring_writes_when_told(sandbox, seconds_a_read=1)
     ended = run(sandbox, pod=POD)
-    assert (ended.code, "outside the sample" in ended.last_line) == (0, True)
+    ended.expect(0, "outside the sample")
     assert "no time was left to read all others" in str(ended.json["warnings"])
 
 
@@ -126,7 +129,7 @@ def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
 def test_check_advises_to_read_all_copies(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     checked = run(sandbox, "check")
-    assert (checked.code, checked.reason) == (3, "copies_incomplete")
+    checked.expect(3, reason="copies_incomplete")
     assert "Run `couchdiscover run --all-copies`" in checked.last_line
     bring_writes_when_told(sandbox)
     assert run(sandbox, "--all-copies").code == 0

@@ -43,7 +43,7 @@ QUICK_LOGINS = {"chttpd_auth": {"iterations": "10"}, "chttpd_auth_lockout": {"mo
 
 def succeed(sandbox: Sandbox, *words: str, pod: str | None = None) -> Result:
     ended = run(sandbox, *words, pod=pod)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     return ended
 
 

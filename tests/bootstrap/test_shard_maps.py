@@ -34,7 +34,7 @@ def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(
     sandbox = with_databases(make_sandbox)
     sandbox.scale(4)
     ended = run(sandbox, "--timeout=3s", pod=pod)
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert knows(sandbox, NEW) == DATABASES
     assert "Receiving shard maps: 10 of 10 shard maps done" in ended.err
 
@@ -71,7 +71,8 @@ def test_maps_are_copied_if_replication_is_stuck(
     put(sandbox, "couchdb-0", "/new?q=1")
     sandbox.start("couchdb-2")
     ended = run(sandbox, command, pod=pod)
-    assert (ended.code, "copy_shard_maps" in ended.step_kinds) == (0, True), ended.last_line
+    ended.expect(0)
+    assert "copy_shard_maps" in ended.step_kinds, ended.last_line
     assert knows(sandbox, "couchdb-2") == DATABASES[1:]
     assert send_request(sandbox, "couchdb-2", "/new").ok
 
@@ -116,7 +117,7 @@ def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox: Make) -> N
 
     intercept(sandbox, churn)
     ended = run(sandbox, "--timeout=10s", pod=NEW)
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert "timeout" not in ended.last_line
 
 

@@ -21,16 +21,15 @@ from tests.support.sandbox import Sandbox
 def test_a_whole_cluster(any_sandbox: Make, words: tuple[str, ...]) -> None:
     sandbox = form_cluster(any_sandbox(3))
     ended = run(sandbox, "check", *words)
-    assert (ended.code, ended.json["result"], ended.problems) == (0, "done", {}), ended.err
-    assert set(ended.conditions.values()) == {"True"}
+    ended.expect(0, result="done", problems={})
+    assert ended.connections == [3, 3, 3]
     assert ended.written == set()
 
 
 def test_a_set_that_nobody_has_assembled(make_sandbox: Make) -> None:
     ended = run(make_sandbox(3), "check")
-    assert (ended.code, ended.json["result"], ended.written) == (3, "incomplete", set())
-    found = ended.conditions
-    assert (found["Reachable"], found["Joined"], found["Finished"]) == ("True", "False", "False")
+    ended.expect(3, result="incomplete", written=set())
+    assert "couchdb-1 and couchdb-2 have not joined the cluster." in ended.last_line
 
 
 def test_a_node_that_is_down(make_sandbox: Make) -> None:
@@ -39,11 +38,8 @@ def test_a_node_that_is_down(make_sandbox: Make) -> None:
     sandbox.stop("couchdb-1")
     for words, code in ((), 3), (("--wait", "--timeout", "2s"), 4):
         ended = run(sandbox, "check", *words)
-        assert (ended.code, ended.written) == (code, set())
-        assert (ended.conditions["Reachable"], ended.conditions["Consistent"]) == (
-            "False",
-            "Unknown",
-        )
+        ended.expect(code, written=set())
+        assert ended.connections == [2, None, 2]
         assert "couchdb-1" in ended.json["message"]
     call_after_requests(
         sandbox, "/statefulsets/couchdb", lambda: sandbox.start("couchdb-1"), times=2
@@ -116,4 +112,4 @@ def test_what_cannot_be_read_is_not_whole(
     happens(sandbox)
     sandbox.network.skip(60)
     ended = run(sandbox, "check")
-    assert (ended.code, ended.reason) == (3, reason), ended.last_line
+    ended.expect(3, reason=reason)

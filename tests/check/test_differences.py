@@ -17,7 +17,7 @@ def test_settings_on_one_node(any_sandbox: Make) -> None:
     for setting in ("cors/origins", "couchdb/max_document_size"):
         put(sandbox, "couchdb-1", f"{CONFIG}/{setting}", "50000123")
     ended = run(sandbox, "check")
-    assert (ended.code, ended.problems) == (0, {"configuration_differs": "warning"})
+    ended.expect(0, problems={"configuration_differs": "warning"})
     assert ended.json["problems"][0]["subjects"] == [
         "[cors] origins",
         "[couchdb] max_document_size",
@@ -44,7 +44,7 @@ def test_one_range_has_two_of_three_copies(make_sandbox: Make) -> None:
     first = "00000000-7fffffff"
     edit_map(sandbox, "orders", lambda by_range: {**by_range, first: by_range[first][:2]})
     ended = run(sandbox, "check")
-    assert (ended.code, ended.problems) == (0, {"copies_too_few": "warning"})
+    ended.expect(0, problems={"copies_too_few": "warning"})
     assert "orders (2 of 3)" in ended.json["warnings"][0]
     assert run(sandbox, "rebalance").code == 0
     assert run(sandbox, "check").problems == {}
@@ -64,4 +64,4 @@ def test_a_space_in_the_placement(
     sandbox.network.skip(10)
     ended = run(sandbox, "check")
     assert [problem["subjects"] for problem in ended.json["problems"]] == problems
-    assert ended.reason == ("zone_empty" if problems else None)
+    assert ended.reason == ("zone_too_small" if problems else None)

@@ -15,34 +15,36 @@ def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
     single = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
     sandbox.stop("couchdb-2")
     ended = run(sandbox, *SERVING, "--wait")
-    assert (ended.code, ended.json["verified"]) == (0, ["2 databases through 2 nodes"])
+    ended.expect(0)
+    assert ended.json["verified"] == ["2 databases through 2 nodes"]
     assert "couchdb-2" in str(ended.json["warnings"])
     assert "Not checked: whether a node may stop; couchdb-2" in ended.last_line
     assert run(sandbox, "check").code == 3
     closed = run(sandbox, *SERVING, f"--ensure-db={single}")
-    assert (closed.code, f"to open {single}" in closed.last_line) == (3, True)
+    closed.expect(3, f"to open {single}")
 
 
 def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     ended = run(sandbox, *SERVING, "--wait", "--timeout=5s")
-    assert (ended.code, "have not joined the cluster" in ended.last_line) == (4, True)
+    ended.expect(4, "have not joined the cluster")
     ended = run(form_cluster(sandbox), *SERVING)
-    assert (ended.code, ended.json["warnings"], ended.written) == (0, [], set())
+    ended.expect(0, written=set())
+    assert ended.json["warnings"] == []
 
 
 def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/maintenance_mode", "nolb")
     ended = run(sandbox, *SERVING)
-    assert (ended.code, "nolb" in ended.last_line) == (3, True)
+    ended.expect(3, "nolb")
 
 
 def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(2))
     sandbox.rename(namespace="restored")
     ended = run(sandbox, *SERVING)
-    assert (ended.code, ended.reason) == (6, "shard_maps_outdated")
+    ended.expect(6, reason="shard_maps_outdated")
 
 
 def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: Make) -> None:
@@ -52,7 +54,8 @@ def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: M
     dbs = sandbox.node("couchdb-0").volume.dbs
     dbs.purge("orders", [dbs.docs["orders"].winner.name])
     ended = run(sandbox, *SERVING)
-    assert (ended.code, ended.problems["files_unmapped"]) == (3, "error")
+    ended.expect(3)
+    assert ended.problems["files_unmapped"] == "error"
 
 
 def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox: Make) -> None:
@@ -62,6 +65,7 @@ def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox
     database = create_database_on(sandbox, names)
     sandbox.scale(3)
     ended = run(sandbox, "check", "--wait", "--timeout=5s")
-    assert (ended.code, ended.problems["copies_unavailable"]) == (4, "error")
+    ended.expect(4)
+    assert ended.problems["copies_unavailable"] == "error"
     assert ask(sandbox, "couchdb-0", f"/{database}")
     assert run(sandbox, *SERVING, f"--ensure-db={database}").code == 0

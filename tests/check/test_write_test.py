@@ -27,7 +27,7 @@ def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
     for database in (VOLUME, CLUSTER):
         put(sandbox, "couchdb-1", f"{database}/{PREFIX}1700000000-killed", {})
     ended = run(sandbox, "check", "--write-test")
-    assert (ended.code, "write test passed on 3 nodes" in ended.last_line) == (0, True), ended.err
+    ended.expect(0, "write test passed on 3 nodes")
     assert contents(sandbox) == before
 
 
@@ -88,13 +88,13 @@ def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
         ),
     )
     ended = run(sandbox, "check", "--write-test")
-    assert (ended.code, "read through couchdb-1" in ended.last_line) == (3, True)
+    ended.expect(3, "read through couchdb-1")
 
 
 def test_nothing_is_written_to_a_cluster_that_is_not_ready(make_sandbox: Make) -> None:
     for nodes in (0, 2):
         ended = run(make_sandbox(nodes), "check", "--write-test")
-        assert (ended.code, ended.written) == (3, set())
+        ended.expect(3, written=set())
 
 
 def test_a_node_dies_after_its_write(make_sandbox: Make) -> None:

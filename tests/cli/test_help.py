@@ -10,7 +10,7 @@ COMMANDS = ["", *program().commands]
 
 def help_of(words: str) -> str:
     ended = fork_server()(*words.split(), environment={"COLUMNS": "80"})
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     return ended.out
 
 
@@ -35,6 +35,7 @@ def test_the_long_help_cuts_off_no_name(command: str) -> None:
 
 def test_the_naming_rule_is_stated_once_with_its_exceptions() -> None:
     text = " ".join(help_of("run --help").split())
-    assert ("env var" not in text, text.count("Variables:")) == (True, 1)
+    assert "env var" not in text
+    assert text.count("Variables:") == 1
     assert "Exceptions: COUCHDB_CLUSTER_SIZE sets --size, KUBECONFIG sets --kubeconfig." in text
     assert "Without a variable: --dry-run, --accept-data-loss." in text

@@ -12,8 +12,8 @@ import typer
 from msgspec.structs import replace
 
 from couchdiscover.cli import command, parsers
-from couchdiscover.cli.global_options import Format
 from couchdiscover.cli.main import exit_code, read_outputs
+from couchdiscover.cli.options import Format
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.settings import Scheme, Settings
 from tests.support.nodes import Make
@@ -113,7 +113,8 @@ def test_log_level_may_be_meant_for_another_program(
     make_sandbox: Make, level: str, has_info: bool
 ) -> None:
     ended = run(make_sandbox(1), COUCHDISCOVER_LOG_LEVEL="", LOG_LEVEL=level)
-    assert (ended.code, " INFO " in ended.err) == (0, has_info)
+    ended.expect(0)
+    assert (" INFO " in ended.err) == has_info
 
 
 def test_the_usual_options_come_first_in_the_help() -> None:

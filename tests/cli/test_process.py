@@ -60,7 +60,7 @@ def test_invalid_options(make_sandbox: Make, words: str) -> None:
     options = [word for word in words.split() if "=" not in word]
     variables = dict(word.split("=") for word in words.split() if "=" in word)
     ended = run(make_sandbox(1), *options, **variables)
-    assert (ended.code, ended.requests) == (2, []), ended.err
+    ended.expect(2, requests=[])
     assert (ended.json["result"], ended.json["exit_code"]) == ("invalid_config", 2)
     assert INVALID[words] in ended.json["message"]
 
@@ -120,7 +120,7 @@ def test_a_signal_ends_a_run_while_a_node_does_not_answer(
     assert arrived.wait(MAX_SECONDS)
     process.send_signal(number)
     ended = process.wait(10)
-    assert (ended.code, ended.json["result"]) == (code, "interrupted")
+    ended.expect(code, result="interrupted")
 
 
 def test_as_the_first_process_of_a_container(make_sandbox: Make) -> None:

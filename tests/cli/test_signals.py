@@ -45,7 +45,9 @@ def test_ctrl_c_stops_a_scale_down(
 
     intercept(sandbox, answer)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, sandbox.replicas, failures) == (130, 4, [])
+    ended.expect(130)
+    assert sandbox.replicas == 4
+    assert failures == []
     assert ended.step_kinds == ["cordon_node"]
     sandbox.intercept = None
     process._caught.clear()
@@ -66,4 +68,4 @@ def test_a_second_signal_ends_a_clean_up_that_hangs(make_sandbox: Make) -> None:
     running = start(sandbox, "rebalance")
     ended = running.wait()
     has_ended.set()
-    assert (ended.code, ended.out) == (143, "")
+    ended.expect(143, out="")

@@ -45,12 +45,14 @@ def test_run_says_forming_only_when_it_forms(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     assert "Forming" not in run(sandbox, "--timeout=0").err
     first = run(sandbox).err
-    assert (first.count("Forming a new cluster of 3 nodes."), "Found" in first) == (1, False)
+    assert first.count("Forming a new cluster of 3 nodes.") == 1
+    assert "Found" not in first
     idle = run(sandbox).err
     sandbox.scale(4)
     for log in (idle, run(sandbox).err):
         assert "Checking StatefulSet default/couchdb (" in log
-        assert ("Found a cluster with 3 members." in log, "Forming" in log) == (True, False)
+        assert "Found a cluster with 3 members." in log
+        assert "Forming" not in log
 
 
 @pytest.mark.parametrize("command", ["run", "check"])
@@ -74,14 +76,16 @@ def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox: Make) -> Non
     text = "\n".join(on_terminal(make_sandbox(2)))
     assert text.startswith("Checking StatefulSet default/couchdb (2 nodes).\n")
     assert "\nAdded couchdb-1 to the cluster" in text
-    assert ("couchdb-1 at " in text, TIME.search(text)) == (False, None)
+    assert "couchdb-1 at " not in text
+    assert TIME.search(text) is None
 
 
 def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
     """The chart's CronJob has the variable of the hooks, too."""
     ended = run(form_cluster(make_sandbox(3)), pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
     assert all(map(TIME.match, ended.err.splitlines()))
-    assert ("couchdb-1 at " in ended.err, ended.last_line) == (True, ended.termination)
+    assert "couchdb-1 at " in ended.err
+    assert ended.last_line == ended.termination
 
 
 def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
@@ -93,7 +97,7 @@ def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
 @pytest.mark.proof
 def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
-    assert (ended.code, ended.out, ended.last_line) == (0, "", ended.termination)
+    ended.expect(0, out="", last_line=ended.termination)
     assert all(map(TIME.match, ended.err.splitlines()))
     assert re.search("(?s)with a longer --timeout.*round 1 of 1.*Restarted CouchDB on", ended.err)
     assert "couchdb-1 at " not in ended.err

@@ -78,7 +78,8 @@ def lose_volume(sandbox: Sandbox) -> Sandbox:
 
 def close(sandbox: Sandbox) -> Sandbox:
     ended = run(lose_volume(sandbox), "--timeout=1s", pod=POD)
-    assert (ended.code, is_closed(sandbox)) == (4, True)
+    ended.expect(4)
+    assert is_closed(sandbox) is True
     assert "stays closed" in ended.last_line
     return sandbox
 
@@ -103,7 +104,9 @@ def test_no_client_reads_an_empty_copy(make_sandbox: Make) -> None:
 
     intercept(sandbox, read)
     ended = run(sandbox, pod=POD)
-    assert (ended.code, ended.json["warnings"], counts) == (0, [], {DOCUMENTS})
+    ended.expect(0)
+    assert ended.json["warnings"] == []
+    assert counts == {DOCUMENTS}
     assert (ended.steps[0], ended.steps[-1]) == (f"close_node {POD}", f"open_node {POD}")
     assert run(sandbox, "check").problems == {}
 
@@ -167,7 +170,8 @@ def test_a_run_is_killed_at_each_write(make_sandbox: Make) -> None:
         killed = run_and_kill(sandbox, at, pod=POD)
         repeated = Guard(sandbox)
         ended = run(sandbox, pod=POD)
-        assert (ended.code, ended.json["warnings"]) == (0, []), at
+        ended.expect(0)
+        assert ended.json["warnings"] == [], at
         assert [*killed.harmful, *repeated.harmful] == []
         assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 6
         if killed.ended:
@@ -185,7 +189,8 @@ def test_the_node_stays_closed_while_the_other_copies_are_away(
     close(sandbox).resume_replication(POD)
     stop_pods(sandbox, *peers)
     ended = run(sandbox, "--timeout=3s", pod=POD)
-    assert (ended.code, is_closed(sandbox)) == (4, True)
+    ended.expect(4)
+    assert is_closed(sandbox) is True
     assert f"on unavailable nodes: {', '.join(peers)}. Start these nodes." in ended.last_line
     for pod in peers:
         start_pod(sandbox, pod)
@@ -198,7 +203,8 @@ def test_a_range_without_another_copy_does_not_keep_the_node_closed(make_sandbox
     write(sandbox, create_database_on(sandbox, {sandbox.nodes[POD].name}), [1])
     close(sandbox).resume_replication(POD)
     ended = run(sandbox, pod=POD)
-    assert (ended.code, is_closed(sandbox)) == (0, False)
+    ended.expect(0)
+    assert is_closed(sandbox) is False
     assert "were lost" in str(ended.json["warnings"])
 
 
@@ -245,7 +251,7 @@ def test_what_clients_write_right_before_the_opening(
     if is_killed:
         assert run(sandbox, "--timeout=2s", pod=POD).code == 4
     ended = run(sandbox, pod=POD)
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     for database in [*changes, "younger"]:
         local = local_documents(sandbox, database)
         assert local == local[:1] * nodes, database
@@ -338,7 +344,7 @@ def test_on_real_nodes_with_writers_and_a_kill(real_sandbox: Make) -> None:
         killed.kill()
         assert run(sandbox, "check").reason == "node_closed"
         ended = run(sandbox, pod=POD)
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert clients.wrong_after(closed_at) == []
     for database in VIEWED:
         own = [path for pod, path in paths_by_pod(sandbox, database) if pod == POD]

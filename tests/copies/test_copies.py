@@ -53,14 +53,16 @@ def test_a_restarted_pod_starts_when_it_has_caught_up(newest_or_real: Make) -> N
         write(sandbox, "orders", range(40))
     sandbox.replace("couchdb-2")
     ended = run(sandbox, pod="couchdb-2")
-    assert (ended.code, has_equal_copies(sandbox, "orders")) == (0, True), ended.err
+    ended.expect(0)
+    assert has_equal_copies(sandbox, "orders") is True, ended.err
     assert (ended.json["verified"], ended.json["not_checked"]) == (["1 node", "6 shard copies"], [])
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-2"])
 def test_a_node_that_does_not_catch_up_is_no_success(make_sandbox: Make, pod: str | None) -> None:
     ended = run(behind(make_sandbox), "--timeout=4s", pod=pod)
-    assert (ended.code, ended.json["verified"]) == (4, [])
+    ended.expect(4)
+    assert ended.json["verified"] == []
     assert "couchdb-2 to have complete shard copies" in ended.last_line
 
 
@@ -84,7 +86,7 @@ def test_a_node_that_cannot_connect_names_the_cause(make_sandbox: Make) -> None:
     sandbox = behind(make_sandbox)
     separate(sandbox, "couchdb-2")
     ended = run(sandbox, "--timeout=20s", pod="couchdb-2")
-    assert (ended.code, "to connect to couchdb-0" in ended.last_line) == (4, True)
+    ended.expect(4, "to connect to couchdb-0")
 
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the login"])
@@ -96,14 +98,16 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool)
         sandbox.stop("couchdb-0")
         sandbox.stop("couchdb-1")
     ended = run(sandbox, pod="couchdb-2")
-    assert (ended.code, ended.json["verified"]) == (0, ["1 node"] if refuses else [])
+    ended.expect(0)
+    assert ended.json["verified"] == (["1 node"] if refuses else [])
     assert "Not checked: couchdb-0, couchdb-1 (unavailable); 6 shard copies" in ended.last_line
     assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
 
 def test_a_hook_starts_with_a_warning(make_sandbox: Make) -> None:
     ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2")
-    assert (ended.code, "sync_shards" in ended.step_kinds) == (0, True)
+    ended.expect(0)
+    assert "sync_shards" in ended.step_kinds
     assert "not verified as complete: couchdb-2 (2 shard copies)" in ended.json["warnings"][0]
     assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
 
@@ -116,7 +120,8 @@ def test_a_refill_that_advances_does_not_time_out(make_sandbox: Make) -> None:
     sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 1, 0.2
     sandbox.lose_volume("couchdb-2")
     ended = run(sandbox, "--timeout=15s")
-    assert (ended.code, has_equal_copies(sandbox, "large")) == (0, True), ended.last_line
+    ended.expect(0)
+    assert has_equal_copies(sandbox, "large") is True, ended.last_line
 
 
 # --- lost volumes ---
@@ -153,7 +158,8 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
     for pod in reversed(sandbox.pods):
         sandbox.replace(pod, data=False)
         ended = run(sandbox, pod=pod)
-        assert (ended.code, "copy_database_settings" in ended.step_kinds) == (0, True), ended.err
+        ended.expect(0)
+        assert "copy_database_settings" in ended.step_kinds, ended.err
     for copies in (2, 3):
         database = f"n{copies}"
         assert of_copies(sandbox, database, "_security") == [ANN_ONLY] * 2 * copies
@@ -191,7 +197,8 @@ def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(
     sandbox.network.skip(60)
     put(sandbox, "couchdb-2", f"{path}/_security", {})  # as with default_security = everyone
     ended = run(sandbox, pod="couchdb-2")
-    assert (ended.code, "different permissions: orders" in str(ended.json["warnings"])) == (0, True)
+    ended.expect(0)
+    assert "different permissions: orders" in str(ended.json["warnings"])
     assert of_copies(sandbox, "orders", "_security") == [{}, ANN_ONLY, ADMINS_ONLY]
     assert run(sandbox, "check").problems == {"security_differs": "warning"}
     put(sandbox, "couchdb-0", "/orders/_security", ANN_ONLY)
@@ -218,17 +225,18 @@ def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox: Make) -> N
     put(sandbox, "couchdb-0", "/later")
     sandbox.network.skip(60)
     assert run(sandbox, "check").problems == {
-        "copies_single": "warning",
+        "copies_too_few": "warning",
         "copies_too_few": "warning",
     }
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(60)
     assert send_request(sandbox, "couchdb-0", f"/{database}/d1").status_code == 404
     for ended in (run(sandbox, pod="couchdb-2"), run(sandbox, "check", "--for=serving")):
-        assert (ended.code, "were lost" in str(ended.json["warnings"])) == (0, True)
+        ended.expect(0)
+        assert "were lost" in str(ended.json["warnings"])
     for command in ("run", "check", "check --wait", "rebalance", "drain --pod=couchdb-2"):
         ended = run(sandbox, *command.split())
-        assert (ended.code, ended.reason) == (3, "shards_lost"), command
+        ended.expect(3, reason="shards_lost")
     assert run(sandbox, "--accept-data-loss").code == 0
     assert [run(sandbox, command).code for command in ("run", "check")] == [0, 0]
     assert count_documents(sandbox, database) == {"00000000-ffffffff": {"couchdb-2": 0}}

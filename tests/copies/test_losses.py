@@ -35,11 +35,11 @@ def make_cluster(make: Make, nodes: int = 3, **options: object) -> Sandbox:
 def assert_recovered(sandbox: Sandbox) -> None:
     """Asserts that the nodes are one cluster with equal copies, and ``run`` changes nothing."""
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert has_equal_copies(sandbox, "orders")
     assert_ready(sandbox)
     again = run(sandbox)
-    assert (again.code, again.written) == (0, set()), again.err
+    again.expect(0, written=set())
 
 
 @pytest.mark.parametrize("pods", [[None], ["couchdb-2", "couchdb-1", "couchdb-0"]])
@@ -49,7 +49,7 @@ def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | 
     for pod in pods:
         sandbox.lose_volume(pod or "couchdb-0")
         ended = run(sandbox, pod=pod)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
     assert_recovered(sandbox)
 
@@ -61,7 +61,7 @@ def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None
     for pod in sandbox.pods:
         start_pod(sandbox, pod)
         ended = run(sandbox, "--timeout=60s", pod=pod)
-        assert (ended.code, ended.written) == (0, set()), ended.err
+        ended.expect(0, written=set())
     assert_ready(sandbox)
     for pod in sandbox.pods:
         assert send_request(sandbox, pod, "/orders/d7").ok
@@ -79,7 +79,8 @@ def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
         sandbox.set_phase(pod, "running")
     ended = run(sandbox, *QUICK, pod="couchdb-0")
     written = {request.path for request in ended.requests if request.is_write}
-    assert (ended.code, written) == (4, {"/_node/_local/couchdiscover-xxhash"}), ended.err
+    ended.expect(4)
+    assert written == {"/_node/_local/couchdiscover-xxhash"}, ended.err
     for pod in sandbox.pods[1:]:
         start_pod(sandbox, pod)
     intercept(sandbox, lambda pod, _: answer if pod in sandbox.pods[1:] else None)
@@ -129,7 +130,7 @@ def test_a_database_that_absent_pods_may_have_is_not_created(make_sandbox: Make)
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.start("couchdb-0")
     ended = run(sandbox, "--ensure-db=orders", *QUICK, pod="couchdb-0")
-    assert (ended.code, ended.written) == (0, set()), ended.err
+    ended.expect(0, written=set())
 
 
 @pytest.mark.parametrize("half_joined", [False, True])
@@ -143,9 +144,9 @@ def test_a_second_cluster_on_an_old_statefulset_is_reported(
     if half_joined:  # by a run that was killed
         put(sandbox, "couchdb-1", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
     refused = run(sandbox, "--cluster-state=existing")
-    assert (refused.code, refused.reason, refused.written) == (6, "volumes_empty", set())
+    refused.expect(6, reason="volumes_empty", written=set())
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert ended.json["warnings"]
     assert run(sandbox, "--cluster-state=existing").code == 0
 
@@ -161,7 +162,7 @@ def test_a_pod_that_another_statefulset_lists_joins_it_again(make_sandbox: Make)
     make_statefulset_old(sandbox)
     sandbox.lose_volume("couchdb-0")
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert "finish_cluster" not in ended.step_kinds
     assert send_request(sandbox, "couchdb-0", "/orders/d7").ok
     assert "shard_maps_conflicting" not in run(sandbox, "check").problems

@@ -39,10 +39,10 @@ def test_an_unreadable_file_of_a_peer_is_a_warning(make_sandbox: Make) -> None:
     sandbox.network.skip(60)
     break_files(sandbox, "orders", "couchdb-0")
     ended = run(sandbox, pod="couchdb-2")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert "cannot read shard files: couchdb-0" in str(ended.json["warnings"])
     ended = run(sandbox)
-    assert (ended.code, ended.reason) == (3, "copies_unreadable")
+    ended.expect(3, reason="copies_unreadable")
 
 
 def test_an_unreadable_only_copy_is_not_verified(make_sandbox: Make) -> None:
@@ -95,7 +95,7 @@ def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) 
 
     intercept(sandbox, roll)
     ended = run(sandbox, *command.split(), "--timeout=10s")
-    assert (ended.code, "couchdb-1" in ended.last_line) == (4, True)
+    ended.expect(4, "couchdb-1")
     assert "complete" in ended.last_line
 
 
@@ -121,7 +121,7 @@ def test_the_other_copies_are_in_another_statefulset(make_sandbox: Make) -> None
     sandbox.network.skip(120)
     for command in ("run", "check"):
         ended = run(sandbox, command)
-        assert ended.code == 0, ended.last_line
+        ended.expect(0)
         assert ended.json["not_checked"] == []
 
 
@@ -135,7 +135,7 @@ def test_a_new_volume_does_not_start_without_the_kubernetes_api(make_sandbox: Ma
         login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
         port = str(sandbox.address(pod)[1])
         ended = run(sandbox, "--timeout=3s", pod=pod, COUCHDISCOVER_PORT=port, **login)
-        assert ended.code == code, ended.last_line
+        ended.expect(code)
 
 
 def test_all_ranges_vote_on_the_permissions(make_sandbox: Make) -> None:
@@ -216,6 +216,7 @@ def test_the_push_to_an_added_copy_is_lost(make_sandbox: Make) -> None:
 
     intercept(sandbox, lose_push)
     ended = run(sandbox, "--timeout=10s")
-    assert (ended.code, "sync_shards" in ended.step_kinds) == (4, True)
+    ended.expect(4)
+    assert "sync_shards" in ended.step_kinds
     sandbox.resume_replication("couchdb-1")
     assert run(sandbox).code == 0

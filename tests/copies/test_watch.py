@@ -1,4 +1,4 @@
-"""With many databases, one copy is judged for all that are alike, and goals are forgotten."""
+"""With many databases, one copy is judged for all that are group, and goals are forgotten."""
 
 from collections.abc import Callable
 
@@ -7,8 +7,9 @@ import pytest
 from couchdiscover.cluster.copy_states import CopyState, CopyStates
 from couchdiscover.copies import comparison
 from couchdiscover.copies import watch as copy_watch
-from couchdiscover.copies.facts import Evidence, Facts
-from couchdiscover.couch.file_sets import Alike, CopySet, FileSet, group_alike
+from couchdiscover.copies.evidence import Evidence
+from couchdiscover.copies.states import Facts
+from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import ShardFile
 from tests.support.nodes import QUICK, Make, has_equal_copies, put
 from tests.support.runs import form_cluster, run
@@ -44,7 +45,8 @@ def test_a_lost_volume_with_more_copies_than_are_watched(
 
     sandbox.resume_replication("couchdb-1")
     ended = run(sandbox, pod="couchdb-1")
-    assert (ended.code, ended.json["not_checked"]) == (0, []), ended.err
+    ended.expect(0)
+    assert ended.json["not_checked"] == [], ended.err
     assert all(has_equal_copies(sandbox, name) for name in NAMES)
 
 
@@ -53,11 +55,11 @@ def test_files_share_a_result_only_if_each_question_has_the_same_answer() -> Non
     files = [ShardFile(name, range_, ".1") for name in NAMES for range_ in (low, high)]
     some, others = FileSet(files[:5]), FileSet(files[3::4])
 
-    def ask(alike: Alike) -> tuple[bool, ...]:
-        is_last = alike.is_true(lambda file: file.database == NAMES[-1])
-        return is_last, alike.is_in(some) or alike.is_in(others, high)
+    def ask(group: FileGroup) -> tuple[bool, ...]:
+        is_last = group.is_true(lambda file: file.database == NAMES[-1])
+        return is_last, group.is_in(some) or group.is_in(others, high)
 
-    groups = [*group_alike(FileSet(files), ask)]
+    groups = [*group_by_answers(FileSet(files), ask)]
     assert sorted(file for _, same in groups for file in same) == sorted(files)
-    assert all(ask(Alike.of(file)) == answers for answers, same in groups for file in same)
+    assert all(ask(FileGroup.of(file)) == answers for answers, same in groups for file in same)
     assert len(groups) < len(files)

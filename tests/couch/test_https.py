@@ -64,7 +64,7 @@ def test_invalid_certificates(
     sandbox = encrypted(make_sandbox, authority, names)
     words = [] if names == NAMES else ["--ca-file", str(tmp_path / "ca.pem")]
     ended = run(sandbox, "--timeout", "5s", *words)
-    assert (ended.code, ended.steps) == (4, [])
+    ended.expect(4, steps=[])
     assert "couchdb-0" in ended.json["message"]
     assert "couchdb-0" not in {request.pod for request in ended.requests}
     assert run(sandbox, "--insecure-skip-tls-verify").code == 0

@@ -41,7 +41,7 @@ def test_number_pods_from_1(make_sandbox: Make) -> None:
     number_pods(sandbox, 1, 3)
     for command in ("run", "check"):
         ended = run(sandbox, command)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
     assert_ready(sandbox)
     assert ask(sandbox, "couchdb-3", "/orders/first")["amount"] == 1
 
@@ -52,7 +52,7 @@ def test_undo_a_change_of_the_first_number(make_sandbox: Make) -> None:
     volume = sandbox.volume("couchdb-0")
     number_pods(sandbox, 1, 3)
     ended = run(sandbox)
-    assert (ended.code, ended.reason) == (3, "members_stale"), ended.err
+    ended.expect(3, reason="members_stale")
     assert "Set ordinals.start: 0 and replicas: 4" in ended.last_line
     number_pods(sandbox, 0, 4)
     sandbox.restore("couchdb-0", volume)
@@ -76,7 +76,7 @@ def test_volumes_that_were_moved_with_the_numbers(make_sandbox: Make) -> None:
     number_pods(sandbox, 1, 3)
     restore()
     ended = run(sandbox)
-    assert (ended.code, ended.reason) == (6, "shard_maps_outdated"), ended.err
+    ended.expect(6, reason="shard_maps_outdated")
     assert run(sandbox, "adopt").code == 0
     assert run(sandbox).code == 0
     assert_ready(sandbox)
@@ -96,7 +96,7 @@ def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
     intercept(sandbox, hang)
     for command, code in (["run", "--timeout=60s"], 4), (["check"], 3):
         ended = run(sandbox, *command)
-        assert ended.code == code, ended.err
+        ended.expect(code)
         assert "4369 and 9100" in ended.last_line
 
 

@@ -97,7 +97,7 @@ def test_allow_one_copy(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox)
     single = add_single_copy(sandbox, "couchdb-1")
     advised(sandbox, "check", 0, "`couchdiscover rebalance`, or use `--allow-one-copy`")
-    assert "copies_single" not in run(sandbox, "check", "--allow-one-copy").problems
+    assert "copies_too_few" not in run(sandbox, "check", "--allow-one-copy").problems
     configure(sandbox, sandbox.pods, "cluster/n", "1")
     advised(sandbox, "run", 6, "or use `--allow-one-copy`")
     succeed(sandbox, "run --allow-one-copy", "check --allow-one-copy")
@@ -484,7 +484,8 @@ def test_own_credentials_are_set(
     variable("COUCHDB_PASSWORD")(statefulset).update(source)
     sandbox.api.put(statefulset)
     refused = run(sandbox, "--timeout=6s")
-    assert (refused.code, f"{advice} couchdiscover itself" in refused.err) == (code, True)
+    refused.expect(code)
+    assert f"{advice} couchdiscover itself" in refused.err
     login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
     assert run(sandbox, pod=None, **login).code == 0
     assert_readable(sandbox, FIRST)
@@ -500,7 +501,7 @@ def test_own_credentials_are_set(
 def test_a_missing_option_is_set(make_sandbox: Make, name: str, advice: str, option: str) -> None:
     sandbox = settled(make_sandbox)
     refused = run(sandbox, pod=None, **{name: ""})
-    assert (refused.code, advice in refused.last_line) == (2, True), refused.last_line
+    refused.expect(2, advice)
     assert run(sandbox, option, sandbox.environment()[name], pod=None, **{name: ""}).code == 0
     assert_readable(sandbox, FIRST)
 
@@ -1042,7 +1043,8 @@ def test_helm_is_repeated_with_a_longer_timeout(make_sandbox: Make) -> None:
     hook = [*BEFORE.split(), "--replicas=3", "--timeout=3s"]
     sandbox.edit_statefulset("metadata", labels={"release": "db"})
     given_up = run(sandbox, *hook, pod=None, COUCHDISCOVER_RELEASE="db")
-    assert (given_up.code, "with a longer --timeout" in given_up.err) == (4, True)
+    given_up.expect(4)
+    assert "with a longer --timeout" in given_up.err
     sandbox.intercept = None
     succeed(sandbox, f"{BEFORE} --replicas=3")
     sandbox.scale(3)

@@ -39,13 +39,13 @@ def test_basic_authentication_is_off(newest_or_real: Make, required: str) -> Non
     """With ``require_valid_user``, CouchDB does not show its handlers."""
     sandbox = newest_or_real(1, ini={"chttpd": {"require_valid_user": required}})
     ended = run(sandbox, "check", **WRONG)
-    assert (ended.code, "Correct user 'admin'" in ended.last_line) == (5, True)
+    ended.expect(5, "Correct user 'admin'")
     handlers = "{chttpd_auth, cookie_authentication_handler}"
     configure(sandbox, sandbox.pods, "chttpd/authentication_handlers", handlers)
     sandbox.stop("couchdb-0")
     sandbox.start("couchdb-0")
     ended = run(sandbox, "check")
-    assert (ended.code, ended.reason) == (5, "credentials_refused")
+    ended.expect(5, reason="credentials_refused")
     assert "basic authentication is off. Add {chttpd_auth, default_auth" in ended.last_line
     assert "password" not in ended.last_line
 
@@ -74,7 +74,7 @@ def test_a_scale_down_from_6_to_3_without_a_drain(make_sandbox: Make) -> None:
     pass_time(sandbox)
     for command in ("run", "check"):
         ended = run(sandbox, command)
-        assert (ended.code, ended.reason) == (3, "members_stale")
+        ended.expect(3, reason="members_stale")
         assert "1 database cannot be read. Scale back to 6 replicas, then" in ended.last_line
     assert "back to 6 replicas" in run(sandbox, "drain", "--replicas=3").last_line
     remove_member(sandbox, "couchdb-0", names[-1])  # only the shard maps tell of couchdb-5 now
@@ -91,7 +91,7 @@ def test_a_scale_down_from_6_to_3_without_a_drain(make_sandbox: Make) -> None:
 
 def test_a_drain_says_how_many_nodes_must_remain(make_sandbox: Make) -> None:
     ended = run(form_cluster(make_sandbox(4)), "drain", "--replicas=1", "--dry-run")
-    assert (ended.code, "Keep at least 3 nodes." in ended.last_line) == (6, True)
+    ended.expect(6, "Keep at least 3 nodes.")
 
 
 @pytest.mark.parametrize("in_pod", [False, True])
@@ -114,7 +114,7 @@ def test_a_user_is_created_while_users_is_deleted(
         assert run(sandbox, pod="couchdb-1").json["warnings"]
     for command in ("run", "check", "run"):
         ended = run(sandbox, command)
-        assert ended.code == 0, ended.last_line
+        ended.expect(0)
         assert any("_users" in text and "couchdb-1" in text for text in ended.json["warnings"])
         pass_time(sandbox)
     files = sandbox.node("couchdb-1").volume.shards.values()
@@ -127,7 +127,8 @@ def test_two_nodes_with_an_empty_users_join_one_without(make_sandbox: Make) -> N
         put(sandbox, pod, "/_users")
         sandbox.network.skip(2)
     ended = run(sandbox)
-    assert (ended.code, ended.json["warnings"]) == (0, [])
+    ended.expect(0)
+    assert ended.json["warnings"] == []
 
 
 @pytest.mark.parametrize("image", ["couchdb:3.5.2-nouveau", "apache/couchdb:3-nouveau@sha256:0f"])

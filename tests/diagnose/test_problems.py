@@ -68,16 +68,16 @@ BOTH = frozenset(f"couchdb@{host}" for host in SHORT)
             observation(
                 *cluster(0, 1, **config(placement="a:1,b:1"), zones={name(0): "a"}), size=2
             ),
-            "zone_empty",
+            "zone_too_small",
         ),
         # copies
         (
             observation(*cluster(0, 1, maps=[database("orders", 0, 7)]), size=2),
-            "copies_single shards_underreplicated",
+            "copies_too_few",
         ),
         (
             observation(*cluster(0, 1, maps=[database("orders", 0)]), size=2),
-            "copies_single copies_too_few",
+            "copies_too_few",
         ),
     ],
 )

@@ -42,7 +42,7 @@ def roll(sandbox: Sandbox, release: Release) -> None:
     for pod in reversed(sandbox.pods):
         sandbox.upgrade(pod, release)
         ended = run(sandbox, pod=pod)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
 
 
 def upgraded(sandbox: Sandbox, release: Release = NEW) -> Sandbox:
@@ -60,7 +60,7 @@ def marked(sandbox: Sandbox) -> list[str]:
 
 
 def assert_refused(ended: Result) -> None:
-    assert (ended.code, ended.reason, ended.written) == (6, "release_rolled_back", set()), ended.err
+    ended.expect(6, reason="release_rolled_back", written=set())
     assert "Start the newer release again, and write nothing." in ended.last_line
     assert "couchdiscover adopt" not in ended.err
 
@@ -68,7 +68,7 @@ def assert_refused(ended: Result) -> None:
 def assert_nothing_is_missing(sandbox: Sandbox) -> None:
     assert run(sandbox).code == 0
     ended = run(sandbox, "check", "--wait")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     for pod in sandbox.pods:
         assert send_request(sandbox, pod, "/orders/since").ok
         assert send_request(sandbox, pod, "/late/d7").ok
@@ -109,11 +109,11 @@ def test_a_rollback_stops_at_its_first_pod(
     for command in ("run", "plan", "check", "check --wait", "adopt"):
         assert_refused(run(sandbox, *command.split()))
     moved = run(sandbox, "rebalance")  # it takes its lease in the memory of the first node
-    assert (moved.code, moved.reason, moved.steps) == (6, "release_rolled_back", []), moved.err
+    moved.expect(6, reason="release_rolled_back", steps=[])
     for peer in peers[:1]:
         sandbox.restart(peer)
         ended = run(sandbox, pod=peer)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         assert "Start the newer release again" in ended.err
         assert last not in ended.written
     sandbox.upgrade(last, new)
@@ -152,7 +152,7 @@ def test_all_pods_go_forward_again(make_sandbox: Make) -> None:
     roll(sandbox, NEW)
     for command in ("adopt", "run", "check --wait"):
         ended = run(sandbox, *command.split())
-        assert ended.code == 0, ended.err
+        ended.expect(0)
     assert send_request(sandbox, LAST, "/late/d7").ok
 
 
@@ -173,7 +173,7 @@ def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Rele
         sandbox.upgrade(pod, old)
         sandbox.start(pod)
         ended = run(sandbox, pod=pod)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
     assert_nothing_is_missing(sandbox)
 
 
@@ -194,7 +194,7 @@ def test_commands_that_only_read_mark_nothing(make_sandbox: Make) -> None:
     ask(sandbox, "couchdb-0", MARKER, "DELETE")
     for command in ("plan", "check", "check --wait", "run --timeout=0"):
         ended = run(sandbox, *command.split())
-        assert (ended.code, ended.written) == (0, set()), ended.err
+        ended.expect(0, written=set())
 
 
 @pytest.mark.parametrize("pod", [None, LAST])
@@ -226,7 +226,8 @@ def test_without_the_kubernetes_api(make_sandbox: Make) -> None:
     intercept(sandbox, fail_requests(API, path="/", status=503))
     sandbox.upgrade(LAST, NEW)
     ended = run(sandbox, *QUICK, pod=LAST, **login)
-    assert (ended.code, marked(sandbox)) == (0, [LAST]), ended.err
+    ended.expect(0)
+    assert marked(sandbox) == [LAST], ended.err
     assert run(sandbox, *QUICK, pod=LAST, **login).written == set()
     sandbox.upgrade(LAST, OLD)
     assert_refused(run(sandbox, *QUICK, pod=LAST, **login))
@@ -252,7 +253,7 @@ def test_without_a_marker_nothing_advises_adopt(make_sandbox: Make) -> None:
     sandbox.upgrade("couchdb-0", OLD)
     for command in ("run", "check"):
         ended = run(sandbox, command)
-        assert (ended.code, ended.reason) == (3, "files_unmapped"), ended.err
+        ended.expect(3, reason="files_unmapped")
         assert "start 3.5 again and write nothing" in ended.last_line
         assert "couchdiscover adopt" not in ended.err
 
@@ -261,7 +262,7 @@ def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox: Make)
     sandbox = form_cluster(make_sandbox(2, version=OLD))
     sandbox.upgrade("couchdb-0", NEW)
     ended = run(sandbox, "adopt")
-    assert (ended.code, ended.reason, ended.written) == (6, "versions_differ", set()), ended.err
+    ended.expect(6, reason="versions_differ", written=set())
 
 
 def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) -> None:

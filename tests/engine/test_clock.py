@@ -30,6 +30,6 @@ def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, start
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, "couchdb-0", "orders")
     ended = run(sandbox, "drain", "--pod", "couchdb-0")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert "restart_node" in ended.step_kinds
     assert " for 0 s" not in ended.err

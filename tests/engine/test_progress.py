@@ -10,7 +10,7 @@ from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
 from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.progress import Overall, Progress, Work
+from couchdiscover.progress import Progress, Work
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
 from tests.support.runs import form_cluster, run
@@ -89,9 +89,10 @@ def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
         assert deadline.seconds_left == 10
     clock.sleep(1)
     display.show(Progress(Work.COPYING, 1, 5))
-    display.show(Overall("Moving", "1 s left", 0.9))
+    display.set_heading("Moving")
+    display.show(Progress(Work.COPYING, 1, 10))
     assert deadline.seconds_left == 9  # drawing is not progress
-    watchdog.complete_all()
+    watchdog.begin_new_work()
     assert [seconds_left_after(Work.COPYING, left) for left in (5, 5)] == [10, 9]
 
 
@@ -132,8 +133,8 @@ def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
     intercept(sandbox, refuse_last_edit)
     for restarts in (1, 0):
         ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=30s")
-        assert (ended.code, "of the test" in ended.last_line) == (4, True), ended.last_line
+        ended.expect(4, "of the test")
         assert sum(request.path.endswith("/_restart") for request in ended.requests) == restarts
     sandbox.intercept = None
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, ended.step_kinds) == (0, ["finish_move"]), ended.last_line
+    ended.expect(0, step_kinds=["finish_move"])

@@ -99,7 +99,8 @@ def test_a_failure_that_is_over_is_not_named(make_sandbox: Make) -> None:
     failures = [BROKEN]
     intercept(sandbox, lambda pod, _: failures.pop() if pod == "couchdb-1" and failures else None)
     ended = run(sandbox, "--timeout=5s")
-    assert (ended.code, failures) == (4, [])
+    ended.expect(4)
+    assert failures == []
     assert "couchdb-2 to answer: connection refused" in ended.last_line
     assert "eio" not in ended.last_line
 

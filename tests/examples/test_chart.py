@@ -123,7 +123,8 @@ def test_the_example_renders_nothing_random(example: Path, make_sandbox: Make) -
 )
 def test_the_example_names_the_value_to_set(example: Path, value: str, advice: str) -> None:
     refused = helm("template", "db", str(example), f"--set={UUID}", f"--set={value}")
-    assert (refused.returncode, f"Set {advice}" in refused.stdout) == (1, True)
+    assert refused.returncode == 1
+    assert f"Set {advice}" in refused.stdout
     objects = render(example, UUID, value, advice)
     assert (f"Job/{SECRETS}" in objects) == ("from-vault" not in value)
 

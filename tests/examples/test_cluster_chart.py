@@ -247,7 +247,8 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
 )
 def test_invalid_values(value: str, word: str) -> None:
     ended = helm("template", "db", str(CLUSTER_CHART), f"--set={value}")
-    assert (ended.returncode, word in ended.stdout.rpartition("Error")[2]) == (1, True)
+    assert ended.returncode == 1
+    assert word in ended.stdout.rpartition("Error")[2]
 
 
 def test_the_schema_has_all_values() -> None:

@@ -37,7 +37,8 @@ def test_the_program_is_installed(tmp_path: Path) -> None:
     ended = subprocess.run([program, "--version"], capture_output=True, text=True, check=True)
     assert ended.stdout == f"couchdiscover {__version__}\n"
     demo = subprocess.run([program, "demo"], capture_output=True, text=True, check=False)
-    assert (demo.returncode, "does not contain the demo" in demo.stderr) == (2, True)
+    assert demo.returncode == 2
+    assert "does not contain the demo" in demo.stderr
 
 
 def test_dependencies_are_pinned_and_have_a_licence() -> None:

@@ -14,7 +14,7 @@ from couchdiscover import errors
 from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume, NoteBehind
 from couchdiscover.cli.app import app
-from couchdiscover.cli.help import PREFIX
+from couchdiscover.cli.options import PREFIX
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
 from couchdiscover.scale.plan import SAFE_PROBE
 from couchdiscover.scale.steps import ScaleStep
@@ -89,7 +89,7 @@ def test_exit_codes() -> None:
     known |= {0: "done", 1: "internal_error", 130: "interrupted", 143: "interrupted"}
     table = [(re.findall(r"\d+", row[0]), code(row[1])[0]) for row in rows(README, "| code |")]
     assert {int(number): result for numbers, result in table for number in numbers} == known
-    assert {str(number) for number in known} <= anchors(page("exit-codes.md"))
+    assert {str(number) for number in known} <= anchors(page("troubleshooting.md"))
 
 
 EFFECTS = {
@@ -133,15 +133,12 @@ def test_steps() -> None:
     assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
 
-def test_conditions_and_keys_of_the_result(make_sandbox: Make) -> None:
+def test_keys_of_the_result(make_sandbox: Make) -> None:
     result = run(make_sandbox(2), "check").json
-    conditions = [condition["type"] for condition in result["conditions"]]
-    assert first(page("output.md"), "| condition |") == conditions
     (example,) = re.findall(r"```json\n(.*?)```", page("output.md"), re.DOTALL)
     documented = json.loads(example)
     assert set(result) - {"problems"} == set(documented)
-    for key in ("nodes", "conditions"):
-        assert set(documented[key][0]) <= set(result[key][0])
+    assert set(documented["nodes"][0]) == set(result["nodes"][0])
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

@@ -23,7 +23,7 @@ def test_a_pods_old_address_belongs_to_another_cluster(make_sandbox: Make, finis
     publish_address(sandbox, "couchdb-1", other.address("couchdb-1")[0])
     for pod in ("couchdb-2", None):
         ended = run(sandbox, *QUICK, pod=pod)
-        assert ended.code == 4, ended.err
+        ended.expect(4)
         assert "finish_cluster" not in ended.step_kinds
     assert other.writes()[before:] == []
 

@@ -59,7 +59,7 @@ def remote(make_sandbox: Make, loop: Loop, tmp_path: Path) -> Iterator[Remote]:
 
 
 def assert_advice(ended: Result, code: int, advice: str) -> None:
-    assert (ended.code, advice in ended.last_line) == (code, True), ended.last_line
+    ended.expect(code, advice)
 
 
 def test_a_kubeconfig_is_corrected(remote: Remote) -> None:

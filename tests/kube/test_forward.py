@@ -30,7 +30,8 @@ def test_it_forwards_with_a_kubeconfig(make_sandbox: Make, laptop: Laptop) -> No
     assert laptop.start(sandbox, "run").wait().code == 0
     assert_ready(sandbox)
     checked = laptop.start(sandbox, "check", "--write-test").wait()
-    assert (checked.code, checked.json["verified"]) == (0, ["2 nodes", "8 shard copies"])
+    checked.expect(0)
+    assert checked.json["verified"] == ["2 nodes", "8 shard copies"]
     assert len(laptop.calls) == 4
     assert {"--namespace=default", "--context=sandbox", "--address=127.0.0.1"} < {*laptop.calls[0]}
     assert laptop.children == []

@@ -17,7 +17,7 @@ def test_an_object_that_does_not_exist_yet(make_sandbox: Make, kind: str, path: 
     sandbox.api.remove(kind, "default", name)
     for command, code in ("run", 4), ("check", 3):
         ended = run(sandbox, command, *(["--timeout", "3s"] if command == "run" else []))
-        assert (ended.code, ended.requests) == (code, []), ended.err
+        ended.expect(code, requests=[])
         assert path in ended.json["message"]
     call_after_requests(sandbox, path, lambda: sandbox.api.put(late), times=2)
     assert run(sandbox).code == 0
@@ -33,7 +33,7 @@ def test_a_missing_permission(
     sandbox = make_sandbox(1)
     sandbox.api.forbid("get", "statefulsets")
     ended = run(sandbox, command)
-    assert (ended.code, ended.json["result"]) == (5, "denied")
+    ended.expect(5, result="denied")
     assert "get statefulsets/couchdb" in ended.json["message"]
     assert at_least <= ended.json["elapsed_seconds"] <= at_most
 
@@ -45,7 +45,8 @@ def test_the_role_of_the_predecessor(make_sandbox: Make, pod: str | None) -> Non
     for resource in ("statefulsets", "endpoints", "secrets", "configmaps"):
         sandbox.api.allow("get", resource)
     for ended in run(sandbox, pod=pod), run(sandbox), run(sandbox, "check"):
-        assert (ended.code, ended.json["warnings"]) == (0, []), ended.err
+        ended.expect(0)
+        assert ended.json["warnings"] == [], ended.err
 
 
 def test_a_refused_placeholder_is_named_as_the_cause(make_sandbox: Make) -> None:

@@ -191,7 +191,8 @@ def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandb
 
     intercept(sandbox, delete)
     ended = run(sandbox, *DRAIN)
-    assert (ended.code, +timeline.restarts) == (0, {"couchdb-3": 1}), ended.last_line
+    ended.expect(0)
+    assert (+timeline.restarts) == {"couchdb-3": 1}, ended.last_line
     assert send_request(sandbox, "couchdb-1", f"/{deleted[0]}").status_code == 404
 
 
@@ -232,4 +233,4 @@ def test_the_last_verification_may_take_longer_than_the_timeout(make_sandbox: Ma
 
     intercept(sandbox, slow_down)
     ended = run(sandbox, *DRAIN, "--timeout=40s")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)

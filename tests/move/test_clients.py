@@ -215,7 +215,8 @@ def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox:
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     intercept(sandbox, delete)
     ended = run(sandbox, "drain", "--replicas=2")
-    assert (ended.code, left) == (0, {}), ended.last_line
+    ended.expect(0)
+    assert left == {}, ended.last_line
     assert {sandbox.ask(FIRST, "GET", path).get("error") for path in deleted} == {"not_found"}
 
 
@@ -228,7 +229,8 @@ def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> 
     sandbox.start(FIRST)
     configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "1")
     ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy")
-    assert (ended.code, ask(sandbox, FIRST, path)["at"]) == (0, 2), ended.last_line
+    ended.expect(0)
+    assert ask(sandbox, FIRST, path)["at"] == 2, ended.last_line
 
 
 # --- revisions that the source has lost ---
@@ -348,7 +350,8 @@ def test_a_rebalance_ends_while_clients_create_databases(make_sandbox: Make) -> 
             sandbox.ask(FIRST, "PUT", f"/user{len(created)}")
 
     intercept(sandbox, sign_up)
-    assert (run(sandbox, "rebalance").code, now() < clients_stop_at) == (0, True)
+    assert run(sandbox, "rebalance").code == 0
+    assert now() < clients_stop_at
 
 
 def test_a_long_index_build_after_one_failed_request(
@@ -372,7 +375,8 @@ def test_a_long_index_build_after_one_failed_request(
 
     intercept(database.sandbox, build)
     ended = run(database.sandbox, *DRAIN)
-    assert (ended.code, failed) == (0, [True]), ended.last_line
+    ended.expect(0)
+    assert failed == [True], ended.last_line
     assert re.search(r"round 1 of 1, building indexes: \d+ changes left", ended.err)
 
 
@@ -420,5 +424,6 @@ def test_a_killed_run_leaves_no_pod_out_of_the_service(make_sandbox: Make, comma
     kill_when(sandbox, lambda: sandbox.node(OLD).maintenance == "nolb", *DRAIN)
     assert "A drain has taken these pods out of" in run(sandbox, "check").out
     ended = run(sandbox, *command.split())
-    assert (ended.code, "resume_traffic" in ended.step_kinds) == (0, True), ended.last_line
+    ended.expect(0)
+    assert "resume_traffic" in ended.step_kinds, ended.last_line
     assert sandbox.ask(OLD, "GET", "/_up")["status"] == "ok"

@@ -242,7 +242,7 @@ def drain(sandbox: Sandbox) -> Running:
 
 def complete(process: Running) -> None:
     ended = process.wait(900)
-    assert ended.code == 0, ended.err[-3000:]
+    ended.expect(0)
 
 
 def without_disruption(sandbox: Sandbox, reach: Callable[[int], None]) -> None:

@@ -64,12 +64,13 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
     sandbox = grown(make_sandbox)
     assert run(sandbox, "check").problems == {"nodes_empty": "info"}
     planned = run(sandbox, "rebalance", "--dry-run")
-    assert (planned.code, planned.written) == (3, set())
+    planned.expect(3, written=set())
     assert "copy_shards" in planned.step_kinds
     assert run(sandbox, "rebalance").code == 0
     assert holders(sandbox) > {"couchdb-3"}
     again = run(sandbox, "rebalance")
-    assert (again.code, again.json["steps"], again.changed) == (0, [], set())
+    again.expect(0, changed=set())
+    assert again.json["steps"] == []
     assert "copy_shards" in run(sandbox, "drain", "--replicas", "3", "--dry-run").step_kinds
     ended = run(sandbox, "drain", "--replicas", "3")
     assert "safe to scale StatefulSet couchdb to 3" in ended.last_line
@@ -182,7 +183,7 @@ def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox: Mak
     assert "couchdb-0" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
     assert {len(there) for there in count_documents(sandbox, "orders").values()} == {4}
     again = run(sandbox, "drain", "--pod", "couchdb-0", "--dry-run")
-    assert (again.code, again.written) == (0, set())
+    again.expect(0, written=set())
 
 
 def copied_by_hand(sandbox: Sandbox, pod: str, uuid: str) -> str:
@@ -208,7 +209,8 @@ def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(
     path = copied_by_hand(sandbox, "couchdb-3", uuid)
     ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "10s")
     named = sandbox.node("couchdb-0").volume.shards[path]
-    assert (ended.code, named.get("own")) == (4, None)
+    ended.expect(4)
+    assert named.get("own") is None
     assert path in ended.last_line
 
 
@@ -228,10 +230,11 @@ def test_old_files_stay_until_their_node_was_restarted(
     """Until then a request could still write to them. Only large ones are worth a sentence."""
     sandbox = grown(make_sandbox)
     ended = run(sandbox, "rebalance")
-    assert (ended.code, "Old files" in ended.err) == (0, False)
+    ended.expect(0)
+    assert "Old files" not in ended.err
     monkeypatch.setattr("couchdiscover.move.results.NOTABLE_BYTES", 1)
     ended = run(sandbox, "rebalance")
-    assert (ended.code, "Old files still take" in ended.last_line) == (0, True)
+    ended.expect(0, "Old files still take")
     assert "restart these pods" in ended.json["warnings"][0]
     files = {pod: set(sandbox.node(pod).volume.shards) for pod in sandbox.pods}
     assert "delete_unused_copies" not in run(sandbox, "rebalance").step_kinds
@@ -240,7 +243,8 @@ def test_old_files_stay_until_their_node_was_restarted(
     sandbox.network.skip(60)
     assert form_cluster(sandbox)
     ended = run(sandbox, "rebalance")
-    assert (ended.code, set(ended.step_kinds)) == (0, {"delete_unused_copies"}), ended.last_line
+    ended.expect(0)
+    assert set(ended.step_kinds) == {"delete_unused_copies"}, ended.last_line
     assert any(set(sandbox.node(pod).volume.shards) < files[pod] for pod in THREE)
     assert holders(sandbox) > {"couchdb-3"}
 
@@ -277,7 +281,7 @@ def test_to_take_one_drain_back_moves_nothing(make_sandbox: Make) -> None:
         put(sandbox, "couchdb-0", path, {**ask(sandbox, "couchdb-0", path), "decom": True})
     sandbox.network.skip(60)
     ended = run(sandbox, "drain", "--cancel", "--pod", "couchdb-3")
-    assert (ended.code, ended.step_kinds) == (0, ["uncordon_node"])
+    ended.expect(0, step_kinds=["uncordon_node"])
     assert holders(sandbox) == THREE
 
 
@@ -373,7 +377,7 @@ def test_what_was_interrupted_is_left_to_do(make_sandbox: Make) -> None:
     sandbox.intercept = None
     for words in ("drain --replicas 3", "drain --cancel", "rebalance"):
         planned = run(sandbox, *words.split(), "--dry-run")
-        assert (planned.code, planned.written) == (3, set()), words
+        planned.expect(3, written=set())
     assert run(sandbox, "drain", "--replicas", "3").code == 0
 
 
@@ -389,7 +393,7 @@ def test_finish_a_move_whose_source_is_gone(make_sandbox: Make) -> None:
     remove_member(sandbox, "couchdb-0", gone)
     sandbox.network.skip(60)
     ended = run(sandbox, "rebalance")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert holders(sandbox) == THREE
 
 
@@ -414,7 +418,8 @@ def test_where_copies_are_stuck_is_said_in_time(
     sandbox.pause_replication("couchdb-3")
     call_after_requests(sandbox, "/", lambda: sandbox.start("couchdb-1"), 40)
     ended = run(sandbox, "rebalance")
-    assert (ended.code, ended.json["elapsed_seconds"] < 330) == (4, True)
+    ended.expect(4)
+    assert ended.json["elapsed_seconds"] < 330
     assert "couchdb-3" in ended.last_line
     assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", MAP))
     signs = [each.time for each in sandbox.writes() if each.path.endswith("/couchdiscover/moving")]
@@ -537,7 +542,7 @@ def test_what_is_refused_writes_nothing(make_sandbox: Make, name: str) -> None:
     sandbox = grown(make_sandbox)
     happens(sandbox)
     ended = run(sandbox, *words.split(), COUCHDISCOVER_TIMEOUT="6s")
-    assert ended.code == code, ended.last_line
+    ended.expect(code)
     assert ended.changed == set()
 
 
@@ -556,7 +561,8 @@ def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox: Make) 
 
     sandbox.intercept = slow_down
     ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "1s")
-    assert (ended.code, "safe" in ended.last_line) == (4, False)
+    ended.expect(4)
+    assert "safe" not in ended.last_line
     assert observations > 1
 
 
@@ -577,7 +583,8 @@ def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox: Make) -> No
 
     sandbox.intercept = forget
     ended = run(sandbox, "drain", "--replicas", "3")
-    assert (ended.code, answers) == (0, 40), ended.last_line
+    ended.expect(0)
+    assert answers == 40, ended.last_line
     assert ended.step_kinds.count("cordon_node") == 1
 
 
@@ -607,7 +614,7 @@ def test_a_replication_without_a_database_is_running(make_sandbox: Make) -> None
     tasks = Response(200, [{"type": "replication", "database": None, "doc_id": None}])
     intercept(sandbox, lambda _, request: tasks if request.path == "/_active_tasks" else None)
     ended = run(sandbox, "drain", "--pod=couchdb-0")
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert "/_active_tasks" in [request.path for request in ended.requests]
 
 
@@ -624,7 +631,8 @@ def test_a_split_begins_during_the_wait_for_requests(make_sandbox: Make) -> None
 
     intercept(sandbox, split)
     ended = run(sandbox, "drain", "--pod=couchdb-0", "--timeout=20s")
-    assert (ended.code, set(ended.step_kinds)) == (4, {"cordon_node", "copy_shards"})
+    ended.expect(4)
+    assert set(ended.step_kinds) == {"cordon_node", "copy_shards"}
     assert "splitting the shards of orders" in ended.last_line
 
 
@@ -655,4 +663,6 @@ def test_progress_is_shown_before_all_copies_are_filled(
     ended = run(sandbox, "rebalance", "--timeout=45s")
     lines = re.findall(r"copying: (\d+) kB left(, \d+ kB/s, about \d+ min)?", ended.err)
     (first, _), *_, (last, rate) = lines
-    assert (ended.code, 0 < int(last) < int(first), bool(rate)) == (4, True, True)
+    ended.expect(4)
+    assert 0 < int(last) < int(first)
+    assert bool(rate) is True

@@ -147,7 +147,7 @@ def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbo
     unstable = Response(200, {"value": 0})
     intercept(sandbox, lambda _, request: unstable if "is_stable" in request.path else None)
     ended = run(sandbox, "rebalance", "--timeout=20s")
-    assert (ended.code, "to choose its replications" in ended.last_line) == (4, True)
+    ended.expect(4, "to choose its replications")
     assert "couchdb-1" not in str(ask(sandbox, "couchdb-0", "/_replicator/_shards"))
 
 
@@ -158,8 +158,9 @@ def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
     monkeypatch.setattr(sandbox.node("couchdb-2").dbs, "absorb", lambda *_: set())
     monkeypatch.setattr(sandbox.network.replication, "ring", lambda _: None)
     ended = run(sandbox, "rebalance")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     path = "/_node/_local/_dbs/orders?conflicts=true"
     first, *others = (ask(sandbox, pod, path) for pod in sandbox.pods)
-    assert (len(first["by_node"]), "_conflicts" in first) == (5, False)
+    assert len(first["by_node"]) == 5
+    assert "_conflicts" not in first
     assert all(other == first for other in others)

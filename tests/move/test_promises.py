@@ -77,7 +77,7 @@ def test_the_lease_lasts_through_waits_and_slow_observations(make_sandbox: Make)
 
     intercept(sandbox, slow_down)
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     times = sorted(renewals(ended))
     assert max(map(float.__sub__, times[1:], times)) < LEASE_SECONDS / 2
     assert ended.requests[-1].path == LEASE
@@ -91,7 +91,7 @@ def test_no_verdict_without_the_lease(make_sandbox: Make) -> None:
     store(sandbox, "moving", "999999 other")
     for words in ("drain --replicas=3", "rebalance"):
         ended = run(sandbox, *words.split(), "--timeout=5s")
-        assert (ended.code, ended.written) == (4, set())
+        ended.expect(4, written=set())
         assert "Another `rebalance` or `drain` is running" in ended.last_line
 
 
@@ -100,7 +100,7 @@ def test_a_run_whose_lease_was_taken_ends(make_sandbox: Make, other: str) -> Non
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "moving", other))
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, "has taken over" in ended.last_line) == (3, True), ended.last_line
+    ended.expect(3, "has taken over")
     assert "restart_node" not in ended.step_kinds
     assert ask(sandbox, "couchdb-0", LEASE) == other
 
@@ -131,7 +131,7 @@ def test_the_second_run_waits_as_long_for_old_requests(make_sandbox: Make) -> No
     free_at = sandbox.network.now() + 40
     after(sandbox, 40, lambda: store(sandbox, "moving", "0 other"))
     ended = run(sandbox, "rebalance")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     edits = [request.time for request in ended.requests if "_dbs/_bulk_docs" in request.path]
     assert min(edits) >= free_at + 60
 
@@ -139,7 +139,7 @@ def test_the_second_run_waits_as_long_for_old_requests(make_sandbox: Make) -> No
 def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     ended = run(sandbox, "drain", "--pod=couchdb-0")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     paths = [request.path for request in ended.requests]
     assert paths.count("/_node/_local/_restart") == 1
     later = paths[paths.index("/_node/_local/_restart") :]
@@ -159,7 +159,9 @@ def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox: Make) -
     assert (run(sandbox, "rebalance").code, is_released(sandbox)) == (143, True)
     sandbox.stop("couchdb-2")
     ended = run(sandbox, "rebalance", "--timeout=3s")
-    assert (ended.code, bool(renewals(ended)), is_released(sandbox)) == (4, True, True)
+    ended.expect(4)
+    assert bool(renewals(ended)) is True
+    assert is_released(sandbox) is True
 
 
 @pytest.mark.parametrize(("pod", "code"), [("", 3), ("couchdb-2", 3), ("couchdb-3", 0)])
@@ -168,14 +170,14 @@ def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox: Make, pod: str, code: 
     store(sandbox, "moving", "999999 other")
     words = ["drain", "--cancel", *([f"--pod={pod}"] if pod else [])]
     waited = run(sandbox, *words, "--timeout=3s")
-    assert (waited.code, "A cancel stops only a drain" in waited.last_line) == (4, True)
+    waited.expect(4, "A cancel stops only a drain")
     request = ask(sandbox, "couchdb-0", CANCEL)
     store(sandbox, "moving", "0 other")
     store(sandbox, "cancel", "earlier")  # a request from before its start stops no drain
     after(sandbox, 30, lambda: store(sandbox, "cancel", request))
     ended = run(sandbox, "drain", "--pod=couchdb-2")
     said = "--cancel" if code else "All data of couchdb-2 is on other pods"
-    assert (ended.code, said in ended.last_line) == (code, True), ended.last_line
+    ended.expect(code, said)
     assert is_released(sandbox)
 
 
@@ -186,7 +188,8 @@ def test_a_cancel_during_a_drain(real_sandbox: Make) -> None:
     wait_until(lambda: "could still run" in drain.read("err"), 300)
     cancelled = start(sandbox, "drain", "--cancel").wait(600)
     ended = drain.wait()
-    assert (cancelled.code, ended.code) == (0, 3), (cancelled.last_line, ended.last_line)
+    cancelled.expect(0)
+    assert ended.code == 3, (cancelled.last_line, ended.last_line)
     assert run(sandbox, "check").problems.keys() <= {"nodes_empty"}
 
 
@@ -212,7 +215,8 @@ def test_a_full_volume_stops_the_move(
         sandbox.pause_replication("couchdb-3")
     guard = fill_volume(sandbox, "couchdb-3", lambda: len(files) > len(before))
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, guard.harmful) == (3, []), ended.last_line
+    ended.expect(3)
+    assert guard.harmful == [], ended.last_line
     assert "The volume of couchdb-3 is full: CouchDB reports `enospc`." in ended.last_line
     assert ({*files} == before) == (case != "_global_changes")
     assert ("delete_unused_copies" in ended.step_kinds) == (case != "_global_changes")
@@ -239,7 +243,7 @@ def test_a_full_volume_of_a_real_node(real_sandbox: Make) -> None:
             docs = [{"text": secrets.token_hex(5000)} for _ in range(200)]
             ask(sandbox, "couchdb-0", f"/{large}/_bulk_docs", "POST", {"docs": docs})
         ended = start(sandbox, "drain", "--pod=couchdb-2").wait(600)
-        assert (ended.code, "couchdb-3 is full" in ended.last_line) == (3, True), ended.last_line
+        ended.expect(3, "couchdb-3 is full")
         assert f"/{large}." not in str(ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs"))
         assert run(sandbox, "check", "--wait", "--write-test").code == 0
         assert "255.255.255.255" not in str(ask(sandbox, "couchdb-3", f"/{large}/_shards"))
@@ -259,7 +263,7 @@ def test_named_copies_stay_on_a_full_volume(make_sandbox: Make) -> None:
 
     sandbox.intercept = fail_once_named
     ended = run(sandbox, "drain", "--pod=couchdb-2")
-    assert (ended.code, "is full" in ended.last_line) == (3, True), ended.last_line
+    ended.expect(3, "is full")
     assert files
     assert "DELETE" not in [request.method for request in ended.requests]
 
@@ -280,7 +284,7 @@ def test_only_a_drain_of_a_pod_empties_it(make_sandbox: Make) -> None:
         ("drain --pod=couchdb-4", "It is safe to scale StatefulSet couchdb to 4."),
     ):
         ended = run(sandbox, *words.split())
-        assert (ended.code, said in ended.last_line) == (0, True), ended.last_line
+        ended.expect(0, said)
         assert not [
             step for step in ended.steps if step.endswith("couchdb-0") and "finish" not in step
         ]
@@ -295,10 +299,10 @@ def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
     assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
     for words in ("rebalance", "drain --replicas=4"):  # neither empties a pod
         ended = run(sandbox, *words.split())
-        assert (ended.code, ended.changed) == (3, set())
+        ended.expect(3, changed=set())
         assert "`couchdiscover drain --pod couchdb-2`" in ended.last_line
     ended = run(sandbox, "drain", "--cancel")
-    assert (ended.code, ended.step_kinds) == (0, ["uncordon_node", "finish_move"])
+    ended.expect(0, step_kinds=["uncordon_node", "finish_move"])
 
 
 def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Make) -> None:
@@ -314,7 +318,7 @@ def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Mak
         for number in {0, 1, 2, 3} - {behind}:
             files[number][path].put(Document.of(name, f"1-{'a' * 32}", {}))
     ended = run(sandbox, "drain", "--cancel", "--timeout=20s")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert run(sandbox, "check").code == 0
 
 
@@ -322,13 +326,15 @@ def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox: Make) -> 
     sandbox = grown(make_sandbox)
     for words in ("--pod=couchdb-2", "--cancel", "--pod=couchdb-1", "--cancel", "--pod=couchdb-2"):
         ended = run(sandbox, "drain", words)
-        assert (ended.code, "restart_node" in ended.step_kinds) == (0, words != "--cancel")
+        ended.expect(0)
+        assert ("restart_node" in ended.step_kinds) == (words != "--cancel")
 
 
 def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     ended = run(sandbox, "drain", "--pod=couchdb-1")
-    assert (ended.code, copies_on(sandbox, "couchdb-1")) == (0, False)
+    ended.expect(0)
+    assert copies_on(sandbox, "couchdb-1") is False
     assert "Do not scale down: that removes couchdb-3." in ended.last_line
 
 
@@ -336,14 +342,15 @@ def test_a_dry_run_only_lists_late_writes(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
     planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
-    assert (planned.code, "without --dry-run" in planned.last_line) == (0, True)
+    planned.expect(0, "without --dry-run")
     files = sandbox.node("couchdb-0").volume.shards
     path = next(path for path in files if "/orders." in path)
     names = (f"late{number}" for number in range(50))
     name = next(name for name in names if has_hash(path.split("/")[1], name))
     files[path].put(Document.of(name, f"1-{'a' * 32}", {}))
     planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
-    assert (planned.code, set(planned.step_kinds)) == (3, {"copy_late_writes"})
+    planned.expect(3)
+    assert set(planned.step_kinds) == {"copy_late_writes"}
     assert planned.written == set()
 
 

@@ -37,7 +37,9 @@ def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
     sandbox = with_views(form_cluster(make_sandbox(3)), 10)
     for replicas in (5, 3):
         ended = run(sandbox, "scale", f"--replicas={replicas}")
-        assert (ended.code, ended.err.count(FINISHED), index_waits(ended)) == (0, 1, 1)
+        ended.expect(0)
+        assert ended.err.count(FINISHED) == 1
+        assert index_waits(ended) == 1
         assert run(sandbox, "rebalance").steps == []
         assert "dead nodes" not in ended.err
 
@@ -46,7 +48,8 @@ def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
 @pytest.mark.parametrize("nodes", [4, 5, 6, 7])
 def test_a_first_installation_moves_nothing(make_sandbox: Make, nodes: int) -> None:
     ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b")
-    assert (ended.code, "copy_shards" in ended.step_kinds) == (0, False)
+    ended.expect(0)
+    assert "copy_shards" not in ended.step_kinds
 
 
 def on_both_leaving_pods(make: Make) -> tuple[Sandbox, str]:
@@ -62,7 +65,9 @@ def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> 
     sandbox, _ = on_both_leaving_pods(make_sandbox)
     documents = stored_documents(sandbox)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, ended.err.count(FINISHED), index_waits(ended)) == (0, 2, 1)
+    ended.expect(0)
+    assert ended.err.count(FINISHED) == 2
+    assert index_waits(ended) == 1
     assert_readable(sandbox, documents)
     lines = re.findall(r"Moving .*, round (\d) of 2, ([a-z ]+): [\d.,]+ (\w+) left", ended.err)
     assert {
@@ -79,7 +84,8 @@ def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox: Make) -> None
     path = f"/{database}/_design/late"
     call_after_requests(sandbox, "/_restart", lambda: put(sandbox, "couchdb-0", path, VIEW), 0)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, index_waits(ended)) == (0, 2)
+    ended.expect(0)
+    assert index_waits(ended) == 2
 
 
 @pytest.mark.proof
@@ -103,7 +109,9 @@ def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
     built = Response(200, {"rows": []})
     intercept(sandbox, lambda _, request: built if "/_view/" in request.path else None)
     ended = run(sandbox, "scale", "--replicas=4")
-    assert (ended.code, "copy_shards" in ended.step_kinds, index_waits(ended)) == (0, True, 0)
+    ended.expect(0)
+    assert "copy_shards" in ended.step_kinds
+    assert index_waits(ended) == 0
 
 
 # --- the result ---
@@ -194,7 +202,7 @@ def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None
                 security,
             )
     ended = run(sandbox, "scale", "--replicas=2", "--timeout=20s")
-    assert (ended.code, "differ in `_security`. Set it again" in ended.last_line) == (4, True)
+    ended.expect(4, "differ in `_security`. Set it again")
     put(sandbox, "couchdb-0", "/orders/_security", security)
     succeed(sandbox, "scale --replicas=2")
     assert ask(sandbox, "couchdb-1", "/orders/_security") == security

@@ -24,7 +24,8 @@ def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> 
     place(sandbox, "abcab", field)
     for replicas in (5, 3):
         ended = run(sandbox, "scale", f"--replicas={replicas}")
-        assert (ended.code, "copy_shards" in ended.step_kinds) == (0, True), ended.last_line
+        ended.expect(0)
+        assert "copy_shards" in ended.step_kinds, ended.last_line
         assert (places_of(sandbox, "abcab"), ended.json["warnings"]) == ({"abc"}, [])
     assert_readable(sandbox, FIRST)
 
@@ -47,7 +48,8 @@ def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:
     for command in ("drain --pod=couchdb-2 --dry-run", "drain --pod=couchdb-2"):
         ended = run(sandbox, *command.split())
         assert "spread over fewer of them than before" in ended.json["warnings"][0]
-    assert (ended.code, places_of(sandbox, "abca")) == (0, {"aab"})
+    ended.expect(0)
+    assert places_of(sandbox, "abca") == {"aab"}
     assert "copies_concentrated" not in run(sandbox, "check").problems
 
 
@@ -93,7 +95,7 @@ def test_run_sets_the_zones_that_the_placement_names(any_sandbox: Make, in_pods:
     place(sandbox, "abc")
     for pod in sandbox.pods if in_pods else [None]:
         ended = run(sandbox, pod=pod)
-        assert ended.code == 0, ended.last_line
+        ended.expect(0)
     assert zones_in_couchdb(sandbox) == ["a", "b", None]
     put(sandbox, "couchdb-2", "/orders")
     assert (places_of(sandbox, "abc"), run(sandbox).steps) == ({"ab"}, [])

@@ -153,7 +153,7 @@ def run_with_kills(sandbox: Sandbox, *words: str) -> None:
         for pod in sandbox.pods:  # otherwise the next command would wait for the killed one
             put(sandbox, pod, "/_node/_local/_config/couchdiscover/moving", "")
     ended = start(sandbox, *words).wait(1500)
-    assert ended.code == 0, ended.err[-5000:]
+    ended.expect(0)
 
 
 def assert_copies_on(sandbox: Sandbox, pods: set[str]) -> None:

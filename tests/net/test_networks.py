@@ -20,7 +20,7 @@ def test_ipv6_only(any_sandbox: Make) -> None:
         sandbox.restart(pod)
         assert run(sandbox, pod=pod).code == 0
     checked = run(sandbox, "check")
-    assert checked.code == 0, checked.err
+    checked.expect(0)
     assert all(node["address"].startswith(f"[{SIX}") for node in checked.json["nodes"])
 
 
@@ -41,7 +41,7 @@ def test_a_firewall_that_drops_packets(real_sandbox: Make) -> None:
     for pod in sandbox.pods:
         sandbox.start(pod)
     ended = run(sandbox, "--timeout=40s")
-    assert ended.code == 4, ended.err
+    ended.expect(4)
     assert "4369 and 9100" in ended.last_line
 
 
@@ -55,6 +55,6 @@ def test_a_service_mesh_that_rejects_requests(make_sandbox: Make, status: int, w
     intercept(sandbox, lambda pod, request: None if pod == API else refusal)
     for command, code in ("run", 4), ("check", 3):
         ended = run(sandbox, command, *QUICK)
-        assert ended.code == code, ended.err
+        ended.expect(code)
         assert ended.last_line.count(words) == ended.last_line.count("istio-envoy") == 1
         assert not ended.last_line.endswith("..."), "the message is complete"

@@ -149,7 +149,7 @@ def test_killed_after_every_write(
                 sandbox.restart(pod)
             sandbox.network.skip(60)
         ended = run(sandbox, *command.split(), pod=own_pod)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         if prepare is backup_without_maps or moves:  # they do not join nodes
             form_cluster(sandbox)
         assert_ready(sandbox)
@@ -176,11 +176,12 @@ def test_a_killed_drain_that_cannot_move_one_database(make_sandbox: Make) -> Non
         if guard.ended:
             break
         ended = run(sandbox, *words)
-        assert (ended.code, "big" in ended.json["message"]) == (3, True), ended.err
+        ended.expect(3)
+        assert "big" in ended.json["message"], ended.err
         for pod in sandbox.pods[:2]:
             split(sandbox, "big", pod)
         ended = run(sandbox, *words)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
         assert count(sandbox, "big") == count(sandbox) == {DOCUMENTS}
         assert (guard.harmful, guard.unnecessary) == ([], []), at
         sandbox.close()

@@ -90,7 +90,7 @@ def test_run_after_random_events(make_sandbox: Make, draw: int) -> None:
     before, guard = readable(sandbox), Guard(sandbox)
     ended = run(sandbox, "--timeout=60s")
     checked = run(sandbox, "check")
-    assert (ended.code, ended.reason) == (checked.code, checked.reason), ended.err
+    ended.expect(checked.code, reason=checked.reason)
     assert guard.harmful == []
     after = readable(sandbox)
     assert before <= after

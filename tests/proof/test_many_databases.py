@@ -55,6 +55,6 @@ def test_clients_can_read_meanwhile(real_sandbox: Make) -> None:
     with Readers(sandbox) as readers:
         for command in ("run", "check", "rebalance", "drain --replicas=3"):
             ended = start(sandbox, *command.split()).wait(1500.0)
-            assert ended.code == 0, ended.err
+            ended.expect(0)
             assert readers.answers.keys() <= {0, 200, 404}, (command, readers.answers)
     assert readers.answers[404] > 100

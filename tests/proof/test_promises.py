@@ -157,13 +157,19 @@ def test_commands_end_while_clients_keep_working(
         elif command.startswith("check"):
             form_cluster(sandbox)
 
+        created_at = -1.0
+
         def work(_pod: str, _request: Request) -> None:
+            nonlocal created_at
             number = next(requests)
             assert number < 20_000, "the command does not end"
             # A database that is created before the adoption gets copies on the old names.
             is_adopted = sandbox.node("couchdb-0").members == sandbox.node("couchdb-0").connected
             for action in sorted(actions) if number % every == 0 and is_adopted else ():
-                act(sandbox, action, number)
+                # Simulated requests take no time, so clients would create hundreds in a second.
+                if action != "create" or sandbox.network.now() >= created_at + 0.2:
+                    act(sandbox, action, number)
+                    created_at = sandbox.network.now() if action == "create" else created_at
 
         intercept(sandbox, work)
         words = command.removesuffix(" in the pod").split()

@@ -83,7 +83,7 @@ def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
     for own_pod in sandbox.pods:
         run(sandbox, "--timeout=6s", pod=own_pod)  # the guard judges what it writes
     ended = run(sandbox, "--timeout=6s")
-    assert (ended.code, ended.reason) == (6, "two_clusters"), ended.err
+    ended.expect(6, reason="two_clusters")
     assert guard.harmful == []
     for pod in sandbox.pods[:2]:
         assert ask(sandbox, pod, f"/orders/of-{pod}"), f"the document of {pod} is hidden"

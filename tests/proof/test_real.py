@@ -24,7 +24,7 @@ from tests.support.waiting import wait_until
 
 def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
     ended = run(sandbox, pod=pod)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
 
 
 def test_simultaneous_runs(real_sandbox: Make) -> None:
@@ -74,7 +74,7 @@ def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: 
             other.send_signal(signal.SIGCONT)
         node.network.inetrc = known
     ended = running.wait()
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     assert read() == {200}
 
 

@@ -40,7 +40,7 @@ def test_the_last_line_gives_the_commands(
 ) -> None:
     sandbox = of_helm(make_sandbox, old)
     ended = run(sandbox, "scale", f"--replicas={new}", *option.split())
-    assert (ended.code, ended.written) == (3 if option else 2, set())
+    ended.expect(3 if option else 2, written=set())
     before, upgrade, after = (command.split() for command in ended.last_line.split("`")[1::2])
     assert upgrade == ["helm", "upgrade"]
     assert run(sandbox, *before[1:]).code == 0
@@ -63,6 +63,6 @@ def test_without_volumes_the_size_stays(make_sandbox: Make, option: str, has_bac
     sandbox.api.put(statefulset)
     for replicas in (3, 5):
         ended = run(sandbox, "scale", f"--replicas={replicas}", option)
-        assert (ended.code, ended.written) == (6, set())
+        ended.expect(6, written=set())
         assert "has no persistent volumes" in ended.last_line
     assert run(sandbox, "scale", "--phase=before", "--replicas=4").code == 0

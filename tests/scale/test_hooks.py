@@ -33,7 +33,7 @@ def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox: Make, replicas:
     assert run(sandbox, *words).last_line.endswith("keeps all of its pods.")
     sandbox.api.remove("Secret", "default", "couchdb-admin")
     ended = run(sandbox, *words)
-    assert (ended.code, ended.requests) == (0, [])
+    ended.expect(0, requests=[])
     assert "were not cancelled" in ended.json["warnings"][0]
     sandbox.api.remove("StatefulSet", "default", "couchdb")
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
@@ -68,12 +68,12 @@ def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
     assert "safe" not in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").last_line
     late = run(sandbox, *AFTER)
-    assert (late.code, late.steps) == (0, [])
+    late.expect(0, steps=[])
     assert "because of a drain: couchdb-3, couchdb-4" in str(late.json["warnings"])
     assert run(sandbox, *BEFORE, "--replicas=5", "--keep-drains").steps == []
     for size, pod in ((4, "couchdb-3"), (5, "couchdb-4")):
         cancelled = run(sandbox, *BEFORE, f"--replicas={size}")
-        assert (cancelled.code, cancelled.steps) == (0, [f"uncordon_node {pod}"])
+        cancelled.expect(0, steps=[f"uncordon_node {pod}"])
 
 
 @pytest.mark.proof
@@ -83,7 +83,8 @@ def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -
     assert run(form_cluster(sandbox), *BEFORE, "--replicas=3").code == 0
     sandbox.stop("couchdb-3")
     ended = run(sandbox, *BEFORE, "--replicas=4")
-    assert (ended.code, "were not cancelled" in ended.json["warnings"][0]) == (0, True)
+    ended.expect(0)
+    assert "were not cancelled" in ended.json["warnings"][0]
 
 
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
@@ -103,7 +104,7 @@ def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(1, ini={"couchdb": {"single_node": "true"}}))
     for words in (BEFORE, ("scale",)):
         ended = run(sandbox, *words, "--replicas=3")
-        assert (ended.code, ended.reason) == (6, "single_node_configured"), ended.last_line
+        ended.expect(6, reason="single_node_configured")
     assert sandbox.replicas == 1
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
     sandbox.stop("couchdb-0")  # the upgrade could be its repair
@@ -127,7 +128,7 @@ def scaled_down(make: Make) -> Sandbox:
 def test_a_scale_up_onto_an_old_claim(make_sandbox: Make) -> None:
     sandbox = scaled_down(make_sandbox)
     refused = run(sandbox, *BEFORE, "--replicas=5")
-    assert (refused.code, "old volumes: data-couchdb-3." in refused.last_line) == (6, True)
+    refused.expect(6, "old volumes: data-couchdb-3.")
     assert run(sandbox, *BEFORE, "--replicas=5", "--reuse-claims").code == 0
     sandbox.delete_claim("couchdb-3")
     assert run(sandbox, *BEFORE, "--replicas=5").code == 0
@@ -145,7 +146,8 @@ def test_claims_that_may_return(make_sandbox: Make) -> None:
     sandbox.scale_with_claims(0)
     assert run(sandbox, *BEFORE, "--replicas=3").json["warnings"] == []
     smaller = run(sandbox, *BEFORE, "--replicas=2")
-    assert (smaller.code, "claims: data-couchdb-2." in smaller.json["warnings"][0]) == (0, True)
+    smaller.expect(0)
+    assert "claims: data-couchdb-2." in smaller.json["warnings"][0]
 
 
 # --- the name of the StatefulSet ---
@@ -212,7 +214,7 @@ def test_which_tags_are_a_rollback(image: str, version: str, expected: bool) -> 
 def test_a_rollback_that_would_hide_documents(make_sandbox: Make) -> None:
     rollback = (*BEFORE, "--replicas=2", "--couchdb-version=3.3.3")
     refused = run(make_sandbox(2), *rollback)
-    assert (refused.code, refused.reason, refused.written) == (6, "release_rolled_back", set())
+    refused.expect(6, reason="release_rolled_back", written=set())
 
     careful = form_cluster(make_sandbox(2, ini={"couchdb": {"write_xxhash_checksums": "false"}}))
     assert run(careful, *rollback).code == 0
@@ -230,7 +232,7 @@ def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox:
     other = {"name": "data-other-couchdb-7", "labels": {"release": "other"}}
     sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": other})
     ended = run(sandbox, *BEFORE, "--replicas=4", COUCHDISCOVER_RELEASE="db")
-    assert (ended.code, ": data-couchdb-4. Use 5 replicas" in ended.last_line) == (6, True)
+    ended.expect(6, ": data-couchdb-4. Use 5 replicas")
     assert run(sandbox, *BEFORE, "--replicas=5", COUCHDISCOVER_RELEASE="db").code == 0
 
 

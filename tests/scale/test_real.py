@@ -120,7 +120,7 @@ def files(sandbox: Sandbox) -> set[tuple[str, str]]:
 
 def run_to_end(sandbox: Sandbox, *words: str) -> None:
     ended = start(sandbox, *words).wait(900)
-    assert ended.code == 0, ended.err[-5000:]
+    ended.expect(0)
 
 
 def run_and_kill(sandbox: Sandbox, *words: str, placeholder: str) -> None:
@@ -232,7 +232,8 @@ def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox: Make) 
         create(sandbox, f"db{number}", "q=1")
         put(sandbox, FIRST, f"/db{number}/_design/by", VIEW)
     ended = start(sandbox, "scale", "--replicas=4").wait(900)
-    assert (ended.code, "to build its indexes" in ended.err) == (0, False)
+    ended.expect(0)
+    assert "to build its indexes" not in ended.err
     new = [path for path in ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs") if "/db" in path]
     assert new
     for path in new:

@@ -118,7 +118,7 @@ def test_pods_that_need_no_drain(
     sandbox = with_data(make_sandbox, 3)
     prepare(sandbox)
     ended = run(sandbox, *BEFORE)
-    assert (ended.code, ended.steps) == (0, steps)
+    ended.expect(0, steps=steps)
     assert ("delete these unused claims: data-couchdb-3" in ended.last_line) == names_claim
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
@@ -143,19 +143,21 @@ def test_pods_that_go_only_with_the_option(make_sandbox: Make, prepare: Prepare,
     sandbox = form_cluster(make_sandbox(3))
     prepare(sandbox)
     refused = run(sandbox, "scale", "--replicas=3", "--timeout=3s")
-    assert (refused.code, refused.changed, sandbox.replicas) == (code, set(), 4)
+    refused.expect(code, changed=set())
+    assert sandbox.replicas == 4
     assert "couchdb-3" in refused.last_line
     assert ("--remove-unread" in refused.last_line) == (code == 4)
 
     ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    ended.expect(0)
+    assert "delete" not in ended.last_line
     assert "removed unread: couchdb-3" in str(ended.json["warnings"])
     assert_ready(sandbox)
 
 
 def test_pods_of_a_cluster_that_was_never_formed(make_sandbox: Make) -> None:
     ended = run(make_sandbox(5), *BEFORE)
-    assert (ended.code, ended.changed) == (0, set())
+    ended.expect(0, changed=set())
 
 
 def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox: Make) -> None:
@@ -175,7 +177,7 @@ def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> 
     empty(sandbox)
     stop_pods(sandbox, "couchdb-1")
     ended = run(sandbox, *BEFORE, "--timeout=3s", UNREAD, "--remove-unread=couchdb-1")
-    assert (ended.code, "couchdb-1" in ended.last_line) == (4, True)
+    ended.expect(4, "couchdb-1")
 
 
 def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_data(make_sandbox: Make) -> None:
@@ -183,7 +185,7 @@ def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_data(make_sandbox: 
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.lose_volume("couchdb-0")
     ended = run(sandbox, "scale", "--phase=before", "--replicas=1", "--timeout=3s")
-    assert (ended.code, "they could have data" in ended.last_line) == (4, True)
+    ended.expect(4, "they could have data")
 
 
 def test_pods_that_a_fixed_size_hides(make_sandbox: Make) -> None:
@@ -198,7 +200,8 @@ def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox: Ma
     """`helm upgrade --reuse-values` keeps the value for later scale-downs."""
     sandbox = with_data(make_sandbox, 4)
     ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    assert (ended.code, "copy_shards" in ended.step_kinds) == (0, True)
+    ended.expect(0)
+    assert "copy_shards" in ended.step_kinds
     assert_data_on(sandbox, 3)
 
 
@@ -207,7 +210,8 @@ def test_a_member_with_data_is_gone_for_good(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     stop_pods(sandbox, "couchdb-3")
     ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    ended.expect(0)
+    assert "delete" not in ended.last_line
     assert "lose their copies on these pods: couchdb-3" in str(ended.json["warnings"])
     assert run(sandbox, "rebalance").code == 0
     assert_data_on(sandbox, 3)
@@ -219,7 +223,7 @@ def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox: Make) 
     put(sandbox, "couchdb-0", "/single?n=1&q=4")
     stop_pods(sandbox, "couchdb-3")
     ended = run(sandbox, *BEFORE, UNREAD, "--timeout=20s")
-    assert (ended.code, "single" in ended.last_line) == (3, True)
+    ended.expect(3, "single")
     ask(sandbox, "couchdb-0", "/single", "DELETE")
     assert run(sandbox, *BEFORE, UNREAD).code == 0
 
@@ -251,7 +255,8 @@ def test_a_pod_starts_during_the_drain_and_gets_a_database(
 
     call_after_requests(sandbox, "/_restart", start_and_write, 0)
     ended = run(sandbox, *BEFORE, "--timeout=20s")
-    assert (ended.code, "restart_node" in ended.step_kinds) == (code, True)
+    ended.expect(code)
+    assert "restart_node" in ended.step_kinds
 
 
 @pytest.mark.proof
@@ -318,7 +323,8 @@ def test_no_pod_goes_unread_if_its_claim_goes_with_it(make_sandbox: Make) -> Non
     with_own_database(sandbox)
     sandbox.edit_statefulset("spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})
     ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    assert (ended.code, sandbox.replicas, "whenScaled: Retain" in ended.last_line) == (6, 4, True)
+    ended.expect(6, "whenScaled: Retain")
+    assert sandbox.replicas == 4
 
 
 @pytest.mark.proof
@@ -336,7 +342,8 @@ def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
         ask(sandbox, "couchdb-0", f"{path}?rev={ask(sandbox, 'couchdb-0', path)['_rev']}", "DELETE")
     words = *BEFORE, UNREAD, "--timeout=20s"
     ended = run(sandbox, *words)
-    assert (ended.code, database in ended.last_line) == (refused, refused != 0), ended.last_line
+    ended.expect(refused)
+    assert (database in ended.last_line) == (refused != 0), ended.last_line
     assert run(sandbox, *words, "--allow-one-copy").code == allowed
     owners = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{database}")["by_node"]
     assert (names[-1] in owners) == (allowed != 0)
@@ -349,4 +356,5 @@ def test_a_drained_pod_that_stays_counts(make_sandbox: Make, copies: str) -> Non
     assert run(sandbox, "drain", "--pod=couchdb-1").code == 0
     configure(sandbox, sandbox.pods, "cluster/n", copies)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, layout(sandbox, "orders")) == (0, [[0, 1, 2]] * 2), ended.last_line
+    ended.expect(0)
+    assert layout(sandbox, "orders") == [[0, 1, 2]] * 2, ended.last_line

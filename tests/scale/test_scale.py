@@ -26,7 +26,8 @@ def is_patch(request: Request) -> bool:
 def test_up_down_and_up(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     grown = run(sandbox, "scale", "--replicas=5")
-    assert (grown.code, grown.json["warnings"]) == (0, [])
+    grown.expect(0)
+    assert grown.json["warnings"] == []
     assert grown.json["verified"][0] == "5 nodes"
     assert_data_on(sandbox, 5)
 
@@ -38,14 +39,16 @@ def test_up_down_and_up(make_sandbox: Make) -> None:
     assert_data_on(sandbox, 3)
 
     refused = run(sandbox, "scale", "--replicas=5")
-    assert (refused.code, sandbox.replicas) == (6, 3)
+    refused.expect(6)
+    assert sandbox.replicas == 3
     assert "old volumes: data-couchdb-3, data-couchdb-4" in refused.last_line
     sandbox.edit_statefulset("metadata", annotations=SAFE_PROBE)
     assert run(sandbox, "scale", "--replicas=5").code == 0
     assert_data_on(sandbox, 5)
 
     again = run(sandbox, "scale", "--replicas=5")
-    assert (again.code, again.steps, patches(sandbox)) == (0, [], [200] * 3)
+    again.expect(0, steps=[])
+    assert patches(sandbox) == [200] * 3
 
 
 def test_without_moving_data_on_any_release(any_sandbox: Make) -> None:
@@ -59,7 +62,7 @@ def test_without_moving_data_on_any_release(any_sandbox: Make) -> None:
         "cordon_node couchdb-3"
     ]
     kept = run(sandbox, "scale", "--phase=before", "--replicas=4")
-    assert (kept.code, kept.steps_except_syncs) == (0, ["uncordon_node couchdb-3"])
+    kept.expect(0, steps_except_syncs=["uncordon_node couchdb-3"])
     for _ in range(2):
         assert run(sandbox, "scale", "--replicas=3").code == 0
     assert_data_on(sandbox, 3)
@@ -78,7 +81,7 @@ def test_with_real_nodes(real_sandbox: Make) -> None:
 def test_a_dry_run_shows_the_whole_plan(make_sandbox: Make, old: int, new: int) -> None:
     sandbox = with_data(make_sandbox, old)
     ended = run(sandbox, "scale", f"--replicas={new}", "--dry-run")
-    assert (ended.code, ended.written) == (3, set())
+    ended.expect(3, written=set())
     assert "PATCH" not in {request.method for request in sandbox.api.requests}
     up = ["set_replicas", "add_node", "copy_shards"]
     down = ["cordon_node", "copy_shards", "restart_node", "set_replicas", "remove_old_name"]
@@ -111,10 +114,12 @@ def test_replicas_that_another_tool_manages(
     sandbox = form_cluster(make_sandbox(1))
     sandbox.edit_statefulset("metadata", **metadata)
     refused = run(sandbox, "scale", "--replicas=2")
-    assert (refused.code, refused.requests, sandbox.replicas) == (2, [], 1)
+    refused.expect(2, requests=[])
+    assert sandbox.replicas == 1
     assert refused.last_line.startswith(f"{manager} manages the replicas")
     forced = run(sandbox, "scale", "--replicas=2", "--force-replicas", "--no-rebalance")
-    assert (forced.code, sandbox.replicas) == (0, 2)
+    forced.expect(0)
+    assert sandbox.replicas == 2
     assert forced.json["warnings"][0].startswith(f"{manager} could undo")
 
 
@@ -142,7 +147,7 @@ def test_a_missing_permission_is_found_before_the_drain(make_sandbox: Make) -> N
     sandbox = make_sandbox(4)
     sandbox.api.forbid("patch", "statefulsets/scale")
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, ended.requests) == (5, [])
+    ended.expect(5, requests=[])
     assert "patch statefulsets/scale" in ended.last_line
 
 
@@ -158,7 +163,8 @@ def test_a_start_after_a_stop(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     sandbox.scale_with_claims(0)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    ended.expect(0)
+    assert "delete" not in ended.last_line
     assert_data_on(sandbox, 3)
 
 
@@ -170,7 +176,8 @@ def test_a_claim_is_named_only_by_the_run_that_has_read_its_volume(make_sandbox:
     assert run(sandbox, "drain", "--replicas=3").code == 0
     sandbox.scale_with_claims(3)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, "delete" in ended.last_line) == (0, False)
+    ended.expect(0)
+    assert "delete" not in ended.last_line
 
 
 def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:
@@ -178,7 +185,8 @@ def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:
     metadata = {"name": "data-couchdb-3", "ownerReferences": [{"kind": "Pod", "name": "couchdb-3"}]}
     sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})
     ended = run(sandbox, "scale", "--replicas=4", "--timeout=3s")
-    assert (ended.code, sandbox.replicas) == (4, 3)
+    ended.expect(4)
+    assert sandbox.replicas == 3
     assert "has not deleted these claims yet" in ended.last_line
 
 
@@ -187,7 +195,7 @@ def test_pods_that_were_removed_without_a_drain_may_return(make_sandbox: Make) -
     sandbox = with_data(make_sandbox, 5)
     sandbox.scale_with_claims(3)
     stale = run(sandbox, "scale", "--replicas=3")
-    assert (stale.code, stale.reason) == (3, "members_stale")
+    stale.expect(3, reason="members_stale")
     assert "claims" not in stale.last_line
     assert run(sandbox, "scale", "--replicas=5", "--no-rebalance").code == 0
     assert_data_on(sandbox, 5)
@@ -208,7 +216,8 @@ def test_pods_that_were_removed_without_a_drain_may_return(make_sandbox: Make) -
 def test_bad_input_changes_nothing(make_sandbox: Make, words: str, code: int, message: str) -> None:
     sandbox = form_cluster(make_sandbox(3))
     ended = run(sandbox, "scale", *words.split())
-    assert (ended.code, ended.changed, patches(sandbox)) == (code, set(), [])
+    ended.expect(code, changed=set())
+    assert patches(sandbox) == []
     assert message in ended.last_line
 
 
@@ -221,7 +230,9 @@ def test_somebody_else_scales_during_the_drain(make_sandbox: Make, other: int) -
     sandbox = with_data(make_sandbox, 5)
     call_after_requests(sandbox, "/_nodes/", lambda: sandbox.scale_with_claims(other), times=8)
     ended = run(sandbox, "scale", "--replicas=4", "--timeout=20s")
-    assert (ended.code, patches(sandbox), sandbox.replicas) == (3, [], other)
+    ended.expect(3)
+    assert patches(sandbox) == []
+    assert sandbox.replicas == other
     assert "somebody else has scaled" in ended.last_line
 
 
@@ -230,7 +241,9 @@ def test_somebody_else_scales_right_before_the_patch(make_sandbox: Make) -> None
     sandbox = with_data(make_sandbox, 4)
     intercept(sandbox, lambda _, request: sandbox.scale(5) if is_patch(request) else None)
     ended = run(sandbox, "scale", "--replicas=3")
-    assert (ended.code, patches(sandbox), sandbox.replicas) == (3, [409], 5)
+    ended.expect(3)
+    assert patches(sandbox) == [409]
+    assert sandbox.replicas == 5
 
 
 @pytest.mark.proof
@@ -258,7 +271,8 @@ def test_a_pod_that_goes_does_not_answer(make_sandbox: Make) -> None:
     for _ in ("before the drain", "after it"):
         sandbox.stop("couchdb-3")
         ended = run(sandbox, "scale", "--replicas=3", "--timeout=5s")
-        assert (ended.code, sandbox.replicas) == (4, 4)
+        ended.expect(4)
+        assert sandbox.replicas == 4
         sandbox.start("couchdb-3")
         assert run(sandbox).code == 0
         assert run(sandbox, "drain", "--replicas=3").code == 0
@@ -287,7 +301,7 @@ def test_a_stopped_run_is_repeated_or_taken_back(
     run(sandbox, "scale", f"--replicas={new}", "--timeout=5s")
     sandbox.intercept = None
     ended = run(sandbox, "scale", f"--replicas={then}")
-    assert ended.code == 0, ended.last_line
+    ended.expect(0)
     assert_data_on(sandbox, then)
     assert run(sandbox, "check").problems == {}
     assert len(ask(sandbox, "couchdb-0", "/_membership")["cluster_nodes"]) == then

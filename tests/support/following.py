@@ -19,7 +19,8 @@ def advised(
     ended = run(sandbox, *command.split(), pod=pod, COUCHDISCOVER_TIMEOUT="6s" if code == 4 else "")
     problems = [problem["message"] for problem in ended.json.get("problems", ())]
     texts = [ended.json["message"], *ended.json["warnings"], *problems]
-    assert (ended.code, any(advice in text for text in texts)) == (code, True), texts
+    ended.expect(code)
+    assert any(advice in text for text in texts) is True, texts
     return ended
 
 

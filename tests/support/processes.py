@@ -25,6 +25,9 @@ URL-safe."""
 REAL_PASSWORD = "password-of-the-test"
 """The password of real nodes, whose ini files do not accept all characters."""
 
+LOG_LINES = 60
+"""The lines at the end of the log that a failed expectation prints."""
+
 
 @dataclass(frozen=True)
 class Result:
@@ -45,15 +48,20 @@ class Result:
         return result
 
     @property
+    def result(self) -> str:
+        """The name of the exit code, such as ``done``."""
+        return str(self.json["result"])
+
+    @property
     def reason(self) -> str | None:
         """The key of the problem that ended the run, None if there is none."""
         reason: str | None = self.json["reason"]
         return reason
 
     @property
-    def conditions(self) -> dict[str, str]:
-        """The status of each condition in the result, by type."""
-        return {condition["type"]: condition["status"] for condition in self.json["conditions"]}
+    def connections(self) -> list[int | None]:
+        """To how many members each node is connected, None if it has not answered."""
+        return [node["connected"] for node in self.json["nodes"]]
 
     @property
     def written(self) -> set[str]:
@@ -90,6 +98,19 @@ class Result:
     def last_line(self) -> str:
         """The last line of the log, without time and level."""
         return self.err.rstrip().splitlines()[-1].split(maxsplit=2)[2]
+
+    def expect(self, code: int, *texts: str, **properties: object) -> Self:
+        """Asserts the exit code, that the last line contains the texts, and the values of
+        properties such as ``reason``. A failure says what differs, and prints the log."""
+        __tracebackhide__ = True
+        faults = [] if self.code == code else [f"exit code {self.code} instead of {code}"]
+        faults += [f"no {text!r} in the last line" for text in texts if text not in self.last_line]
+        for name, wanted in properties.items():
+            if (found := getattr(self, name)) != wanted:
+                faults.append(f"{name} is {found!r} instead of {wanted!r}")
+        lines = [line for line in self.err.splitlines() if " DEBUG " not in line]
+        assert not faults, "\n".join(["; ".join(faults), *lines[-LOG_LINES:]])
+        return self
 
 
 def check_output(ended: Result) -> Result:

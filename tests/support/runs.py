@@ -44,7 +44,7 @@ def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: 
 def form_cluster(sandbox: Sandbox) -> Sandbox:
     """Forms a cluster with ``run``, and returns the sandbox."""
     ended = run(sandbox)
-    assert ended.code == 0, ended.err
+    ended.expect(0)
     return sandbox
 
 

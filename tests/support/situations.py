@@ -182,7 +182,7 @@ def way_out(scenario: Iterator[Sandbox], sandbox: Sandbox, *options: str) -> Res
     pass_time(sandbox)
     for command in ("run", "check"):
         ended = run(sandbox, command, *options)
-        assert ended.code == 0, ended.err
+        ended.expect(0)
     return ended
 
 
@@ -440,7 +440,7 @@ def a_hook_that_left_nolb_on_the_volumes(make: Make) -> Iterator[Sandbox]:
     configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "false")
 
 
-@situation("shards_underreplicated", WARNS)
+@situation("copies_too_few", WARNS)
 def a_copy_lost_in_a_scale_down(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make, 4)
     gone = sandbox.nodes["couchdb-3"].name
@@ -527,7 +527,7 @@ def another_reason_of_a_later_release(make: Make) -> Iterator[Sandbox]:
     sandbox.intercept = None
 
 
-@situation("zone_empty", FAILS)
+@situation("zone_too_small", FAILS)
 def a_placement_in_zones_without_members(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     configure(sandbox, sandbox.pods, "cluster/placement", "a:2,b:1")
@@ -630,7 +630,7 @@ def the_second_copy_was_scaled_away(make: Make) -> Iterator[Sandbox]:
     sandbox.restore("couchdb-3", volume)
 
 
-@situation("copies_single", WARNS)
+@situation("copies_too_few", WARNS)
 def a_database_with_one_copy(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     put(sandbox, "couchdb-0", "/single?n=1")
@@ -732,7 +732,7 @@ def a_read_only_ini_file(make: Make) -> Iterator[Sandbox]:
     sandbox.restart("couchdb-1")
 
 
-@situation("uuid_changed", WARNS)
+@situation("uuid_not_configured", WARNS)
 def another_uuid_on_all_nodes(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     former = ask(sandbox, "couchdb-0", "/")["uuid"]
@@ -853,7 +853,7 @@ def databases_for_users_that_couchdb_switched_off(make: Make) -> Iterator[Sandbo
     configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
 
 
-@situation("shards_underreplicated", WARNS)
+@situation("copies_too_few", WARNS)
 def a_shard_map_that_names_a_removed_node(make: Make) -> Iterator[Sandbox]:
     sandbox, path = make_cluster(make), SHARD_MAP
     shard_map = ask(sandbox, "couchdb-0", path)

@@ -3,43 +3,32 @@
 ``copies.py`` creates new copies, with the help of ``fills.py``, ``pushes.py``, ``redirects.py``,
 ``outdated.py``, ``file_settings.py`` and ``indexes.py``. ``restarts.py`` restarts drained nodes,
 and ``finish.py`` gives up the old copies. ``maps.py`` edits shard maps, ``files.py`` deletes files,
-``room.py`` notices full volumes, and ``workplace.py`` has what all of them need.
+``room.py`` notices full volumes, and ``context.py`` has what all of them need.
 """
 
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
+from couchdiscover.bootstrap.apply import copy_shard_maps
 from couchdiscover.bootstrap.steps import CopyShardMaps
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure
-from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.loop import SPREAD_SECONDS
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
+from couchdiscover.move import steps as move_steps
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.copies import create_copies
 from couchdiscover.move.apply.files import delete_unused, give_up_copies
 from couchdiscover.move.apply.finish import drop_copies, finish_moves
 from couchdiscover.move.apply.pushes import copy_documents
 from couchdiscover.move.apply.restarts import restart, resume_traffic
 from couchdiscover.move.apply.room import VolumeFull, explain_disk_monitor
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.move.observe import move_readers
-from couchdiscover.move.steps import (
-    CopyLateWrites,
-    CopyShard,
-    CordonNode,
-    DeleteAgain,
-    DeleteFile,
-    DropCopy,
-    FinishMoves,
-    MoveStep,
-    RestartNode,
-    ResumeTraffic,
-    UncordonNode,
-)
+from couchdiscover.move.steps import MoveStep
 from couchdiscover.progress import Progress, Work
 
 
@@ -52,15 +41,15 @@ def apply_moves(
     waiter: Waiter,
 ) -> Iterator[Outcome]:
     """Applies the steps of a stage. Raises CouchFailure, or Incomplete if a volume is full."""
-    copies = [step for step in steps if isinstance(step, CopyShard)]
-    deletions = [step for step in steps if isinstance(step, DeleteFile)]
-    drops = [] if copies else [step for step in steps if isinstance(step, DropCopy)]
+    copies = [step for step in steps if isinstance(step, move_steps.CopyShard)]
+    deletions = [step for step in steps if isinstance(step, move_steps.DeleteFile)]
+    drops = [] if copies else [step for step in steps if isinstance(step, move_steps.DropCopy)]
     databases = {step.move.file.database for step in copies}
     databases |= {step.move.file.database for step in drops}
     databases |= {step.copy.file.database for step in deletions}
     databases.update(observation.maps.where(lambda layout: layout.moving))
     readers, watch = move_readers(session, observation), session.observer.copies
-    work = Workplace(readers, journal, lease, waiter, session.watchdog.report, watch, databases)
+    work = MoveContext(readers, journal, lease, waiter, session.watchdog.report, watch, databases)
     work.renew_lease()
     try:
         if copies:
@@ -70,7 +59,9 @@ def apply_moves(
         if deletions:
             yield from map(Outcome, delete_unused(work, deletions))
         for step in steps:
-            if not isinstance(step, CopyShard | DropCopy | DeleteFile):
+            if not isinstance(
+                step, move_steps.CopyShard | move_steps.DropCopy | move_steps.DeleteFile
+            ):
                 _apply_one(work, step)
                 yield Outcome(step)
     except VolumeFull as full:
@@ -80,39 +71,37 @@ def apply_moves(
 
 
 def _apply_one(
-    work: Workplace,
-    step: CordonNode
-    | UncordonNode
-    | RestartNode
-    | ResumeTraffic
-    | FinishMoves
-    | CopyLateWrites
-    | DeleteAgain
+    work: MoveContext,
+    step: move_steps.CordonNode
+    | move_steps.UncordonNode
+    | move_steps.RestartNode
+    | move_steps.ResumeTraffic
+    | move_steps.FinishMoves
+    | move_steps.CopyLateWrites
+    | move_steps.DeleteAgain
     | CopyShardMaps,
 ) -> None:
     match step:
-        case CordonNode() | UncordonNode():
+        case move_steps.CordonNode() | move_steps.UncordonNode():
             document = work.first_node.node_documents().get(step.name, {})
-            cordoned = isinstance(step, CordonNode)
+            cordoned = isinstance(step, move_steps.CordonNode)
             with work.watching({work.observation.first_node.name: None}):
                 work.first_node.put_member(step.name, {**document, "decom": cordoned})
-        case RestartNode():
+        case move_steps.RestartNode():
             restart(work, step.name)
             work.report(Progress(Work.RESTARTING, step.following))
-        case ResumeTraffic():
+        case move_steps.ResumeTraffic():
             resume_traffic(work.writer(step.name))
-        case FinishMoves():
+        case move_steps.FinishMoves():
             finish_moves(work, step.databases)
             work.journal.finished_rounds += 1
-        case CopyLateWrites():
+        case move_steps.CopyLateWrites():
             copy_documents(work, step.transfer, step.since)
             work.journal.late_writes_copied.add(step)
-        case DeleteAgain():
+        case move_steps.DeleteAgain():
             work.first_node.delete_map(step.database, step.revision)
             work.clock.sleep(SPREAD_SECONDS)
         case CopyShardMaps():
-            writer = NodeWriter(work.readers.of_pod(step.pod))
-            for source in step.sources:
-                writer.copy_maps(work.readers.of_pod(source), step.stalled.databases)
+            copy_shard_maps(step, work.readers)
         case _:
             assert_never(step)

@@ -17,6 +17,7 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NewCopy, Transfer, is_replicator
 from couchdiscover.diagnose.spread import REPLICATIONS_FOLLOW_MAPS
 from couchdiscover.engine.verdicts import Wait
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import (
     Fill,
@@ -28,15 +29,14 @@ from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now, r
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
 from couchdiscover.move.apply.pushes import begin_checkpoints
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import FEW_CHANGES, with_new_copies
 from couchdiscover.move.journal import Digest, Prepared
 from couchdiscover.move.observe import read_states
 from couchdiscover.move.phases import rounds_of
-from couchdiscover.move.progress import BYTES, DATABASES, group_by_database
+from couchdiscover.move.progress import DATABASES, group_by_database
 from couchdiscover.move.steps import CopyShard
 from couchdiscover.net.workers import batches
-from couchdiscover.progress import Progress, Work
+from couchdiscover.progress import BYTES, Progress, Work
 
 LAST_BATCHES = 3
 """So many batches at the end are filled early. Then they wait while the others are named."""
@@ -52,7 +52,7 @@ class _FilledBatch(Struct, frozen=True):
     size: int
 
 
-def create_copies(work: Workplace, steps: Sequence[CopyShard]) -> Iterator[CopyShard]:
+def create_copies(work: MoveContext, steps: Sequence[CopyShard]) -> Iterator[CopyShard]:
     """Fills all new copies, and has the shard maps name at most one of each range. Yields the steps
     that are done."""
     journal, total = work.journal, _size_of(steps)
@@ -94,7 +94,7 @@ def _fills_first(oldest: _FilledBatch, batches_left: int, indexes: IndexWatch) -
 
 
 def _fill_batch(
-    work: Workplace, rounds: Sequence[Sequence[CopyShard]], indexes: IndexWatch
+    work: MoveContext, rounds: Sequence[Sequence[CopyShard]], indexes: IndexWatch
 ) -> _FilledBatch:
     """Fills the copies of these rounds. The first round comes last, so that it is the freshest."""
     prepared = _take_prepared(work, [step for steps in rounds for step in steps])
@@ -114,7 +114,7 @@ def _fill_batch(
     return _FilledBatch(steps, later, filled, waits, size + _size_of(rounds[0]))
 
 
-def _take_prepared(work: Workplace, steps: Sequence[CopyShard]) -> dict[Copy, Digest]:
+def _take_prepared(work: MoveContext, steps: Sequence[CopyShard]) -> dict[Copy, Digest]:
     """Returns the copies that an earlier round has filled and indexed, unless they are far behind,
     each with the digest of its design documents.
 
@@ -135,7 +135,7 @@ def _take_prepared(work: Workplace, steps: Sequence[CopyShard]) -> dict[Copy, Di
 
 
 def _fill(
-    work: Workplace, steps: Sequence[CopyShard], indexes: IndexWatch
+    work: MoveContext, steps: Sequence[CopyShard], indexes: IndexWatch
 ) -> tuple[list[CopyShard], Fill]:
     """Fills at most one copy of each range. Returns the steps that are still possible."""
     steps = _without_deleted(work, steps)
@@ -155,7 +155,7 @@ def _fill(
     return steps, filled
 
 
-def _wait_for_indexes(work: Workplace, batch: _FilledBatch, indexes: IndexWatch) -> None:
+def _wait_for_indexes(work: MoveContext, batch: _FilledBatch, indexes: IndexWatch) -> None:
     sources = {transfer.target: state.source for transfer, state in batch.fill.states.items()}
     sources |= {copy: prepared.source for copy, prepared in batch.later.items()}
     if batch.waits_for_indexes:
@@ -166,7 +166,7 @@ def _wait_for_indexes(work: Workplace, batch: _FilledBatch, indexes: IndexWatch)
     work.journal.prepared |= batch.later
 
 
-def _name_batch(work: Workplace, batch: _FilledBatch) -> Sequence[CopyShard]:
+def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
     """Has the shard maps name the copies, which are indexed. Returns their steps."""
     targets = [transfer.target for transfer in batch.fill.states]
     with work.watching({copy.node: copy.file for copy in targets}):
@@ -198,7 +198,7 @@ def _name_batch(work: Workplace, batch: _FilledBatch) -> Sequence[CopyShard]:
     return steps
 
 
-def _wait_for_replicators(work: Workplace, steps: Iterable[CopyShard]) -> None:
+def _wait_for_replicators(work: MoveContext, steps: Iterable[CopyShard]) -> None:
     """Waits until nodes with an old release have chosen their replications after a scale-up.
 
     They do it at different times. If a replicator database got a copy in between, two nodes could
@@ -218,7 +218,7 @@ def _wait_for_replicators(work: Workplace, steps: Iterable[CopyShard]) -> None:
     work.wait(poll)
 
 
-def _without_deleted(work: Workplace, steps: Sequence[CopyShard]) -> list[CopyShard]:
+def _without_deleted(work: MoveContext, steps: Sequence[CopyShard]) -> list[CopyShard]:
     """Leaves out databases that were deleted since the plan, which can be hours old. Otherwise each
     would end the round, and cause another restart."""
     documents = work.first_node.map_documents(_databases_of(steps)) if steps else {}

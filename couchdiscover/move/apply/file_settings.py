@@ -13,7 +13,7 @@ from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
-from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.journal import Digest, digest
 
 SECURITY, REVS_LIMIT = SETTINGS = "_security", "_revs_limit"
@@ -29,7 +29,7 @@ class _Pair(NamedTuple):
     target: Any
 
 
-def copy_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Transfer, Digest]:
+def copy_settings(work: MoveContext, transfers: Collection[Transfer]) -> dict[Transfer, Digest]:
     """Gives targets that no shard map names yet the settings of their sources. Returns the digests
     of the local documents that they have now."""
     values = _read_values(work, transfers)
@@ -43,7 +43,7 @@ def copy_settings(work: Workplace, transfers: Collection[Transfer]) -> dict[Tran
 
 
 def assume_last_copy(
-    work: Workplace, transfers: Collection[Transfer], dropped: Collection[Transfer]
+    work: MoveContext, transfers: Collection[Transfer], dropped: Collection[Transfer]
 ) -> None:
     """Decides what counts as copied for the transfers that this run has not copied yet.
 
@@ -72,7 +72,7 @@ def assume_last_copy(
         journal.copied_values[transfer] = _digests_of(copied)
 
 
-def copy_changed_settings(work: Workplace, transfers: Collection[Transfer]) -> None:
+def copy_changed_settings(work: MoveContext, transfers: Collection[Transfer]) -> None:
     """Applies the rule, after ``copy_settings`` or ``assume_last_copy``.
 
     Clients write to both copies meanwhile. So a value is copied only if two readings are equal, and
@@ -105,7 +105,7 @@ def copy_changed_settings(work: Workplace, transfers: Collection[Transfer]) -> N
 
 
 def _find_newer(
-    work: Workplace,
+    work: MoveContext,
     transfer: Transfer,
     values: Mapping[Copy, Values],
     earlier: Mapping[str, _Pair] | None,
@@ -135,7 +135,7 @@ def _find_newer(
     return newer
 
 
-def _is_dropped(work: Workplace, transfer: Transfer) -> bool:
+def _is_dropped(work: MoveContext, transfer: Transfer) -> bool:
     """Whether the source goes without a new copy. The others get all documents that they lack."""
     shard_map = work.observation.maps.get(transfer.file.database)
     note = (shard_map.moving or {}).get(transfer.file.range) if shard_map else None
@@ -157,7 +157,7 @@ def _is_newer(name: str, pair: _Pair, copied: Digest | None, *, is_up_longer: bo
     return is_up_longer
 
 
-def _read_values(work: Workplace, transfers: Collection[Transfer]) -> dict[Copy, Values]:
+def _read_values(work: MoveContext, transfers: Collection[Transfer]) -> dict[Copy, Values]:
     copies = (copy for transfer in transfers for copy in transfer)
     return {
         copy: {SECURITY: found.security, REVS_LIMIT: found.revs_limit, **found.local_documents}
@@ -176,7 +176,7 @@ def _digests_of(values: Values) -> dict[str, Digest]:
     return {name: digest(value) for name, value in values.items()}
 
 
-def _put(work: Workplace, wanted: Mapping[Copy, Values], present: Mapping[Copy, Values]) -> None:
+def _put(work: MoveContext, wanted: Mapping[Copy, Values], present: Mapping[Copy, Values]) -> None:
     def put(reader: NodeReader, copy: Copy) -> None:
         settings = _settings_of(wanted[copy]), _settings_of(present[copy])
         NodeWriter(reader).put_file_settings(copy.file, *settings)

@@ -7,10 +7,10 @@ from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy
 from couchdiscover.errors import Incomplete
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.maps import edit_maps_without_waiting
 from couchdiscover.move.apply.redirects import stop_fills
 from couchdiscover.move.apply.room import VolumeFull
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.observe import find_unsaved
 from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.plan import is_deleted
@@ -26,14 +26,14 @@ LOOKS = 6
 """How often such files are deleted."""
 
 
-def delete_unused(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
+def delete_unused(work: MoveContext, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
     """Deletes files that no request can use any more, and yields these steps. If a file could have
     documents of its own, it stays, and the journal says so."""
     for some in in_batches(work.report, Work.DELETING, steps, lambda step: step.copy.file):
         yield from _delete_some(work, some)
 
 
-def _delete_some(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
+def _delete_some(work: MoveContext, steps: Sequence[DeleteFile]) -> Iterator[DeleteFile]:
     observation = work.observation
     orphans = {step.copy for step in steps if is_deleted(observation, step.copy.file)}
     moved = {step.copy for step in steps} - orphans
@@ -50,7 +50,7 @@ def _delete_some(work: Workplace, steps: Sequence[DeleteFile]) -> Iterator[Delet
         yield step
 
 
-def give_up_copies(work: Workplace, full: VolumeFull) -> Iterator[DeleteFile]:
+def give_up_copies(work: MoveContext, full: VolumeFull) -> Iterator[DeleteFile]:
     """Makes room on a full volume, yields what it has deleted, and raises Incomplete.
 
     It deletes only files that this run has created there, and that no shard map has ever named: no
@@ -79,7 +79,7 @@ def give_up_copies(work: Workplace, full: VolumeFull) -> Iterator[DeleteFile]:
     )
 
 
-def _clean_up(work: Workplace, node: str, copies: Collection[Copy], deleted: set[Copy]) -> None:
+def _clean_up(work: MoveContext, node: str, copies: Collection[Copy], deleted: set[Copy]) -> None:
     """Deletes these files until they stay away, and adds them to ``deleted``. Also takes the
     placeholders out of the shard maps, which can need the room. Raises CouchFailure."""
     writer = work.writer(node)
@@ -113,7 +113,7 @@ def _refuse_named(reader: NodeReader, copy: Copy) -> None:
         raise CouchFailure(f"the shard map of {copy.file.database} has changed")
 
 
-def _originals_among(work: Workplace, orphans: Collection[Copy]) -> list[Copy]:
+def _originals_among(work: MoveContext, orphans: Collection[Copy]) -> list[Copy]:
     """Returns the files of deleted databases that were there before this run.
 
     It deletes only copies that it has filled itself, and files that CouchDB has created again from

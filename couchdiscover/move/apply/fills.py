@@ -9,10 +9,10 @@ from couchdiscover.couch.answers import CouchFailure, Document
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.outdated import purge_outdated
 from couchdiscover.move.apply.pushes import push_to_unnamed
 from couchdiscover.move.apply.room import noticing_full_volume
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.journal import TransferState
 from couchdiscover.move.observe import FEW, read_states
 from couchdiscover.net.workers import batches
@@ -37,7 +37,7 @@ class Fill(Struct, frozen=True):
     ended_at: float
 
 
-def fill(work: Workplace, transfers: Collection[Transfer]) -> Fill:
+def fill(work: MoveContext, transfers: Collection[Transfer]) -> Fill:
     """Fills the targets, until only the last seconds are missing."""
     journal, states = work.journal, read_states(work.readers, transfers)
     source_of = {transfer.file.database: transfer.source.node for transfer in transfers}
@@ -50,7 +50,7 @@ def fill(work: Workplace, transfers: Collection[Transfer]) -> Fill:
     return Fill(states, purge_limits, work.clock.now())
 
 
-def fill_again(work: Workplace, earlier: Fill, transfers: Collection[Transfer]) -> States:
+def fill_again(work: MoveContext, earlier: Fill, transfers: Collection[Transfer]) -> States:
     """Brings these targets what clients have written since, unless the fill has only just ended.
     Returns the states whose documents they have."""
     if work.clock.now() - earlier.ended_at <= SHORT_PUSH_SECONDS:
@@ -65,7 +65,7 @@ def fill_again(work: Workplace, earlier: Fill, transfers: Collection[Transfer]) 
 
 
 def _bring_documents(
-    work: Workplace, states: States, first_states: States, purge_limits: Mapping[str, int]
+    work: MoveContext, states: States, first_states: States, purge_limits: Mapping[str, int]
 ) -> None:
     """Raises CouchFailure if a target could have missed purges since the ``first_states``."""
     tiny = [transfer for transfer, state in states.items() if state.source.is_tiny]
@@ -79,7 +79,7 @@ def _bring_documents(
             raise CouchFailure(f"{transfer.file.path} had more purges than CouchDB remembers")
 
 
-def _copy(work: Workplace, transfers: Collection[Transfer]) -> list[Transfer]:
+def _copy(work: MoveContext, transfers: Collection[Transfer]) -> list[Transfer]:
     """Copies tiny files document by document, and returns the transfers that are done. CouchDB must
     push a file if it has grown, or if ``validate_doc_update`` refuses one of its documents."""
 
@@ -99,7 +99,7 @@ def _copy(work: Workplace, transfers: Collection[Transfer]) -> list[Transfer]:
     return [transfer for transfer in transfers if written[transfer]]
 
 
-def _push_until_short(work: Workplace, states: States) -> None:
+def _push_until_short(work: MoveContext, states: States) -> None:
     """Pushes again while clients write, for as long as each push takes half as long as the last."""
     previous_seconds = math.inf
     while True:

@@ -9,11 +9,11 @@ from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.file_settings import assume_last_copy, copy_changed_settings
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.pushes import push_to_named
 from couchdiscover.move.apply.redirects import redirect_placeholders
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.observe import find_changed, find_restarted, find_unchanged_files
 from couchdiscover.move.phases import find_sources, rounds_of, without_old_copies
@@ -30,7 +30,7 @@ TELLING_SECONDS = 0.2
 
 
 def complete_named_copies(
-    work: Workplace, transfers: Collection[Transfer], dropped: Collection[Transfer] = ()
+    work: MoveContext, transfers: Collection[Transfer], dropped: Collection[Transfer] = ()
 ) -> None:
     """Gives copies that the shard maps name what their sources got since they were last equal. The
     sources of the ``dropped`` transfers go without a new copy."""
@@ -41,7 +41,7 @@ def complete_named_copies(
     work.journal.note_copied(changed)
 
 
-def copy_before_restart(work: Workplace, name: str) -> None:
+def copy_before_restart(work: MoveContext, name: str) -> None:
     """Copies the settings of all files on this node, also of those that leave it in a later round.
     Afterwards, whatever differs is a write that the node has missed during its restart."""
     observation, journal = work.observation, work.journal
@@ -69,7 +69,7 @@ def _dropped(notes: Mapping[Transfer, NewCopy]) -> set[Transfer]:
     return {transfer for transfer, note in notes.items() if note.drops}
 
 
-def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy]:
+def drop_copies(work: MoveContext, steps: Sequence[DropCopy]) -> Iterator[DropCopy]:
     """Notes one copy of each range as dropped, and yields these steps. From then on it is a move
     like any other: the copy leaves the shard map when those that stay have everything."""
     first = set(rounds_of((step.move for step in steps), frozenset())[0])
@@ -86,7 +86,7 @@ def drop_copies(work: Workplace, steps: Sequence[DropCopy]) -> Iterator[DropCopy
         yield from batch
 
 
-def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
+def finish_moves(work: MoveContext, databases: Sequence[str]) -> None:
     """Finishes the moves of these databases. Then it reads the old files once more, which spares
     the next observation a comparison of those that have not changed."""
     old_copies = CopySet()
@@ -107,7 +107,7 @@ def finish_moves(work: Workplace, databases: Sequence[str]) -> None:
         )
 
 
-def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
+def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
     complete_named_copies(work, notes, _dropped(notes))
     sources = {
         note.source for note in notes.values() if note.removes_source
@@ -131,7 +131,7 @@ def _finish(work: Workplace, databases: Sequence[str], notes: Mapping[Transfer, 
             work.first_node.set_purge_limit(transfer.file.database, note.purge_limit)
 
 
-def _read_named_copies(work: Workplace, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
+def _read_named_copies(work: MoveContext, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
     """Returns the new copies that the shard maps name now, each with a source and its note."""
     running, notes = work.observation.names, dict[Transfer, NewCopy]()
     for shard_map in map(shard_map_of, work.first_node.map_documents(databases).values()):

@@ -17,7 +17,7 @@ from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
 from couchdiscover.engine.verdicts import Wait
-from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.internals import FEW_CHANGES, INDEX_CHANNELS, INDEX_SECONDS
 from couchdiscover.move.journal import Digest, digest
 from couchdiscover.move.progress import group_by_database
@@ -36,14 +36,14 @@ RETRY_SECONDS = 7.0
 ASKED_AT_ONCE = 10
 """Databases that are asked for their indexes before the answers are judged."""
 
-BUILD = "to build its indexes"
+BUILD = "to build indexes"
 
 
 Designs = Mapping[str, Sequence[Document]]
 """The design documents with indexes, by database."""
 
 
-def read_designs(work: Workplace, databases: Collection[str]) -> Designs:
+def read_designs(work: MoveContext, databases: Collection[str]) -> Designs:
     """Reads the design documents of these databases. All nodes share the work."""
     node_for = dict(zip(databases, cycle(sorted(work.observation.names)), strict=False))
     return work.readers.ask(node_for, node_for.__getitem__, NodeReader.indexed_designs).complete()
@@ -54,7 +54,7 @@ def digest_of(designs: Sequence[Document]) -> Digest:
     return digest([[design["_id"], design["_rev"]] for design in designs])
 
 
-def index_now(work: Workplace, copies: Iterable[Copy], prepared: Mapping[Copy, Digest]) -> bool:
+def index_now(work: MoveContext, copies: Iterable[Copy], prepared: Mapping[Copy, Digest]) -> bool:
     """Builds the indexes of these filled copies, as far as that is possible. Returns False at the
     first copy that must wait for CouchDB.
 
@@ -103,7 +103,7 @@ class BuiltViews:
     * The copy has the design document, and has answered a request for the view.
     """
 
-    def __init__(self, work: Workplace) -> None:
+    def __init__(self, work: MoveContext) -> None:
         self._work = work
         self._written_once = CopySet()
         self._without_designs = CopySet()
@@ -169,7 +169,7 @@ class IndexWatch:
     copies again a minute later.
     """
 
-    def __init__(self, work: Workplace) -> None:
+    def __init__(self, work: MoveContext) -> None:
         self._work = work
         self._copies = CopySet()
         self._builds = list[ActiveTask]()

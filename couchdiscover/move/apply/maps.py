@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Sequence
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
 from couchdiscover.couch.shards import ShardMap
 from couchdiscover.engine.verdicts import Wait
-from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.journal import map_digest
 from couchdiscover.move.observe import find_undeleted
@@ -15,7 +15,7 @@ LEARN = "to use the new shard maps"
 
 
 def edit_maps(
-    work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+    work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> None:
     """Changes shard maps, and waits until all members use them. Raises CouchFailure."""
     work.renew_lease()
@@ -34,7 +34,7 @@ def edit_maps(
 
 
 def edit_maps_without_waiting(
-    work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+    work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> None:
     """Only for the end of a run: a member with a full volume cannot store the new maps."""
     work.lease.confirm_if_due()
@@ -43,7 +43,7 @@ def edit_maps_without_waiting(
 
 
 def _changed_documents(
-    work: Workplace, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+    work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
     for shard_map in find_undeleted(work.readers, work.journal):
         work.first_node.delete_map(shard_map.database, shard_map.revision)
@@ -58,7 +58,7 @@ def _changed_documents(
     return documents
 
 
-def _wait_until_replicated(work: Workplace, databases: Sequence[str]) -> None:
+def _wait_until_replicated(work: MoveContext, databases: Sequence[str]) -> None:
     def find_behind() -> list[str]:
         versions = work.readers.ask_nodes(
             work.observation.names, lambda reader: reader.map_versions(databases)
@@ -69,7 +69,7 @@ def _wait_until_replicated(work: Workplace, databases: Sequence[str]) -> None:
     _wait_for_maps(work, databases, find_behind)
 
 
-def _put_and_wait_until_used(work: Workplace, document: Document) -> None:
+def _put_and_wait_until_used(work: MoveContext, document: Document) -> None:
     wanted = {range_: sorted(names) for range_, names in document["by_range"].items()}
     behind = [*work.observation.names]
 
@@ -88,7 +88,7 @@ def _put_and_wait_until_used(work: Workplace, document: Document) -> None:
 
 
 def _wait_for_maps(
-    work: Workplace, databases: Sequence[str], find_behind: Callable[[], Collection[str]]
+    work: MoveContext, databases: Sequence[str], find_behind: Callable[[], Collection[str]]
 ) -> None:
     """Waits until ``find_behind`` returns no node names."""
     copy_at = work.clock.now() + RING_SECONDS

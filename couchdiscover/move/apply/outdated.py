@@ -20,7 +20,7 @@ from couchdiscover.couch.answers import CouchFailure, Revisions
 from couchdiscover.couch.reader import ChangedDocuments, NodeReader, path_of
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.move.apply.workplace import Workplace
+from couchdiscover.move.apply.context import MoveContext
 
 MARK = "_local/couchdiscover-fill"
 
@@ -28,7 +28,7 @@ LAST_REVISION = f"{2**31 - 1}-{'0' * 32}"
 """All leaves of a document are possible ancestors of this revision."""
 
 
-def mark_filled(work: Workplace, transfers: Iterable[Transfer]) -> None:
+def mark_filled(work: MoveContext, transfers: Iterable[Transfer]) -> None:
     """Marks the targets that have a single source. A failure only costs a later run the mark: the
     file may not exist yet."""
     journal = work.journal
@@ -45,7 +45,7 @@ def mark_filled(work: Workplace, transfers: Iterable[Transfer]) -> None:
     journal.single_source |= marked
 
 
-def keep_files_with_own_revisions(work: Workplace, transfers: Iterable[Transfer]) -> None:
+def keep_files_with_own_revisions(work: MoveContext, transfers: Iterable[Transfer]) -> None:
     """Looks at the targets that have a file already. The journal blocks those with revisions that
     the source lacks, unless these can be purged."""
     journal, files = work.journal, {node.name: node.files for node in work.observation.nodes}
@@ -66,7 +66,7 @@ def keep_files_with_own_revisions(work: Workplace, transfers: Iterable[Transfer]
         journal.single_source.setdefault(transfer, False)
 
 
-def _without_known_purges(work: Workplace, transfer: Transfer, lost: Revisions) -> Revisions:
+def _without_known_purges(work: MoveContext, transfer: Transfer, lost: Revisions) -> Revisions:
     """Returns the lost revisions, without those of documents that a client has purged, if the
     source still remembers all purges that the target lacks."""
     if not lost:
@@ -88,7 +88,7 @@ def _position(revision: str) -> int:
     return int(revision.partition("-")[0])
 
 
-def purge_outdated(work: Workplace, seqs: Mapping[Transfer, int]) -> None:
+def purge_outdated(work: MoveContext, seqs: Mapping[Transfer, int]) -> None:
     """Purges from targets that were filled up to these sequences of their sources what later
     updates have pushed out of the sources' histories. Call it before the targets get these."""
 
@@ -102,7 +102,7 @@ def purge_outdated(work: Workplace, seqs: Mapping[Transfer, int]) -> None:
     _for_each_page(work, own, lambda transfer: transfer.source, judge)
 
 
-def _has_single_source(work: Workplace, transfer: Transfer) -> bool:
+def _has_single_source(work: MoveContext, transfer: Transfer) -> bool:
     """Reads the mark of a target that has a file, and deletes that of another source."""
     writer, source = work.writer(transfer.target.node), work.readers.of_node(transfer.source.node)
     work.renew_lease()
@@ -117,14 +117,14 @@ def _has_single_source(work: Workplace, transfer: Transfer) -> bool:
     return False
 
 
-def _purge(work: Workplace, transfer: Transfer, revisions: Revisions) -> None:
+def _purge(work: MoveContext, transfer: Transfer, revisions: Revisions) -> None:
     if revisions:
         work.lease.confirm_if_due()
         work.writer(transfer.target.node).purge(transfer.file, revisions)
 
 
 def _for_each_page(
-    work: Workplace,
+    work: MoveContext,
     seqs: Mapping[Transfer, int],
     copy_of: Callable[[Transfer], Copy],
     judge: Callable[[Transfer, Revisions], bool],

@@ -10,10 +10,10 @@ from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.outdated import mark_filled
 from couchdiscover.move.apply.redirects import redirect_placeholders
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.internals import fill_placeholder, with_new_copies
 from couchdiscover.move.journal import TransferState
 from couchdiscover.move.phases import without_old_copies
@@ -24,11 +24,11 @@ FIRST_PAUSE = 0.5
 PLACEHOLDER_SECONDS = 4.0
 """The longest time for which a shard map names a placeholder, so that CouchDB begins to push."""
 
-Start = Callable[[Workplace, Collection[Transfer], float], None]
+Start = Callable[[MoveContext, Collection[Transfer], float], None]
 """Starts pushes, and may take some seconds for that."""
 
 
-def copy_documents(work: Workplace, transfer: Transfer, since: int) -> None:
+def copy_documents(work: MoveContext, transfer: Transfer, since: int) -> None:
     """Copies the documents that were changed in the source after a sequence, page by page."""
     source, target = work.readers.of_node(transfer.source.node), work.writer(transfer.target.node)
 
@@ -48,21 +48,21 @@ def copy_documents(work: Workplace, transfer: Transfer, since: int) -> None:
     work.wait(copy_page)
 
 
-def push_to_named(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
+def push_to_named(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
     """Has sources push what they have now to copies that the shard maps name, until that is
     verified. ``states`` tell how much this is."""
     if states:
         work.wait(_Push(work, states, _sync, last_seqs={}).poll)
 
 
-def begin_checkpoints(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
+def begin_checkpoints(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
     """Has the other copies of large ranges replicate to the new ones, and does not wait. Without
     these checkpoints, the last verification would have to compare all revisions."""
     if large := [one for one, state in states.items() if state.source.update_seq > REVISIONS]:
         _sync(work, large, 0)
 
 
-def push_to_unnamed(work: Workplace, states: Mapping[Transfer, TransferState]) -> None:
+def push_to_unnamed(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
     """Does the same for files that no shard map names. CouchDB never starts these pushes."""
     if states:
         work.wait(_Push(work, states, _redirect, last_seqs=dict.fromkeys(states, 0)).poll)
@@ -76,7 +76,7 @@ class _Push:
 
     def __init__(
         self,
-        work: Workplace,
+        work: MoveContext,
         states: Mapping[Transfer, TransferState],
         start: Start,
         last_seqs: Seqs,
@@ -121,7 +121,7 @@ class _Push:
         return min(1.0, self._seqs[transfer] / max(1, self._states[transfer].source.update_seq))
 
 
-def _refuse_deleted(work: Workplace, transfers: Collection[Transfer]) -> None:
+def _refuse_deleted(work: MoveContext, transfers: Collection[Transfer]) -> None:
     """Raises CouchFailure if a database was deleted: its pushes would never end."""
     documents = work.first_node.map_documents([transfer.file.database for transfer in transfers])
     suffixes = {database: shard_map_of(document).suffix for database, document in documents.items()}
@@ -130,7 +130,7 @@ def _refuse_deleted(work: Workplace, transfers: Collection[Transfer]) -> None:
             raise CouchFailure(f"{transfer.file.database} was deleted")
 
 
-def _sync(work: Workplace, transfers: Collection[Transfer], _seconds: float) -> None:
+def _sync(work: MoveContext, transfers: Collection[Transfer], _seconds: float) -> None:
     """Starts internal replication. Any node can do this for all copies, so they share the work."""
     databases = {transfer.file.database for transfer in transfers}
     redirect_placeholders(work, sorted(databases))
@@ -142,7 +142,7 @@ def _sync(work: Workplace, transfers: Collection[Transfer], _seconds: float) -> 
     ).complete()
 
 
-def _redirect(work: Workplace, transfers: Collection[Transfer], seconds: float) -> None:
+def _redirect(work: MoveContext, transfers: Collection[Transfer], seconds: float) -> None:
     """Starts pushes to files that no shard map names.
 
     For some ``seconds`` the map names a placeholder, and ``REDIRECTS`` tells the source to send its

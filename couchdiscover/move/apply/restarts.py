@@ -12,15 +12,15 @@ from couchdiscover.cluster.nodes import LEAVING
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
+from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.finish import copy_before_restart
-from couchdiscover.move.apply.workplace import Workplace
 from couchdiscover.move.phases import seconds_to_leave
 from couchdiscover.net.deadline import Deadline
 
 MODE = "couchdb", "maintenance_mode"
 
 
-def restart(work: Workplace, name: str) -> None:
+def restart(work: MoveContext, name: str) -> None:
     """Restarts a node. A note tells later runs that they need not do it again for these moves."""
     writer = work.writer(name)
     seq = next(node.edits for node in work.observation.nodes if node.name == name)
@@ -43,14 +43,14 @@ def resume_traffic(writer: NodeWriter) -> None:
     writer.set_config(*LEAVING, "false", persist=False, is_secret=False)
 
 
-def _try_to_resume(work: Workplace, name: str) -> None:
+def _try_to_resume(work: MoveContext, name: str) -> None:
     """It has time of its own, because the run's deadline could be the reason."""
     pool = work.readers.pool.with_deadline(Deadline(0, work.clock))
     with suppress(CouchFailure):  # then the next observation shows the mark
         resume_traffic(NodeWriter(Readers(work.observation, pool).of_node(name)))
 
 
-def _leave_service(work: Workplace, name: str, seconds: float) -> None:
+def _leave_service(work: MoveContext, name: str, seconds: float) -> None:
     writer, ends_at = work.writer(name), work.clock.now() + seconds
     writer.set_config(*LEAVING, "true", persist=False, is_secret=False)
     writer.set_config(*MODE, "nolb", persist=False, is_secret=False)

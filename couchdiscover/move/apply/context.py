@@ -26,7 +26,7 @@ PROBE_SECONDS = 3.0
 """Seconds between two tests whether the targets still have room."""
 
 
-class Workplace(Struct):
+class MoveContext(Struct):
     """Exists for the steps of one stage. Its methods raise CouchFailure."""
 
     readers: Readers

@@ -1,0 +1,353 @@
+"""All options. Each sets the field with its name, in ``Settings`` or in ``Outputs``.
+
+The field has the type and the default. ``app.py`` says which options a command has.
+"""
+
+import inspect
+from collections.abc import Mapping
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Any, get_origin
+
+import typer
+from msgspec import Struct, structs
+
+from couchdiscover.cli import parsers
+from couchdiscover.settings import MAX_SIZE, Settings
+
+PREFIX = "COUCHDISCOVER_"
+
+KUBERNETES, CONNECTION, LOG = "Kubernetes", "Connection to CouchDB", "Log"
+FORMING, SHARED, COPIES = "Forming the cluster", "Shared settings", "Shard copies"
+RISKS, HOOKS = "Accepting risks", "Hooks of Helm and other tools"
+"""Panels of ``--help``. ``-h`` shows only the options without a panel."""
+
+
+class Format(StrEnum):
+    """The format of the result or of the log."""
+
+    TEXT = "text"
+    JSON = "json"
+
+
+class LogLevel(StrEnum):
+    """How much is logged."""
+
+    DEBUG = "DEBUG"
+    INFO = "INFO"
+    WARNING = "WARNING"
+    ERROR = "ERROR"
+
+
+class Outputs(Struct, frozen=True):
+    """Where and how a run reports."""
+
+    result_format: Format = Format.TEXT
+    log_format: Format = Format.TEXT
+    log_level: LogLevel | None = None
+    termination_log: Path | None = None
+
+
+_FIELDS = {field.name: field for field in (*structs.fields(Settings), *structs.fields(Outputs))}
+
+
+def variable_of(flag: str) -> str:
+    """Returns the usual variable of an option such as ``--log-level``."""
+    return PREFIX + flag.partition("/")[0].removeprefix("--").replace("-", "_").upper()
+
+
+def option(
+    name: str, text: str, *flags: str, panel: str | None = None, **details: Any
+) -> inspect.Parameter:
+    """Returns the parameter from which typer makes an option. ``details`` are for ``typer.Option``.
+
+    Unless they are given, the flag and the variable follow from the field's ``name``. A field with
+    several values makes a repeatable option.
+    """
+    kind, default = _FIELDS[name].type, _FIELDS[name].default
+    if get_origin(kind) in (tuple, Mapping):
+        kind, default = list[str] | None, None
+    elif "parser" in details:  # typer would pass it the default, too
+        default = None
+    flags = flags or (f"--{name.replace('_', '-')}",)
+    details = {"envvar": variable_of(flags[0]), "case_sensitive": False, **details}
+    info = typer.Option(*flags, help=text, rich_help_panel=panel, **details)
+    return inspect.Parameter(
+        name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, info]
+    )
+
+
+COMMON = (
+    option(
+        "statefulset",
+        "StatefulSet that runs CouchDB",
+        "--statefulset",
+        "-s",
+        parser=parsers.name,
+        metavar="NAME",
+        show_default="that of this pod",
+    ),
+    option(
+        "namespace",
+        "Namespace of the StatefulSet",
+        "--namespace",
+        "-n",
+        parser=parsers.name,
+        metavar="NAME",
+        show_default="that of this pod or of the kubeconfig",
+    ),
+    option("result_format", "Format of the result on stdout", "--output", "-o"),
+    option(
+        "container",
+        "Container that runs CouchDB",
+        parser=parsers.name,
+        metavar="NAME",
+        show_default="couchdb, or the only one with a CouchDB image",
+        panel=KUBERNETES,
+    ),
+    option(
+        "size",
+        "Number of nodes in the cluster",
+        envvar="COUCHDB_CLUSTER_SIZE",
+        min=1,
+        max=MAX_SIZE,
+        metavar="N",
+        show_default="the StatefulSet's replicas",
+        panel=KUBERNETES,
+    ),
+    option(
+        "cluster_domain",
+        "DNS domain of the Kubernetes cluster",
+        parser=parsers.name,
+        metavar="DOMAIN",
+        show_default="from this pod, otherwise cluster.local",
+        panel=KUBERNETES,
+    ),
+    option(
+        "kubeconfig",
+        "Kubeconfig files, separated by colons",
+        envvar="KUBECONFIG",
+        metavar="FILE",
+        show_default="this pod's service account, then ~/.kube/config",
+        panel=KUBERNETES,
+    ),
+    option(
+        "context",
+        "Context of the kubeconfig",
+        metavar="NAME",
+        show_default="the current context",
+        panel=KUBERNETES,
+    ),
+    option(
+        "via",
+        "`direct` connects to the pods' addresses, and `port-forward` uses kubectl. `auto` "
+        "forwards the ports if it uses a kubeconfig",
+        metavar="WAY",
+        panel=CONNECTION,
+    ),
+    option("scheme", "Protocol of CouchDB", panel=CONNECTION),
+    option(
+        "port",
+        "CouchDB's port",
+        parser=parsers.port,
+        metavar="PORT",
+        show_default="that of the Service or container, or 5984, or 6984 for https",
+        panel=CONNECTION,
+    ),
+    option(
+        "ca_file",
+        "CA certificates to verify CouchDB's certificate",
+        metavar="FILE",
+        parser=parsers.certificates,
+        show_default="REQUESTS_CA_BUNDLE, SSL_CERT_FILE, then certifi",
+        panel=CONNECTION,
+    ),
+    option("insecure_skip_tls_verify", "Do not verify CouchDB's certificate", panel=CONNECTION),
+    option(
+        "request_timeout",
+        "Maximum duration of a request",
+        parser=parsers.positive_duration,
+        metavar="DURATION",
+        show_default="5s",
+        panel=CONNECTION,
+    ),
+    option("log_format", "Format of the log on stderr", panel=LOG),
+    option(
+        "log_level",
+        "DEBUG, INFO, WARNING or ERROR",
+        show_default="LOG_LEVEL, then INFO",
+        metavar="LEVEL",
+        panel=LOG,
+    ),
+    option(
+        "termination_log",
+        "File for the final message, which Kubernetes shows in the pod's status",
+        readable=False,
+        metavar="FILE",
+        show_default="/dev/termination-log if it is writable",
+        panel=LOG,
+    ),
+)
+"""The options of all commands but ``demo``."""
+
+TIMEOUT = option(
+    "timeout",
+    "Give up after this time without progress",
+    parser=parsers.duration,
+    metavar="DURATION",
+    show_default="5m",
+)
+DRY_RUN = option("dry_run", "Print the planned steps and change nothing", envvar=None)
+ENSURE_DB = option(
+    "extra_databases",
+    "Database that must exist, besides _users and _replicator. `run` creates it. Repeatable",
+    "--ensure-db",
+    callback=parsers.databases,
+    metavar="NAME",
+)
+SCOPE = option(
+    "scope",
+    "`pod` adds only this pod's node, and `statefulset` all nodes. `auto` means `pod` in a "
+    "pod of the StatefulSet",
+    metavar="SCOPE",
+    panel=FORMING,
+)
+CLUSTER_STATE = option(
+    "cluster_state",
+    "`existing` only adds nodes to an existing cluster. `auto` also forms a new one",
+    metavar="STATE",
+    panel=FORMING,
+)
+ALLOW_ONE_COPY = option(
+    "allow_one_copy", "Accept a cluster that keeps only one copy of each database", panel=RISKS
+)
+SYNC_SETTINGS = option(
+    "sync_settings",
+    "Copy the UUID, the session secret and the hash of couchdiscover's own password to nodes "
+    "where they differ",
+    "--sync-settings/--no-sync-settings",
+    panel=SHARED,
+)
+SYNC_SETTINGS_FROM = option(
+    "sync_settings_from",
+    "Pod from which to copy these settings, and also the other administrators",
+    parser=parsers.name,
+    metavar="POD",
+    show_default="a pod with the majority's values",
+    panel=SHARED,
+)
+ALL_COPIES = option(
+    "all_copies",
+    "Compare all shard copies. Otherwise, with many databases, only a sample is read",
+    panel=COPIES,
+)
+TOLERANCE = option(
+    "tolerance",
+    "Accepted difference between a node's amount of data and the average",
+    parser=parsers.percentage,
+    metavar="PERCENT",
+    show_default="20%",
+)
+START_ALONE = option(
+    "start_alone",
+    "Let an empty pod start at once, although unavailable pods could have a cluster",
+    panel=RISKS,
+)
+WAIT_FOR_COPIES = option(
+    "wait_for_copies",
+    "Wait until a restarted node or a new volume has the data of the other nodes",
+    "--wait-for-copies/--no-wait-for-copies",
+    panel=COPIES,
+)
+ACCEPT_DATA_LOSS = option(
+    "accept_data_loss",
+    "Accept that documents were lost with a volume, so that commands succeed again",
+    envvar=None,
+    panel=RISKS,
+)
+FOR = option(
+    "purpose",
+    "`healthy`: stopping a node loses nothing that has several copies. `serving`: "
+    "applications can use the system databases and those of --ensure-db",
+    "--for",
+    metavar="PURPOSE",
+)
+WAIT = option("wait", "Wait until the cluster is ready, or until the timeout", envvar=None)
+WRITE_TEST = option(
+    "write_test",
+    "Also write a document through each node, read it through another, and delete it",
+    envvar=None,
+)
+REPLICATIONS = option(
+    "replications", "Start the replications in adopted _replicator databases, or hold them back"
+)
+FORMER_NAME = option(
+    "pods_by_former_name",
+    "Old node name, and the pod that has this node's volume now. Repeatable",
+    "--former-name",
+    metavar="OLD=POD",
+    show_default="detected from the volumes",
+)
+UNDELETE = option(
+    "undelete",
+    "Deleted database to make readable again, after its files were restored. Repeatable",
+    envvar=None,
+    metavar="NAME",
+)
+REPLICAS_TO_DRAIN = option(
+    "replicas",
+    "Move the data off the pods that Kubernetes deletes when you scale the StatefulSet to N",
+    envvar=None,
+    min=1,
+    max=MAX_SIZE,
+    metavar="N",
+)
+POD = option("pods", "Move the data off this pod. Repeatable", "--pod", envvar=None, metavar="POD")
+CANCEL = option(
+    "cancel",
+    "Stop draining, also a drain that is running: allow new databases on the pods again, and "
+    "begin no move",
+    envvar=None,
+)
+REPLICAS = option(
+    "replicas", "The new number of nodes", envvar=None, min=0, max=MAX_SIZE, metavar="N"
+)
+REBALANCE = option("rebalance", "Move data to new nodes", "--rebalance/--no-rebalance")
+FORCE_REPLICAS = option(
+    "force_replicas",
+    "Set the replicas although Helm, Argo CD, Flux or an autoscaler manages them",
+    envvar=None,
+    panel=RISKS,
+)
+REUSE_CLAIMS = option(
+    "reuse_claims",
+    "Let new pods start with old volumes. Keep clients away until they have joined",
+    envvar=None,
+    panel=RISKS,
+)
+REMOVE_UNREAD = option(
+    "remove_unread",
+    "Remove this pod without reading it, unless it is a connected member. Documents that only "
+    "this pod has are left behind. Repeatable",
+    envvar=None,
+    metavar="POD",
+    panel=RISKS,
+)
+KEEP_DRAINS = option(
+    "keep_drains", "Do not cancel earlier drains of the pods that stay", envvar=None
+)
+PHASE = option(
+    "phase",
+    "Leave the replicas to another tool, and do only what is needed `before` or `after` it "
+    "sets them",
+    envvar=None,
+    metavar="PHASE",
+    panel=HOOKS,
+)
+COUCHDB_VERSION = option(
+    "couchdb_version",
+    "With --phase before: the coming version. Refuse it if it would hide documents",
+    envvar=None,
+    metavar="TAG",
+    panel=HOOKS,
+)

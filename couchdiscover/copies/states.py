@@ -1,0 +1,147 @@
+"""Why a shard copy keeps a pod from becoming Ready. Pure. Two questions decide this:
+
+1. Is there a reason to verify the copy? A run remembers that as the copy's ``Watch``, which only
+   ``next_watch`` changes. Other copies keep no pod out.
+2. Does it have everything now? ``judge`` answers that anew after each observation. The pod waits
+   while a copy is ``CopyState.INCOMPLETE`` (``bootstrap/copies.py``).
+
+tests/copies/test_states.py has a table for each question.
+"""
+
+from collections.abc import Iterable
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.couch.shards import count_copies
+
+
+class Watch(Enum):
+    """What a run must verify of a copy."""
+
+    NOTHING = auto()
+    """Nothing suggests that the copy is incomplete."""
+    DOCUMENTS = auto()
+    """It must have the documents that its sources had when they were first read."""
+    DOCUMENTS_AND_SETTINGS = auto()
+    """CouchDB refills it, and brings neither permissions, nor limits, nor local documents."""
+    REFILLED = auto()
+    """The same copy once it has these settings. Its documents are still verified."""
+    POSTPONED = auto()
+    """``adopt`` must verify its documents, but too many other copies are being compared."""
+    ADOPTED = auto()
+    """``adopt`` has verified its documents, and has forgotten the details to save memory."""
+
+
+class Event(Enum):
+    """What a run can find out about a copy."""
+
+    COULD_BE_BEHIND = auto()
+    """The search has found it behind or could not read it, an earlier run has left a note on it, a
+    shard map has just begun to name it, or ``adopt`` begins to compare it."""
+    IS_NEW = auto()
+    """Its volume was lost, or its file is missing."""
+    HAS_SETTINGS = auto()
+    """Its settings were found equal to those of its sources."""
+    MISSED_WRITES = auto()
+    """Its node or a source was away, so what was verified meanwhile could be outdated."""
+    MUST_WAIT = auto()
+    """``adopt`` has changed its shard map, and has no room to compare it now."""
+    IS_EQUAL = auto()
+    """``adopt`` has found that it has the documents of all sources."""
+
+
+COMPARED = (Watch.DOCUMENTS, Watch.DOCUMENTS_AND_SETTINGS, Watch.REFILLED)
+"""The copies that ``judge`` is asked about."""
+
+
+def next_watch(watch: Watch, event: Event) -> Watch:
+    """Returns what must be verified after an event. A refilled copy stays one for the whole run,
+    because its settings must never serve as the source of another copy."""
+    is_refilled = watch in (Watch.DOCUMENTS_AND_SETTINGS, Watch.REFILLED)
+    match event:
+        case Event.COULD_BE_BEHIND if not is_refilled:
+            return Watch.DOCUMENTS
+        case Event.IS_NEW if not is_refilled:
+            return Watch.DOCUMENTS_AND_SETTINGS
+        case Event.HAS_SETTINGS if is_refilled:
+            return Watch.REFILLED
+        case Event.MISSED_WRITES if is_refilled:
+            return Watch.DOCUMENTS_AND_SETTINGS
+        case Event.MISSED_WRITES if watch is Watch.ADOPTED:
+            return Watch.POSTPONED
+        case Event.MUST_WAIT if watch not in COMPARED:
+            return Watch.POSTPONED
+        case Event.IS_EQUAL if not is_refilled:
+            return Watch.ADOPTED
+    return watch
+
+
+class Source(Struct, frozen=True, kw_only=True):
+    """A copy on another node that shares hashes with the copy that is judged."""
+
+    node: str
+    range: str
+    is_reachable: bool
+    has_just_answered: bool
+    has_lost_volume: bool
+    has_file: bool
+    is_unreadable: bool
+    is_verified: bool
+    """Whether the judged copy has everything that this one had."""
+    was_ahead: bool
+    """Whether a reading has shown that the judged copy could lack changes of this one."""
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the judged copy must still get changes from this one. A source that is down is
+        not waited for: the pod must be able to become Ready while its peers are down."""
+        if not self.is_reachable:
+            return self.was_ahead and not self.is_verified and self.has_just_answered
+        # Clients also write to a new volume, but not before it has the file.
+        could_have_more = not self.has_lost_volume or self.has_file
+        return could_have_more and not self.is_verified and not self.is_unreadable
+
+
+class Facts(Struct, frozen=True, kw_only=True):
+    """All that a verdict on a copy may depend on. The database's name is not part of it."""
+
+    range: str
+    sources: tuple[Source, ...]
+    is_failing: bool
+    is_unreadable: bool
+    lacks_settings: bool
+    """Whether it is being refilled, and has a file whose settings are not verified."""
+    is_lost: bool
+    """Whether its volume was lost after its database was created, and no other copy is left."""
+
+
+def judge(facts: Facts) -> CopyState:
+    """Judges a copy that is compared. It is incomplete for one of three reasons: its last read has
+    failed, it lacks settings, or it could lack documents of a source that answers."""
+    if facts.is_unreadable:
+        return CopyState.UNREADABLE
+    if facts.is_failing or facts.lacks_settings or any(one.is_awaited for one in facts.sources):
+        return CopyState.INCOMPLETE
+    return judge_caught_up(facts)
+
+
+def judge_caught_up(facts: Facts) -> CopyState:
+    """Judges a copy that has everything that its available sources have."""
+    kept = on_kept_volumes(facts.sources)
+    if cover((one for one in kept if one.is_reachable and not one.is_unreadable), facts.range):
+        return CopyState.COMPLETE
+    if cover(kept, facts.range):
+        return CopyState.NOT_CHECKED
+    return CopyState.LOST if facts.is_lost else CopyState.COMPLETE  # it is the only copy
+
+
+def on_kept_volumes(sources: Iterable[Source]) -> list[Source]:
+    """Returns the sources whose volumes were not lost."""
+    return [source for source in sources if not source.has_lost_volume]
+
+
+def cover(sources: Iterable[Source], range_: str) -> bool:
+    """Whether the sources together have a whole range."""
+    return count_copies(tuple(source.range for source in sources), range_) > 0
