@@ -62,15 +62,15 @@ def tests(session: nox.Session) -> None:
 
 
 @nox.session(tags=["release"])
-def proof(session: nox.Session) -> None:
-    """Runs the proofs with ten times as many random cases."""
+def slow(session: nox.Session) -> None:
+    """Runs the slow tests with ten times as many random cases."""
     install_project(session)
-    session.run("pytest", "-m", "proof", *session.posargs, env={"COUCHDISCOVER_DRAWS": "10"})
+    session.run("pytest", "-m", "slow", *session.posargs, env={"COUCHDISCOVER_DRAWS": "10"})
 
 
 @nox.session(tags=["release"])
 def coverage(session: nox.Session) -> None:
-    """Checks that the usual tests and the proofs of adopt run most of the program."""
+    """Checks that the usual tests and the slow tests of adopt run most of the program."""
     install_project(session)
     variables = {
         "COVERAGE_PROCESS_START": ROOT / "pyproject.toml",
@@ -79,7 +79,7 @@ def coverage(session: nox.Session) -> None:
     env = {name: str(path) for name, path in variables.items()}
     session.run("coverage", "erase")
     session.run("pytest", env=env)
-    session.run("pytest", "-m", "proof and not real", "tests/adopt/test_adopt.py", env=env)
+    session.run("pytest", "-m", "slow and not real", "tests/adopt/test_adopt.py", env=env)
     session.run("coverage", "combine", "--quiet")
     session.run("coverage", "report")
 
@@ -108,7 +108,7 @@ def _test_with_packages(session: nox.Session, packages: list[str]) -> None:
     session.run(
         "pip", "install", "-q", "--no-warn-conflicts", "--upgrade", "--target", folder, *packages
     )
-    session.run("pytest", *DEPENDENCY_TESTS, "-m", "not proof", env={"PYTHONPATH": folder})
+    session.run("pytest", *DEPENDENCY_TESTS, "-m", "not slow", env={"PYTHONPATH": folder})
 
 
 @nox.session

@@ -64,8 +64,8 @@ class Readers(Struct, frozen=True):
         return self.observation.names.union(self.relays)
 
     def with_relays(self) -> "Readers":
-        """Adds the connected members outside the StatefulSet that accept the login. The node that
-        has the file checks the login, not the one that passes the request on."""
+        """Adds the connected members outside the StatefulSet that accept the credentials. The node
+        that has the file checks the credentials, not the one that passes the request on."""
         observation = self.observation
         relays = {
             name: node.pod
@@ -161,8 +161,8 @@ class Readers(Struct, frozen=True):
 
 
 def _is_refusal(failure: CouchFailure) -> bool:
-    """Whether a node has refused the login. It gets no more questions until the next observation:
-    five refused logins would lock the account."""
+    """Whether a node has refused the credentials. It gets no more questions until the next
+    observation: five refused logins would lock the account."""
     return isinstance(failure, ErrorAnswer) and failure.status in (401, 403)
 
 

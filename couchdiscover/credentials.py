@@ -33,7 +33,7 @@ from couchdiscover.errors import (
     Unsafe,
 )
 from couchdiscover.kube.client import Kube, Missing
-from couchdiscover.kube.objects import Claim, Data, DataKind, Metadata
+from couchdiscover.kube.objects import Data, DataKind, Metadata, Pvc
 from couchdiscover.kube.statefulset import OWN_LABEL, StatefulSet
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.output.listing import join_names
@@ -61,8 +61,8 @@ STEPS = 'Follow "Existing volumes" in the README of the chart couchdb-cluster.'
 class Wanted(Struct, frozen=True, rename="upper"):
     """The variables of the Job. An object without a name is not created.
 
-    With ``claim_prefix``, such as ``data-db-couchdb``, it first looks for the volumes of an earlier
-    installation. That needs ``get`` on the Secret and ``list`` on claims, besides ``create``. A Job
+    With ``pvc_prefix``, such as ``data-db-couchdb``, it first looks for the volumes of an earlier
+    installation. That needs ``get`` on the Secret and ``list`` on PVCs, besides ``create``. A Job
     that starts together with the pods also names itself in ``job_name``, and needs ``get`` on it.
 
     A key without a name is not generated. ``existing_keys`` are those that the user's
@@ -76,7 +76,7 @@ class Wanted(Struct, frozen=True, rename="upper"):
     session_secret_key: str = "COUCHDB_SECRET"  # noqa: S105
     cookie_key: str = "COUCHDB_ERLANG_COOKIE"
     uuid_config_map: str = ""
-    claim_prefix: str = ""
+    pvc_prefix: str = ""
     job_name: str = ""
     existing_secret: str = ""
     existing_keys: str = ""
@@ -87,11 +87,11 @@ class Wanted(Struct, frozen=True, rename="upper"):
 def check_namespace(kube: Kube, wanted: Wanted) -> None:
     """Raises Unsafe if the release has data of another chart. Raises Denied or NotReadyYet."""
     namespace = kube.access.namespace or "default"
-    refuse_other_chart(wanted, kube.statefulsets(namespace), kube.claims(namespace))
+    refuse_other_chart(wanted, kube.statefulsets(namespace), kube.pvcs(namespace))
 
 
 def refuse_other_chart(
-    wanted: Wanted, statefulsets: Sequence[StatefulSet], claims: Sequence[Claim]
+    wanted: Wanted, statefulsets: Sequence[StatefulSet], pvcs: Sequence[Pvc]
 ) -> None:
     """Helm would replace the Service of a running cluster, or start an empty cluster beside the
     PVCs that the official chart has left. Once the chart has PVCs, these could be mere copies."""
@@ -102,12 +102,12 @@ def refuse_other_chart(
                 f"Nothing was changed. {STEPS}"
             )
     left = [
-        claim.metadata.name
-        for claim in claims
-        if claim.metadata.name.startswith("database-storage-") and not claim.is_empty
-        if claim.metadata.labels.get("release") == wanted.release
+        pvc.metadata.name
+        for pvc in pvcs
+        if pvc.metadata.name.startswith("database-storage-") and not pvc.is_empty
+        if pvc.metadata.labels.get("release") == wanted.release
     ]
-    if left and not used_claims(claims, wanted.claim_prefix):
+    if left and not used_pvcs(pvcs, wanted.pvc_prefix):
         raise Unsafe(
             f"The official chart has left PVCs of this release: {join_names(left, shown=1)}. "
             f"Clients would get an empty cluster. {STEPS}"
@@ -126,10 +126,10 @@ def require_keys(kube: Kube, wanted: Wanted) -> None:
 def create_once(kube: Kube, wanted: Wanted) -> None:
     """Creates the missing objects. Raises Unsafe, InvalidConfig, Denied or NotReadyYet."""
     namespace = kube.access.namespace or "default"
-    used = used_claims(_read_old_claims(kube, namespace, wanted), wanted.claim_prefix)
+    used = used_pvcs(_read_old_pvcs(kube, namespace, wanted), wanted.pvc_prefix)
     if name := wanted.secret_name:
         values = _random_secret(wanted)
-        if wanted.claim_prefix:
+        if wanted.pvc_prefix:
             secret = _find_secret(kube, name)
             check_secret(name, None if secret is None else secret.metadata, used)
             if secret is not None and (missing := _missing_keys(secret, [*values])):
@@ -147,17 +147,17 @@ def create_once(kube: Kube, wanted: Wanted) -> None:
             )
 
 
-def used_claims(claims: Sequence[Claim], prefix: str) -> list[str]:
-    """Returns the names of the StatefulSet's claims that have a volume."""
-    names = (claim.metadata.name for claim in claims if not claim.is_empty)
+def used_pvcs(pvcs: Sequence[Pvc], prefix: str) -> list[str]:
+    """Returns the names of the StatefulSet's PVCs that have a volume."""
+    names = (pvc.metadata.name for pvc in pvcs if not pvc.is_empty)
     return [name for name in names if re.fullmatch(rf"{re.escape(prefix)}-[0-9]+", name)]
 
 
-def check_secret(name: str, secret: Metadata | None, claims: Sequence[str]) -> None:
+def check_secret(name: str, secret: Metadata | None, pvcs: Sequence[str]) -> None:
     """Raises Unsafe if a cluster would lose its Secret. ``secret`` is None if it is missing."""
-    if secret is None and claims:
+    if secret is None and pvcs:
         raise Unsafe(
-            f"Secret {name} is missing, but {join_names(claims, shown=1)} could have data. A new "
+            f"Secret {name} is missing, but {join_names(pvcs, shown=1)} could have data. A new "
             "Secret keeps the data, but changes the password, the session secret and the Erlang "
             "cookie. Restore it, or create one as in docs/rotation.md and restart all pods at once."
         )
@@ -170,14 +170,14 @@ def check_secret(name: str, secret: Metadata | None, claims: Sequence[str]) -> N
         )
 
 
-def _read_old_claims(kube: Kube, namespace: str, wanted: Wanted) -> list[Claim]:
+def _read_old_pvcs(kube: Kube, namespace: str, wanted: Wanted) -> list[Pvc]:
     """Returns the PVCs that could have data. Those of pods that wait for this Job have none."""
-    claims = kube.claims(namespace) if wanted.claim_prefix else []
+    pvcs = kube.pvcs(namespace) if wanted.pvc_prefix else []
     began = kube.job(namespace, wanted.job_name).creation_timestamp if wanted.job_name else None
     return [
-        claim
-        for claim in claims
-        if not (began and (created := claim.metadata.creation_timestamp))
+        pvc
+        for pvc in pvcs
+        if not (began and (created := pvc.metadata.creation_timestamp))
         or created < began - SAME_INSTALLATION
     ]
 

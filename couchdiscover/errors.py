@@ -40,7 +40,7 @@ class TimedOut(CouchdiscoverError):
 
 
 class Denied(CouchdiscoverError):
-    """CouchDB refused the login, or Kubernetes the access."""
+    """CouchDB refused the credentials, or Kubernetes the access."""
 
     exit_code = 5
     result = "denied"

@@ -48,7 +48,7 @@ def test_the_example_creates_all_keys_once(make_sandbox: Make) -> None:
     assert stored(sandbox, "couchdb-admin", "couchdb-uuid") == [secret, uuid]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_lost_answers_change_nothing(make_sandbox: Make) -> None:
     sandbox, seen = make_sandbox(0), set[tuple[str, str]]()
 

@@ -1,5 +1,5 @@
-# Runs the proofs ten times on a busy machine to find tests that fail only sometimes.
-name: Proofs under load
+# Runs the slow tests ten times on a busy machine to find tests that fail only sometimes.
+name: Slow tests under load
 on:
   schedule:
     - cron: "17 1 * * 6"
@@ -8,7 +8,7 @@ permissions:
   contents: read
 jobs:
   repeat:
-    name: All proofs ten times
+    name: All slow tests ten times
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     steps:
@@ -23,5 +23,5 @@ jobs:
           .venv/bin/pip install --quiet '.[dev]' ./sandbox
           for _ in 1 2 3 4; do yes >/dev/null & done
           failed=0
-          for _ in 1 2 3 4 5 6 7 8 9 10; do .venv/bin/pytest -m proof || failed=1; done
+          for _ in 1 2 3 4 5 6 7 8 9 10; do .venv/bin/pytest -m slow || failed=1; done
           exit "$failed"

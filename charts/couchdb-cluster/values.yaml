@@ -8,7 +8,7 @@ image: docker.io/library/couchdb:3.5.2.1
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # also for couchdiscover's image
 
-# One claim for each pod. Kubernetes refuses to change these later: see "Larger volumes" in README.md.
+# One PVC for each pod. Kubernetes refuses to change these later: see "Larger volumes" in README.md.
 storage:
   size: 10Gi
   className: "" # the default StorageClass
@@ -60,12 +60,12 @@ ingress:
   hosts: [] # for example: [{host: db.example.org, paths: [{path: /, pathType: Prefix}]}]
   tls: [] # for example: [{secretName: db-tls, hosts: [db.example.org]}]
 
-# The peers of a NetworkPolicy that may read CouchDB's metrics on port 17986, which has no login. Without any, the port
+# The peers of a NetworkPolicy that may read CouchDB's metrics on port 17986, which needs no password. Without any, the port
 # is off. Turning it on or off restarts the pods.
 metrics:
   clients: []
 
-# By default, pods are spread over zones and machines where there are several. Your own topologySpreadConstraints or
+# By default, pods are spread over zones and Kubernetes nodes where there are several. Your own topologySpreadConstraints or
 # podAntiAffinity replace the default of the same kind. The Jobs follow nodeSelector and tolerations, unless
 # `couchdiscover` has its own.
 nodeSelector: {}

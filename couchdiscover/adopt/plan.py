@@ -63,7 +63,7 @@ def plan_adoption(
         ]
     verified, warnings = verified_copies(observation), warnings_of(problems)
     if observation.nodes and not any(node.has_databases for node in observation.nodes):
-        warnings += ("The volumes have no data. If you restored some, check the claims' names.",)
+        warnings += ("The volumes have no data. If you restored some, check the PVCs' names.",)
     return (
         next_stage(remaining_adoption(observation, notes), problems)
         or final_check(observation, problems)

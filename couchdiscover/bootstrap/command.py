@@ -96,7 +96,7 @@ class Bootstrap(Planner[BootstrapStep]):
         return verdict if isinstance(verdict, Done | Refuse) else None
 
     def settings_without(self, step: Step) -> Settings | None:
-        """A pod may start without the shared settings."""
+        """A pod may become Ready without the shared settings."""
         is_in_pod = self.session.discovery.own_pod is not None
         if is_in_pod and isinstance(
             step, run_steps.SyncSettings | run_steps.SetSessionSecret | run_steps.RestoreUuid

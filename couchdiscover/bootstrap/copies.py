@@ -179,9 +179,9 @@ def note_behind(observation: Observation) -> list[run_steps.NoteBehind]:
 
 def delete_notes(observation: Observation) -> list[run_steps.NoteBehind]:
     """Deletes the notes of the nodes whose copies have caught up."""
-    doubts = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
+    unverified = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
     return [
         run_steps.NoteBehind(node.pod)
         for node in observation.target_nodes
-        if node.noted_behind and not observation.copies.files_on(node.name, *doubts)
+        if node.noted_behind and not observation.copies.files_on(node.name, *unverified)
     ]

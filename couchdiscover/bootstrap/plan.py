@@ -270,7 +270,7 @@ def _may_copy_all_settings(observation: Observation) -> bool:
     cluster that was finished before, and has lost a system database, keeps its settings."""
     has_system_database = not observation.maps.keys().isdisjoint(DEFAULT_DATABASES)
     was_finished = has_system_database or any(node.kept_uuid for node in observation.nodes)
-    if was_finished or any(node.has_former_login for node in observation.nodes):
+    if was_finished or any(node.has_former_credentials for node in observation.nodes):
         return False
     return not compare_administrators(observation.nodes, observation.user)
 
@@ -370,7 +370,7 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
         ]
     )
     repairs_all = observation.own_pod is None or observation.memory.has_finished_cluster
-    # A pod whose peers refused its login has started without a secret.
+    # A pod whose peers refused its credentials has started without a secret.
     secretless = {node.pod for node in observation.nodes if SECRET not in node.config.identity}
     yield Stage(
         [

@@ -1,4 +1,4 @@
-"""May this pod start? Kubernetes sends clients to the pod when ``run`` exits with 0. Pure.
+"""May this pod become Ready? Kubernetes sends clients to the pod when ``run`` exits with 0. Pure.
 
 In a pod, each exit code 0 comes from ``may_start``. tests/bootstrap/test_start.py has its table.
 """
@@ -56,7 +56,7 @@ TOO_FEW_COPIES = (
 )
 
 UNFINISHED = "whether it has all settings and connections"
-"""What is not checked if a member starts at the timeout."""
+"""What is not checked if a member becomes Ready at the timeout."""
 
 
 class OwnNode(Struct, frozen=True):
@@ -70,7 +70,8 @@ class OwnNode(Struct, frozen=True):
 
 
 def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Verdict[BootstrapStep]:
-    """Returns ``Done`` if the pod may start, ``Refuse`` if it must not, and else what to do first.
+    """Returns ``Done`` if the pod may become Ready, ``Refuse`` if it must not, and else what to do
+    first.
 
     ``timed_out`` is what the run was waiting for when its deadline passed, None before that.
     """
@@ -78,16 +79,16 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
         return _without_kubernetes(seen, timed_out)
     problems = [_for_this_pod(seen, problem) for problem in find_problems(seen, Role.POD)]
 
-    # 1. A problem forbids all writes. The pod does not start, or starts with its node unchanged.
+    # 1. A problem forbids all writes. The pod stays out, or becomes Ready with its node unchanged.
     if blocking := next((problem for problem in problems if problem.effect.stops), None):
         if confirm := unconfirmed_conflict(seen, blocking):
             return confirm
         if blocking.error is not None:
             return Refuse(blocking.error)
-        message = f"{seen.own_pod} can start. Its node was not changed."
+        message = f"{seen.own_pod} can become Ready. Its node was not changed."
         return Done(message, [blocking.text], not_checked=["whether it can serve clients"])
 
-    # 2. The time is over. Some pods start anyway.
+    # 2. The time is over. Some pods become Ready anyway.
     earlier_cluster = _wait_for_earlier_cluster(seen)
     unread_copy = _describe_unread_copy(seen)
     if timed_out is not None:
@@ -95,7 +96,7 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
             return Refuse(Denied(unread_copy, ProblemKey.CREDENTIALS_REFUSED))
         return earlier_cluster or _after_timeout(seen, timed_out, problems)
 
-    # 3. The pod starts when nothing is left to do for its node. A node that was in the cluster
+    # 3. The pod is Ready when nothing is left to do for its node. A node that was in the cluster
     # before this run waits for no connection: it was told to connect to all members.
     was_member = seen.is_in_main_cluster and seen.own_pod not in seen.memory.added
     left = next_stage(remaining_stages(seen, await_connections=not was_member), problems)
@@ -120,7 +121,7 @@ def forbids_writes(observation: Observation) -> bool:
 
 
 def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[BootstrapStep]:
-    """Lets the pod start. Its node is called verified only if nothing is wrong with it."""
+    """Lets the pod become Ready. Its node is called verified only if nothing is wrong with it."""
     done = success(observation, _describe_own_node(observation), problems)
     has_problem = any(observation.own_pod in problem.subjects for problem in problems)
     if has_problem or not observation.is_in_main_cluster:
@@ -129,7 +130,7 @@ def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[B
 
 
 def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
-    """Keeps an empty node from starting while unavailable pods could have a cluster.
+    """Keeps an empty node from becoming Ready while unavailable pods could have a cluster.
 
     Applications would create their databases again, and CouchDB would later hide the documents of
     one side. Only on a new StatefulSet are pods without an address taken for new ones.
@@ -155,8 +156,8 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
 
 
 def _wait_for_joins(observation: Observation) -> Wait | None:
-    """Keeps the pods of a first installation from starting before all have joined. Databases that
-    clients create earlier would get too few copies."""
+    """Keeps the pods of a first installation from becoming Ready before all have joined. Databases
+    that clients create earlier would get too few copies."""
     node = observation.node(observation.own_pod)
     is_empty = not any(other.finished or other.has_databases for other in observation.nodes)
     may_wait = observation.topology.starts_together and not observation.policy.start_alone
@@ -170,8 +171,9 @@ def _unjoined_pods(observation: Observation, node: Node | None) -> list[str]:
 
 
 def _describe_unread_copy(observation: Observation) -> str:
-    """Returns why the pod must not start, if a node that refuses the login has the only other copy
-    of a range. A rollout would stop that node next, and leave an outdated copy alone."""
+    """Returns why the pod must not become Ready, if a node that refuses the credentials has the
+    only other copy of a range. A rollout would stop that node next, and leave an outdated copy
+    alone."""
     node = observation.node(observation.own_pod)
     if node is None or not observation.policy.wait_for_copies:
         return ""
@@ -185,7 +187,7 @@ def _describe_unread_copy(observation: Observation) -> str:
         return ""
     return (
         "This pod could lack documents. The only other copy of some is on "
-        f"{join_names(pods, shown=2)}, where the login is refused. If the login was changed, set "
+        f"{join_names(pods, shown=2)}, which refuses the credentials. If they were changed, set "
         f"{FORMER_PASSWORD} or {FORMER_USER} to the old value. Or use --no-wait-for-copies."
     )
 
@@ -215,16 +217,16 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
     if not problem.effect.stops:
         return problem
     node = observation.node(observation.own_pod)
-    # Two clusters are the fault of neither, so the pods of the main one may start.
+    # Two clusters are the fault of neither, so the pods of the main one may become Ready.
     concerns_others = (
         observation.own_pod not in problem.subjects or problem.key == ProblemKey.TWO_CLUSTERS
     )
     # Only joining could lose or hide data. A node that does not answer is judged when it does.
     joins_nothing = node is None or observation.is_in_main_cluster
-    is_only_a_login = problem.effect is Effect.DENIED  # such a peer counts as unavailable
-    if concerns_others and (joins_nothing or is_only_a_login):
+    is_only_refused = problem.effect is Effect.DENIED  # such a peer counts as unavailable
+    if concerns_others and (joins_nothing or is_only_refused):
         return replace(problem, effect=Effect.WARNING)
-    # The data of a single node would be unavailable if it did not start.
+    # The data of a single node would be unavailable if it did not become Ready.
     if (
         node is not None
         and node.is_standalone
@@ -238,9 +240,9 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
 def _after_timeout(
     observation: Observation, wait: Wait, problems: Sequence[FoundProblem]
 ) -> Done[Never] | Wait:
-    """Lets a member start, a pod that has only waited for other pods to join, and the first pod if
-    no node that answers has members or data. Otherwise it returns ``wait``, and the run times
-    out."""
+    """Lets these pods become Ready: a member, a pod that has only waited for other pods to join,
+    and the first pod if no node that answers has members or data. Otherwise it returns ``wait``,
+    and the run times out."""
     node = observation.node(observation.own_pod)
     if node is None:
         return wait
@@ -252,28 +254,30 @@ def _after_timeout(
     if _wait_for_joins(observation) and not any(remaining_stages(observation)):
         return Done(_describe_own_node(observation), [*warnings, TOO_FEW_COPIES])
     if observation.is_in_main_cluster and not (node.is_standalone and observation.expects_several):
-        return Done(f"{node.pod} starts after the timeout.", warnings, not_checked=[UNFINISHED])
+        return Done(
+            f"{node.pod} becomes Ready after the timeout.", warnings, not_checked=[UNFINISHED]
+        )
     if (
         node.pod == observation.topology.first
         and node.is_standalone
         and not observation.existing_clusters
     ):
         return Done(
-            f"{node.pod} starts alone after the timeout, although other pods could have a cluster. "
-            "Run `couchdiscover check` later.",
+            f"{node.pod} becomes Ready alone after the timeout, although other pods could have a "
+            "cluster. Run `couchdiscover check` later.",
             warnings,
         )
     return wait
 
 
 def _without_kubernetes(node: OwnNode, wait: Wait | None) -> Done[Never] | Wait | Refuse:
-    """Lets a member start, so that an outage of the Kubernetes API does not stop CouchDB."""
+    """Lets a member become Ready, so that an outage of the Kubernetes API does not stop CouchDB."""
     if node.is_rolled_back:
         problem = RELEASE_ROLLED_BACK
         return Refuse(Unsafe(sentence(problem.text, {node.pod: ""}), problem.key))
     if wait is None or not node.is_member:
         return wait or Wait(reason="The Kubernetes API has not answered.")
-    message = f"{node.pod} starts after the timeout, because its node is a member."
+    message = f"{node.pod} becomes Ready after the timeout, because its node is a member."
     unread = ["the other nodes", "whether its shard copies have caught up"]
     return Done(message, [_timeout_warning(wait)], not_checked=unread)
 
@@ -286,9 +290,9 @@ def _describe_own_node(observation: Observation) -> str:
     node = observation.node(observation.own_pod)
     if node is None or not observation.cluster_of(node).finished:
         missing = join_names(_unjoined_pods(observation, node))
-        return f"{observation.own_pod} can start, but the cluster is not finished" + (
+        return f"{observation.own_pod} can become Ready, but the cluster is not finished" + (
             f". These pods have not joined yet: {missing}." if missing else "."
         )
     if node.is_standalone and observation.expects_several:
-        return f"{node.pod} can start. No other node has joined."
+        return f"{node.pod} can become Ready. No other node has joined."
     return f"{node.pod} is a member of the cluster ({counted(len(node.members), 'member')})."

@@ -15,10 +15,8 @@ def demo(
         str,
         typer.Option(
             metavar="NAME",
-            help="fresh (new nodes), slow-boot (nodes start late), complete (nothing to do), "
-            "scale-up, rebalance (data moves to new nodes and back), lost-volume, restarted (a "
-            "container with new settings), restore and clone (copied volumes), wrong-password, "
-            "finished-twice (two clusters)",
+            help="fresh (new nodes), lost-volume, rebalance (data moves to new nodes and back), "
+            "restore (copied volumes) or wrong-password",
         ),
     ] = "fresh",
     nodes: Annotated[

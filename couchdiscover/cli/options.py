@@ -250,7 +250,7 @@ TOLERANCE = option(
 )
 START_ALONE = option(
     "start_alone",
-    "Let an empty pod start at once, although unavailable pods could have a cluster",
+    "Let an empty pod become Ready at once, although unavailable pods could have a cluster",
     panel=RISKS,
 )
 WAIT_FOR_COPIES = option(

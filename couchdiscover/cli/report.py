@@ -104,7 +104,7 @@ def _coordinator_of(observation: Observation) -> str | None:
 def _placed_node(observation: Observation, pod: str, clean: Clean) -> NodeReport:
     place = expected.place if (expected := observation.topology.pod(pod)) else Place()
     node = _node(observation, pod, clean)
-    return replace(node, zone=place.zone or None, machine=place.machine or None)
+    return replace(node, zone=place.zone or None, kubernetes_node=place.kubernetes_node or None)
 
 
 def _node(observation: Observation, pod: str, clean: Clean) -> NodeReport:

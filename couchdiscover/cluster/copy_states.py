@@ -24,7 +24,7 @@ Item = TypeVar("Item")
 
 
 class CopyState(Enum):
-    """What is known about a copy that was in doubt."""
+    """What is known about a copy that could be incomplete. ``copies/states.py`` decides it."""
 
     COMPLETE = auto()
     """It has everything that the other copies had when they were first read
@@ -81,7 +81,7 @@ class Copies(Struct, frozen=True, dict=True):
     """What is known about shard copies."""
 
     states: Mapping[Copy, CopyState] = {}
-    """The copies that were in doubt. Nothing is claimed about the other ones."""
+    """The copies that were compared. Nothing is claimed about the other ones."""
     older: frozenset[str] = frozenset()
     """Databases with a copy that is older than its peers remember."""
     unshared: Mapping[ShardFile, bool] = {}

@@ -138,7 +138,7 @@ class Node(Struct, frozen=True, eq=False):
     """None if they were not read, because neither zones nor drained members could matter."""
     connection_errors: Mapping[str, str] = {}
     """Why it cannot connect to members, by their node names."""
-    has_former_login: bool = False
+    has_former_credentials: bool = False
     """Whether it has accepted only the former user or password."""
     features: frozenset[str] | None = None
     """What it can do, such as "search". None if this was not read."""
@@ -214,7 +214,8 @@ class Unavailability(Enum):
 
 
 class Refusal(Struct, frozen=True):
-    """Why a node refuses the login, and what a person can do. The texts have no final period."""
+    """Why a node refuses the credentials, and what a person can do. The texts have no final
+    period."""
 
     reason: str
     fixes: tuple[str, ...]

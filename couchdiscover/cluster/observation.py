@@ -104,10 +104,10 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     copies: Copies = Copies()
 
     # --- what earlier observations of this run have shown ---
-    earlier_doubts: tuple[str, ...] = ()
+    earlier_findings: tuple[str, ...] = ()
     """What the previous observation has shown, and this one must confirm."""
     prior: NodeNames = frozenset()
-    """The members of a finished cluster before this run. Only they vote on shared settings."""
+    """The members of a finished cluster before this run. Only they decide on shared settings."""
     peruser: frozenset[str] = frozenset()
     """The pods with ``[couch_peruser] enable = true`` before ``_users`` existed."""
     new_files: FileSet = field(default_factory=FileSet)
@@ -123,7 +123,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     own_pod: str | None = None
     """The pod whose node this run adds, None for all nodes."""
     user: str = ""
-    """The administrator as whom couchdiscover logs in. All ``nodes`` have accepted the login."""
+    """The administrator as whom couchdiscover logs in. All ``nodes`` have accepted the
+    credentials."""
     policy: Policy = Policy()
     memory: Memory = Memory()
 
@@ -290,7 +291,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
             pod.name: self.unavailable[pod.name].message
             for pod in self.topology.expected
             if pod.name in self.unavailable
-            and (self.own_pod is None or pod.addresses or pod.obscure)
+            and (self.own_pod is None or pod.addresses or pod.may_be_unlisted)
         }
 
     @cached_property

@@ -4,7 +4,7 @@ A copy is complete if it has the documents of the other copies (``comparison.py`
 ``FileSettings``, and their limit of purges. CouchDB's internal replication brings only documents.
 It repairs ``_security`` only if most copies agree, and counts the new copy's default as a vote
 (src/mem3/src/mem3_sync_security.erl). A move takes the rest from the copy that it replaces. A
-refilled copy takes it from the *voters*: the copies that were not refilled themselves.
+refilled copy takes it from the *sources*: the copies that were not refilled themselves.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -40,11 +40,11 @@ class Refill(Struct, frozen=True):
     present: FileSettings
     wanted: FileSettings
     readings: Readings
-    """Of the copy and its voters. They save the comparison of the documents its own requests."""
-    votes: Mapping[Copy, LocalDocuments] = {}
-    """The local documents of the voters."""
+    """Of the copy and its sources. They save the comparison of the documents its own requests."""
+    by_source: Mapping[Copy, LocalDocuments] = {}
+    """The local documents of the sources."""
     is_disputed: bool = False
-    """Whether the voters have different security objects."""
+    """Whether the sources have different security objects."""
     purge_limit: int | None = None
     """The limit of purges to set, None if it is right."""
     hides_purge_limit: bool = False
@@ -67,20 +67,23 @@ class _Read(Struct, frozen=True):
 def read_refills(
     readers: Readers, copies: Iterable[Copy], not_sources: Collection[Copy], seen: set[int]
 ) -> dict[Copy, Refill]:
-    """Returns what these copies lack. A copy is left out if it or an available voter was not read.
+    """Returns what these copies lack. A copy is left out if it or an available source was not read.
 
-    All ranges of a database vote on its permissions: with two copies, a range has only one voter.
-    ``seen`` collects hashes of the local documents that the voters of closed copies have had.
+    All ranges of a database decide on its permissions: with two copies, a range has only one
+    source. ``seen`` collects hashes of the local documents that the sources of closed copies have
+    had.
     """
     observation = readers.observation
 
-    def voters(others: Iterable[Copy]) -> list[Copy]:
+    def sources(others: Iterable[Copy]) -> list[Copy]:
         return [
             other for other in others if other.node in readers.names and other not in not_sources
         ]
 
-    everyone = {copy: voters(_copies_of(observation, copy.file.database)) for copy in copies}
-    near = {copy: voters(observation.copies_near(copy.file)) or everyone[copy] for copy in everyone}
+    everyone = {copy: sources(_copies_of(observation, copy.file.database)) for copy in copies}
+    near = {
+        copy: sources(observation.copies_near(copy.file)) or everyone[copy] for copy in everyone
+    }
     in_maintenance = {node.name for node in observation.nodes if node.is_in_maintenance}
 
     def read(copies: Iterable[Copy]) -> dict[Copy, _Read]:
@@ -89,25 +92,25 @@ def read_refills(
     def all_serve(database: str) -> bool:
         return observation.maps[database].names <= observation.names - in_maintenance
 
-    # The voters come first. Then a client's write in between makes the copy newer, not older.
-    votes = read(chain(*near.values()))
-    farther = (voter for voter in chain(*everyone.values()) if voter not in votes)
+    # The sources come first. Then a client's write in between makes the copy newer, not older.
+    by_source = read(chain(*near.values()))
+    farther = (source for source in chain(*everyone.values()) if source not in by_source)
     permissions = readers.ask_copies(farther, NodeReader.file_security).values
-    permissions |= {voter: vote.settings.security for voter, vote in votes.items()}
+    permissions |= {source: found.settings.security for source, found in by_source.items()}
     refills = {
         copy: _refill(
             copy,
             own,
-            {voter: votes[voter] for voter in near[copy]},
-            [permissions[voter] for voter in everyone[copy]],
+            {source: by_source[source] for source in near[copy]},
+            [permissions[source] for source in everyone[copy]],
             can_set_purge_limit=all_serve(copy.file.database),
         )
         for copy, own in read(everyone).items()
-        if permissions.keys() >= {*everyone[copy]} and votes.keys() >= {*near[copy]}
+        if permissions.keys() >= {*everyone[copy]} and by_source.keys() >= {*near[copy]}
     }
     confirmed = _confirm_local_documents(readers, refills, near, seen)
     for copy in (copy for copy in confirmed if copy.node in in_maintenance):
-        for documents in confirmed[copy].votes.values():
+        for documents in confirmed[copy].by_source.values():
             seen.update(_hash(copy, document) for document in documents.values())
     return confirmed
 
@@ -140,24 +143,24 @@ def _read(in_maintenance: Collection[str], reader: NodeReader, copy: Copy) -> _R
 def _refill(
     copy: Copy,
     own: _Read,
-    votes: Mapping[Copy, _Read],
+    by_source: Mapping[Copy, _Read],
     permissions: Sequence[object],
     *,
     can_set_purge_limit: bool,
 ) -> Refill:
-    """If the voters disagree, the copy gives the least access, and remembers the most. CouchDB can
+    """If the sources disagree, the copy gives the least access, and remembers the most. CouchDB can
     set the limit of purges only for all copies together."""
-    readings = {copy: own.reading} | {voter: vote.reading for voter, vote in votes.items()}
-    if not votes:
+    readings = {copy: own.reading} | {source: found.reading for source, found in by_source.items()}
+    if not by_source:
         return Refill(own.settings, own.settings, readings)
     is_disputed = any(security != permissions[0] for security in permissions)
-    local = {voter: vote.settings.local_documents for voter, vote in votes.items()}
+    local = {source: found.settings.local_documents for source, found in by_source.items()}
     wanted = FileSettings(
         ADMINS_ONLY if is_disputed else permissions[0],
-        max(vote.settings.revs_limit for vote in votes.values()),
+        max(found.settings.revs_limit for found in by_source.values()),
         _newest_local_documents(copy.file, local),
     )
-    limit = max(vote.purge_limit or 0 for vote in votes.values())
+    limit = max(found.purge_limit or 0 for found in by_source.values())
     return Refill(
         own.settings,
         wanted,
@@ -170,14 +173,14 @@ def _refill(
 
 
 def _newest_local_documents(
-    file: ShardFile, votes: Mapping[Copy, LocalDocuments]
+    file: ShardFile, by_source: Mapping[Copy, LocalDocuments]
 ) -> LocalDocuments:
     """Returns the highest revision of each local document of a range, as CouchDB's reads choose it
     (src/fabric/src/fabric_doc_open.erl)."""
     newest = dict[str, Document]()
-    for voter, documents in votes.items():
+    for source, documents in by_source.items():
         for name, document in documents.items():
-            belongs = voter.file == file or has_hash(file.range, name, partitioned=False)
+            belongs = source.file == file or has_hash(file.range, name, partitioned=False)
             is_newer = name not in newest or local_revision(document) > local_revision(newest[name])
             if belongs and is_newer:
                 newest[name] = document
@@ -187,14 +190,14 @@ def _newest_local_documents(
 def _confirm_local_documents(
     readers: Readers,
     refills: Mapping[Copy, Refill],
-    voters: Mapping[Copy, Sequence[Copy]],
+    sources: Mapping[Copy, Sequence[Copy]],
     seen: Collection[int],
 ) -> dict[Copy, Refill]:
-    """Reads the voters again where a copy has other local documents. Clients change some all the
-    time, so only a difference that lasts counts. Leaves a copy out if a voter is not read.
+    """Reads the sources again where a copy has other local documents. Clients change some all the
+    time, so only a difference that lasts counts. Leaves a copy out if a source is not read.
 
     A closed copy misses deletions, and writes that keep the revision. So its document is outdated
-    if it came from a voter, or if two voters outvote it in each read of a client.
+    if it came from a source, or if two sources override it in each read of a client.
     """
     differing = [
         copy
@@ -202,19 +205,19 @@ def _confirm_local_documents(
         if refill.wanted.local_documents != refill.present.local_documents
     ]
     again = readers.ask_copies(
-        (voter for copy in differing for voter in voters[copy]),
+        (source for copy in differing for source in sources[copy]),
         lambda reader, file: reader.local_documents(file).clients,
     ).values
     once_closed = {node.name for node in readers.observation.nodes if node.config.refill}
     confirmed = {**refills}
     for copy in differing:
         refill = confirmed.pop(copy)
-        if again.keys() >= {*voters[copy]}:
+        if again.keys() >= {*sources[copy]}:
             own = refill.present.local_documents
-            ranges = tuple(voter.file.range for voter in voters[copy])
-            votes = count_copies(ranges, copy.file.range) if copy.node in once_closed else 0
-            outdated = {n for n in own if votes > 1 or (votes and _hash(copy, own[n]) in seen)}
-            after = _newest_local_documents(copy.file, {one: again[one] for one in voters[copy]})
+            ranges = tuple(source.file.range for source in sources[copy])
+            copies = count_copies(ranges, copy.file.range) if copy.node in once_closed else 0
+            outdated = {n for n in own if copies > 1 or (copies and _hash(copy, own[n]) in seen)}
+            after = _newest_local_documents(copy.file, {one: again[one] for one in sources[copy]})
             documents = _wanted_local_documents(own, outdated, refill.wanted.local_documents, after)
             wanted = replace(refill.wanted, local_documents=documents)
             confirmed[copy] = replace(refill, wanted=wanted)
@@ -224,7 +227,7 @@ def _confirm_local_documents(
 def _wanted_local_documents(
     own: LocalDocuments, outdated: Collection[str], before: LocalDocuments, after: LocalDocuments
 ) -> LocalDocuments:
-    """Returns what a copy must have, given what its voters had before and after it was read.
+    """Returns what a copy must have, given what its sources had before and after it was read.
     Clients also write to the copy, so it keeps what is newer, unless that is ``outdated``."""
     wanted = {**own}
     for name in own.keys() | after.keys():

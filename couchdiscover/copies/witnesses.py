@@ -28,12 +28,16 @@ class Witnesses(Struct):
 
     def note(self, copy: Copy, refill: Refill) -> None:
         """Notes a witness of a copy. From now on, the copy must get what these readings show."""
-        witness = min((voter for voter in refill.votes if voter.file == copy.file), default=None)
+        witness = min(
+            (source for source in refill.by_source if source.file == copy.file), default=None
+        )
         if witness is not None and (info := refill.readings[witness].info):
             self._witnesses.setdefault(copy.node, CopySet()).add(witness)
             self._hashes.add(_hash_of_size(copy.node, witness, info))
             if refill.is_done:  # otherwise the copy gets the local documents of a later reading
-                self._hashes.add(_hash_of_content(copy.node, witness, info, refill.votes[witness]))
+                self._hashes.add(
+                    _hash_of_content(copy.node, witness, info, refill.by_source[witness])
+                )
 
     def has_any(self, node: str) -> bool:
         """Whether ``find_unchanged`` can tell anything about a node."""

@@ -205,8 +205,8 @@ class NodeReader:
         return sections
 
     def administrators_of(self, name: str) -> Mapping[str, str]:
-        """Returns the password hashes of a connected node by user. Only this node checks the login
-        for this request."""
+        """Returns the password hashes of a connected node by user. Only this node checks the
+        credentials for this request."""
         return self._read(f"/_node/{quote(name, safe='@')}/_config/admins", dict[str, str])
 
     def connect_to(self, name: str) -> None:
@@ -618,8 +618,8 @@ class ReaderPool(Struct):
     failures: FailureLog
     before_request: Callable[[], None] | None = None
     refusals: dict[str, str] = field(default_factory=dict)
-    """Why nodes have refused the login since the last observation began, by node name."""
-    logins: dict[str, Credentials] = field(default_factory=dict)
+    """Why nodes have refused the credentials since the last observation began, by node name."""
+    by_pod: dict[str, Credentials] = field(default_factory=dict)
     """The credentials to use, by pod. Other pods get those of ``access``."""
     _readers: dict[tuple[Server, Credentials], NodeReader] = field(default_factory=dict)
 
@@ -630,11 +630,11 @@ class ReaderPool(Struct):
 
     def reader(self, server: Server) -> NodeReader:
         """Returns the reader for one address of a pod."""
-        key = server, self.login_for(server.pod)
+        key = server, self.credentials_for(server.pod)
         if key not in self._readers:
             connection = Connection(
                 server,
-                replace(self.access, credentials=self.login_for(server.pod)),
+                replace(self.access, credentials=self.credentials_for(server.pod)),
                 self.deadline,
                 self.runtime.transport,
                 self.failures,
@@ -643,9 +643,9 @@ class ReaderPool(Struct):
             self._readers[key] = NodeReader(connection)
         return self._readers[key]
 
-    def login_for(self, pod: str) -> Credentials:
+    def credentials_for(self, pod: str) -> Credentials:
         """Returns the credentials that the readers of a pod use."""
-        return self.logins.get(pod, self.access.credentials)
+        return self.by_pod.get(pod, self.access.credentials)
 
     def share_session(self, source: NodeReader) -> None:
         """Uses the session of one node for all nodes. That works after finishing the cluster
@@ -664,4 +664,4 @@ class ReaderPool(Struct):
     def with_deadline(self, deadline: Deadline) -> "ReaderPool":
         """Returns new connections, for requests that may go beyond the deadline of the run."""
         failures = FailureLog(deadline)
-        return ReaderPool(self.access, deadline, self.runtime, failures, logins=self.logins)
+        return ReaderPool(self.access, deadline, self.runtime, failures, by_pod=self.by_pod)

@@ -68,7 +68,7 @@ def credentials_refused(observation: Observation) -> Subjects:
 
 
 def describe_refusals(observation: Observation) -> str:
-    """Returns why nodes refuse the login and what to do, each once."""
+    """Returns why nodes refuse the credentials and what to do, each once."""
     refusals = [node.refusal for node in observation.unavailable.values() if node.refusal]
     reasons = "; ".join(dict.fromkeys(refusal.reason for refusal in refusals))
     fixes = dict.fromkeys(fix for refusal in refusals for fix in refusal.fixes)
@@ -615,7 +615,8 @@ def is_last_copy(observation: Observation, copy: Copy) -> bool:
 
 
 def copies_not_compared(observation: Observation) -> Subjects:
-    """Pods that refuse the login, if the copies of this run's nodes have no other to compare."""
+    """Pods that refuse the credentials, if the copies of this run's nodes have no other to
+    compare."""
     tally = observation.copies.tally
     refusing = (pod for pod, node in observation.unavailable.items() if node.refusal)
     return without_details(refusing) if tally.unmatched else {}

@@ -78,7 +78,7 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     )
     repairs: dict[Repair, list[str]] = {}
     for key in sorted(keys - {UUID} if is_uuid_lost else keys):
-        sharing = _with_present_login(nodes) if key.startswith("admins/") else nodes
+        sharing = _with_present_credentials(nodes) if key.startswith("admins/") else nodes
         for group in [sharing] if takes_any_hash else _groups_by_scheme(sharing, key):
             for repair in _repairs(observation, group, key):
                 repairs.setdefault(repair, []).append(key)
@@ -90,23 +90,27 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     )
 
 
-def _with_present_login(nodes: Iterable[Node]) -> list[Node]:
-    """A node with the former login neither gives nor gets a hash: only its restart changes it."""
-    return [node for node in nodes if not node.has_former_login]
+def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
+    """A node with the former credentials neither gives nor gets a hash: only its restart changes
+    it."""
+    return [node for node in nodes if not node.has_former_credentials]
 
 
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
     """Returns which nodes of a group get a setting from which node, without ``keys``."""
-    voters, preferred_source = _voters(observation, group), observation.policy.sync_settings_from
+    members, preferred_source = (
+        _prior_members(observation, group),
+        observation.policy.sync_settings_from,
+    )
     lacking = {node.pod for node in group if key not in node.config.identity}
     if key == UUID and preferred_source in lacking:
         preferred_source = None
-    source = _agreed_source(voters, key, preferred_source)
+    source = _agreed_source(members, key, preferred_source)
     if key == UUID and _needs_kept_uuid(observation):
         source = _node_with_kept_uuid(observation)
     agreed = source is not None
     if source is None and preferred_source is None:
-        source = _longest_running(voters, key)
+        source = _longest_running(members, key)
     if source is None:
         return []
     value = source.config.identity[key]
@@ -114,8 +118,8 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
     return [Repair(node.pod, source.pod, (), agreed) for node in differing]
 
 
-def _voters(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
-    """Returns the nodes whose values count: a node that joins has no vote."""
+def _prior_members(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
+    """Returns the nodes whose values count: a node that joins does not count."""
     return [node for node in nodes if node.name in observation.prior] or nodes
 
 
@@ -135,20 +139,20 @@ def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:
     return groups.values()
 
 
-def _agreed_source(voters: Sequence[Node], key: str, preferred_source: str | None) -> Node | None:
-    """Returns the node that the user named, or else one whose value more than half of the voters
+def _agreed_source(members: Sequence[Node], key: str, preferred_source: str | None) -> Node | None:
+    """Returns the node that the user named, or else one whose value more than half of the members
     have. None if there is no such node with this setting."""
-    candidates = [node for node in voters if key in node.config.identity]
+    candidates = [node for node in members if key in node.config.identity]
     if preferred_source is not None:
         return next((node for node in candidates if node.pod == preferred_source), None)
-    votes = Counter(node.config.identity[key] for node in candidates)
-    winners = (node for node in candidates if 2 * votes[node.config.identity[key]] > len(voters))
+    counts = Counter(node.config.identity[key] for node in candidates)
+    winners = (node for node in candidates if 2 * counts[node.config.identity[key]] > len(members))
     return next(winners, None)
 
 
-def _longest_running(voters: Sequence[Node], key: str) -> Node | None:
+def _longest_running(members: Sequence[Node], key: str) -> Node | None:
     """Returns the longest-running node with this setting: among equally old ones, the first."""
-    candidates = [node for node in voters if key in node.config.identity]
+    candidates = [node for node in members if key in node.config.identity]
     longest = max((node.uptime for node in candidates), default=0.0)
     return next((node for node in candidates if longest - node.uptime < TIE_SECONDS), None)
 
@@ -160,7 +164,7 @@ def differing_administrators(observation: Observation) -> Mapping[str, str]:
     """Returns the administrators that differ between the members of a finished cluster, each with
     how it differs. couchdiscover's own administrator is left out."""
     members = [node for node in observation.joined_nodes if node.finished]
-    return compare_administrators(_with_present_login(members), observation.user)
+    return compare_administrators(_with_present_credentials(members), observation.user)
 
 
 def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str, str]:
@@ -179,32 +183,36 @@ def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str,
 
 def kept_uuid(observation: Observation) -> str:
     """Returns the UUID in the members' newest volume marker, "" if none has one."""
-    nodes = [node for node in _voters(observation, observation.joined_nodes) if node.kept_uuid]
-    votes = Counter(node.kept_uuid for node in nodes)
+    nodes = [
+        node for node in _prior_members(observation, observation.joined_nodes) if node.kept_uuid
+    ]
+    counts = Counter(node.kept_uuid for node in nodes)
     ranked = [
-        (node.marker.at, votes[node.kept_uuid], node.kept_uuid) for node in nodes if node.marker
+        (node.marker.at, counts[node.kept_uuid], node.kept_uuid) for node in nodes if node.marker
     ]
     return max(ranked)[-1] if ranked else ""
 
 
 def uuid_to_keep(observation: Observation) -> str:
     """Returns the UUID for a new volume marker: that of most pods, or else the one kept so far."""
-    votes = Counter(node.config.uuid for node in observation.joined_nodes if node.config.uuid)
+    counts = Counter(node.config.uuid for node in observation.joined_nodes if node.config.uuid)
     pods = len(observation.topology.expected)
-    return next((uuid for uuid in votes if 2 * votes[uuid] > pods), None) or kept_uuid(observation)
+    return next((uuid for uuid in counts if 2 * counts[uuid] > pods), None) or kept_uuid(
+        observation
+    )
 
 
 def _needs_kept_uuid(observation: Observation) -> bool:
     """Whether the nodes show that they have lost the UUID: a configured one would be on each node.
     One node alone shows this only until it generates a UUID."""
-    voters = _voters(observation, observation.joined_nodes)
-    having = [node for node in voters if UUID in node.config.identity]
+    members = _prior_members(observation, observation.joined_nodes)
+    having = [node for node in members if UUID in node.config.identity]
     source = observation.policy.sync_settings_from
-    lacking = {node.pod for node in voters if node not in having}
+    lacking = {node.pod for node in members if node not in having}
     if not kept_uuid(observation) or source not in (None, *lacking):
         return False
     if len(having) == 1:
-        return len(voters) > 1 and having[0].uptime < ESTABLISHED_SECONDS
+        return len(members) > 1 and having[0].uptime < ESTABLISHED_SECONDS
     return len({node.config.identity[UUID] for node in having}) == len(having)
 
 

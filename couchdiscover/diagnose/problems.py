@@ -26,7 +26,7 @@ class Role(StrEnum):
     RUN = auto()
     """``run`` and ``plan`` for the whole StatefulSet."""
     POD = auto()
-    """The same in a pod, which must be able to start."""
+    """The same in a pod, which must be able to become Ready."""
     CHECK = auto()
     WAIT = auto()
     """``check --wait``. Moves wait for the same."""
@@ -43,7 +43,7 @@ class Effect(Enum):
     UNSAFE = auto()
     """The command ends at once, with exit code 6."""
     START_UNCHANGED = auto()
-    """The pod starts with a warning, and nothing is written."""
+    """The pod becomes Ready with a warning, and nothing is written."""
     ERROR = auto()
     """The command does everything else first, and then ends with this error."""
     WARNING = auto()
@@ -86,9 +86,9 @@ BLOCKS = _everywhere(Effect.UNSAFE)
 """No command writes anything: going on could lose or hide data."""
 BLOCKS_EXCEPT_ADOPT = replace(BLOCKS, adopt=Effect.NOTHING)
 BLOCKS_EXCEPT_PODS = replace(BLOCKS_EXCEPT_ADOPT, pod=Effect.START_UNCHANGED)
-"""Pods start, and ``adopt`` fixes the problem."""
+"""Pods become Ready, and ``adopt`` fixes the problem."""
 FAILS = Effects(run=Effect.ERROR, pod=Effect.WARNING, check=Effect.ERROR, wait=Effect.ERROR)
-"""A person must fix the problem. Pods start with a warning."""
+"""A person must fix the problem. Pods become Ready with a warning."""
 FAILS_WITH_ADOPT = replace(FAILS, adopt=Effect.ERROR)
 """The same, and ``adopt`` cannot fix it."""
 FAILS_EXCEPT_WAIT = replace(FAILS, wait=Effect.WARNING)
@@ -201,7 +201,7 @@ PROBLEMS = (
     Problem(
         ProblemKey.CREDENTIALS_REFUSED,
         finders.credentials_refused,
-        "CouchDB refused the login on {}: {fix}.",
+        "CouchDB refused the credentials on {}: {fix}.",
         _everywhere(Effect.DENIED),
         fix=finders.describe_refusals,
     ),
@@ -237,7 +237,7 @@ PROBLEMS = (
         ProblemKey.VOLUME_DUPLICATED,
         finders.volume_in_several_pods,
         "Pods have copies of one volume: {}. Take snapshots of the copies. Scale down until one "
-        "copy is left, and run `couchdiscover adopt`. Delete the other copies' claims, scale up, "
+        "copy is left, and run `couchdiscover adopt`. Delete the other copies' PVCs, scale up, "
         "and run `run`.",
         BLOCKS,
     ),
@@ -486,8 +486,8 @@ PROBLEMS = (
     Problem(
         ProblemKey.COPIES_INCOMPLETE,
         finders.copies_not_compared,
-        "This node could lack documents of nodes that refuse the login: {}. Stop no other node "
-        "until CouchDB has had time to bring them.",
+        "This node could lack documents of nodes that refuse the credentials: {}. Stop no other "
+        "node until CouchDB has had time to bring them.",
         Effects(pod=Effect.WARNING),
     ),
     Problem(
@@ -626,7 +626,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.ADMINISTRATORS_DIFFER,
-        pods_where(lambda node: node.has_former_login),
+        pods_where(lambda node: node.has_former_credentials),
         "These nodes still have the former user or password: {}. Restart their pods. If "
         "etc/local.d is on a volume, change the administrator there.",
         WARNS,
@@ -754,8 +754,8 @@ PROBLEMS = (
     Problem(
         ProblemKey.COPIES_CONCENTRATED,
         concentrated_databases,
-        "One zone or machine has most copies of a range: {}. If it fails, these copies are all "
-        "unavailable. Run `couchdiscover rebalance`.",
+        "One zone or Kubernetes node has most copies of a range: {}. If it fails, these copies are "
+        "all unavailable. Run `couchdiscover rebalance`.",
         WARNS_CHECK,
     ),
     Problem(

@@ -1,4 +1,4 @@
-"""How well the copies of a range are spread over zones and machines. Pure.
+"""How well the copies of a range are spread over zones and Kubernetes nodes. Pure.
 
 Kubernetes says where each pod runs. CouchDB knows only the zones in ``_nodes``, and uses them only
 with ``[cluster] placement``. ``check`` and the moves judge by the same ``Spread``.
@@ -28,9 +28,9 @@ class Spread(NamedTuple):
     placed: int
     """The copies that are in the zones in which ``[cluster] placement`` wants them."""
     zones: int
-    machines: int
+    kubernetes_nodes: int
     outside_fullest_zone: int
-    outside_fullest_machine: int
+    outside_fullest_kubernetes_node: int
 
 
 class Swap(NamedTuple):
@@ -60,9 +60,9 @@ class Domains(Struct, frozen=True, eq=False):
         if owners not in self._spreads:
             places = [self.places.get(name, Place()) for name in owners]
             zones = Counter(place.zone for place in places)
-            machines = Counter(place.machine for place in places)
-            outside = (len(owners) - max(found.values(), default=0) for found in (zones, machines))
-            self._spreads[owners] = Spread(self.placed(owners), len(zones), len(machines), *outside)
+            hosts = Counter(place.kubernetes_node for place in places)
+            outside = (len(owners) - max(found.values(), default=0) for found in (zones, hosts))
+            self._spreads[owners] = Spread(self.placed(owners), len(zones), len(hosts), *outside)
         return self._spreads[owners]
 
     def placed(self, names: Iterable[str]) -> int:
@@ -110,8 +110,8 @@ def pinned_databases(observation: Observation) -> frozenset[str]:
 
 
 def concentrated_databases(observation: Observation) -> dict[str, str]:
-    """Returns the databases with a range whose copies are mostly in one zone or on one machine,
-    although a move could spread them. The value names this place."""
+    """Returns the databases with a range whose copies are mostly in one zone or on one Kubernetes
+    node, although a move could spread them. The value names this place."""
     if observation.unavailable or len({pod.place for pod in observation.topology.expected}) < 2:
         return {}
     domains, targets = domains_of(observation), sorted(observation.names - observation.cordoned)
@@ -153,9 +153,12 @@ def misplaced_databases(observation: Observation) -> dict[str, str]:
 
 
 def _ended_majority(domains: Domains, before: NodeNames, after: NodeNames) -> str:
-    """Names the zone or machine that has most copies ``before``, and fewer ``after``."""
+    """Names the zone or Kubernetes node that has most copies ``before``, and fewer ``after``."""
     old, new = ([domains.places[name] for name in owners] for owners in (before, after))
-    for kind, key in (("zone", lambda place: place.zone), ("machine", lambda place: place.machine)):
+    for kind, key in (
+        ("zone", lambda place: place.zone),
+        ("Kubernetes node", lambda place: place.kubernetes_node),
+    ):
         ((name, count),) = Counter(map(key, old)).most_common(1)
         if name and 2 * count > len(old) and max(Counter(map(key, new)).values()) < count:
             return f"{kind} {name}"

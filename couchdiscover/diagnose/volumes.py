@@ -87,8 +87,8 @@ def incomplete_databases(observation: Observation) -> frozenset[str]:
         return not shard_map.count_copies(elsewhere, ranges.get(shard_map.suffix, ()))
 
     with_gaps = maps.where(lambda layout: not layout.count_copies((), layout.by_range))
-    doubtful = chain(with_gaps, maps.files.difference(files, observation.new_files).databases)
-    return frozenset(database for database in doubtful if is_incomplete(maps[database]))
+    candidates = chain(with_gaps, maps.files.difference(files, observation.new_files).databases)
+    return frozenset(database for database in candidates if is_incomplete(maps[database]))
 
 
 @lru_cache(2)

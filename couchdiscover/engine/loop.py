@@ -235,9 +235,9 @@ def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
 
 
 def _confirm(session: Session, verdict: Confirm) -> None:
-    """Notes the doubts, and pauses."""
+    """Notes the findings, and pauses."""
     session.failures.take()
-    session.doubts = verdict.doubts
+    session.findings = verdict.findings
     session.deadline.sleep(SPREAD_SECONDS)
 
 

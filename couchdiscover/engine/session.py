@@ -98,7 +98,7 @@ class Session:
         """Raises Interrupted once a signal has come, also if its first exception was lost."""
         self.lock = Lock()
         self.memory = Memory()
-        self.doubts: tuple[str, ...] = ()
+        self.findings: tuple[str, ...] = ()
         """What the next observation must confirm."""
         self.act_early: ActEarly = lambda _: False
         """Called in each observation before its slow part. Only ``converge`` sets it."""
@@ -206,7 +206,7 @@ class Session:
             own_pod=self.discovery.own_pod,
             policy=self.settings,
             memory=self.memory,
-            earlier_doubts=self.doubts,
+            earlier_findings=self.findings,
         )
         if not blank.topology.expected:
             return replace(blank, own_pod=None)
@@ -217,7 +217,7 @@ class Session:
 
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
-        for login in credentials.logins:
+        for login in credentials.candidates:
             self._run.redactor.hide(login.password, f"{login.user}:{login.password}")
         settings, route = self.settings, self._run.route
         access = CouchAccess(

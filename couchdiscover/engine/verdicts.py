@@ -95,9 +95,9 @@ class ObserveAgain(Wait, frozen=True):
 
 class Confirm(Struct, frozen=True):
     """Observe again after a pause. While a change spreads between the nodes, it can look like a
-    problem. So two observations in a row must show the same ``doubts``."""
+    problem. So two observations in a row must show the same ``findings``."""
 
-    doubts: tuple[str, ...]
+    findings: tuple[str, ...]
 
 
 class Done(Struct, Generic[AnyStep], frozen=True):
@@ -155,10 +155,10 @@ def next_stage(
     return planned
 
 
-def unconfirmed(observation: Observation, doubts: Iterable[str]) -> Confirm | None:
-    """Asks for another observation, unless the previous one has shown the same doubts."""
-    verdict = Confirm(tuple(sorted(doubts)))
-    return None if verdict.doubts == observation.earlier_doubts else verdict
+def unconfirmed(observation: Observation, findings: Iterable[str]) -> Confirm | None:
+    """Asks for another observation, unless the previous one has shown the same findings."""
+    verdict = Confirm(tuple(sorted(findings)))
+    return None if verdict.findings == observation.earlier_findings else verdict
 
 
 def refusal(observation: Observation, problems: Sequence[FoundProblem]) -> Confirm | Refuse | None:
@@ -176,15 +176,15 @@ def unconfirmed_conflict(observation: Observation, problem: FoundProblem) -> Con
 
 
 def final_check(
-    observation: Observation, problems: Sequence[FoundProblem], doubts: Iterable[str] = ()
+    observation: Observation, problems: Sequence[FoundProblem], findings: Iterable[str] = ()
 ) -> Confirm | Refuse | None:
-    """Judges the problems that are left when there is nothing more to do. Errors, doubtful files
-    and other ``doubts`` must be confirmed first. Files of deleted databases need not."""
+    """Judges the problems that are left when there is nothing more to do. Errors, unverified files
+    and other ``findings`` must be confirmed first. Files of deleted databases need not."""
     errors = [problem.error for problem in problems if problem.error is not None]
     files = [
         copy for copy in observation.copies.unverified_files if observation.copies_near(copy.file)
     ]
-    doubts = [*map(str, errors), *map(str, files), *doubts]
-    if verdict := unconfirmed(observation, doubts):
+    findings = [*map(str, errors), *map(str, files), *findings]
+    if verdict := unconfirmed(observation, findings):
         return verdict
     return Refuse(errors[0], warnings_of(problems)) if errors else None

@@ -19,7 +19,7 @@ from pykube.config import BytesOrFile
 
 from couchdiscover.errors import CouchdiscoverError, InvalidConfig
 from couchdiscover.kube.objects import Json, without_nulls
-from couchdiscover.kube.plugin import Login, Plugin
+from couchdiscover.kube.plugin import ApiCredentials, Plugin
 from couchdiscover.kube.proxy import find_proxy
 from couchdiscover.net.http import Proxy, lenient_context, load_authorities
 from couchdiscover.output.redaction import Confidential
@@ -189,24 +189,28 @@ def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
     cluster_entry = files.entry("cluster", context.cluster)
     cluster = msgspec.convert(cluster_entry.values, _Cluster)
     proxy = find_proxy(cluster.server, cluster.proxy_url, settings.environment)
-    login = _log_in(files.entry("user", context.user), cluster_entry) if context.user else Login()
+    credentials = (
+        _log_in(files.entry("user", context.user), cluster_entry)
+        if context.user
+        else ApiCredentials()
+    )
     tls = _tls_context(cluster, settings)
-    if login.client_certificate_data:
-        _load_client_certificate(tls, login)
-    token = login.token.strip()
+    if credentials.client_certificate_data:
+        _load_client_certificate(tls, credentials)
+    token = credentials.token.strip()
     return Access(
         cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy, name
     )
 
 
-def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> Login:
+def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> ApiCredentials:
     """Returns the credentials of a user, or those from the user's plugin."""
     user = msgspec.convert(user_entry.values, _User)
     if user.exec is not None:
         return user.exec.run(user_entry.folder, cluster_entry.values)
     # pykube ignores tokenFile.
     token = (user_entry.folder / user.token_file).read_text() if user.token_file else user.token
-    return Login(token, _pem(user.client_certificate_data), _pem(user.client_key_data))
+    return ApiCredentials(token, _pem(user.client_certificate_data), _pem(user.client_key_data))
 
 
 # --- TLS ---
@@ -234,12 +238,12 @@ def _tls_context(cluster: _Cluster, settings: Settings) -> ssl.SSLContext:
     return tls
 
 
-def _load_client_certificate(tls: ssl.SSLContext, login: Login) -> None:
+def _load_client_certificate(tls: ssl.SSLContext, credentials: ApiCredentials) -> None:
     """OpenSSL reads a key only from a file. On Linux this file is in memory.
 
     pykube would leave the key in the temporary folder, where all users can read it.
     """
     with NamedTemporaryFile("w", dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as file:
-        file.write(f"{login.client_certificate_data}\n{login.client_key_data}")
+        file.write(f"{credentials.client_certificate_data}\n{credentials.client_key_data}")
         file.flush()
         tls.load_cert_chain(file.name, password="")  # does not ask for a password

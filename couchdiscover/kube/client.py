@@ -159,9 +159,9 @@ class Kube:
         request = _Request("list", subject, "EndpointSliceList", patient=False)
         return parse(self._read(request, lambda: query.response), objects.EndpointSliceList).items
 
-    def claims(self, namespace: str) -> list[objects.Claim]:
+    def pvcs(self, namespace: str) -> list[objects.Pvc]:
         """Returns all PersistentVolumeClaims. The first denial is final."""
-        return parse(self._list(pykube.PersistentVolumeClaim, namespace), objects.ClaimList).items
+        return parse(self._list(pykube.PersistentVolumeClaim, namespace), objects.PvcList).items
 
     def autoscalers(self, namespace: str) -> list[objects.Autoscaler]:
         """Returns all HorizontalPodAutoscalers. The first denial is final."""

@@ -92,8 +92,8 @@ def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
 def container_administrator(
     environment: ContainerEnvironment, own: Mapping[str, str]
 ) -> Administrator:
-    """Returns the administrator from the environment of CouchDB's container. The former login can
-    also be in couchdiscover's ``own`` environment, which then counts.
+    """Returns the administrator from the environment of CouchDB's container. The former credentials
+    can also be in couchdiscover's ``own`` environment, which then counts.
 
     Raises InvalidConfig if there is no administrator, NotReadyYet or Denied if a Kubernetes object
     cannot be read.
@@ -134,7 +134,7 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
 def _find_former(
     get: Callable[[str], Value | None], user: Value, password: Value
 ) -> Credentials | None:
-    """Returns the former login, None if it is the present one."""
+    """Returns the former credentials, None if it is the present one."""
     old_user = _stored_value(get(FORMER_USER)) or user
     old_password = _stored_value(get(FORMER_PASSWORD)) or password
     if (old_user.text, old_password.text) == (user.text, password.text):

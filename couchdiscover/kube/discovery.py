@@ -246,7 +246,9 @@ class Discovery(Confidential, Struct):
         elif service.addresses is None:
             addresses = (Address(host, self._port(())),)
         place = service.places.get(name, Place())
-        return Pod(name, ordinal, host, addresses, obscure=service.may_omit_pods, place=place)
+        return Pod(
+            name, ordinal, host, addresses, may_be_unlisted=service.may_omit_pods, place=place
+        )
 
     def _departing_pods(self, service: _ServiceState, wanted: set[str]) -> tuple[str, ...]:
         """Returns the StatefulSet's pods that still run, but are not wanted any more."""

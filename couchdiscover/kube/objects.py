@@ -157,7 +157,7 @@ class PodSpec(Object):
 
 
 class Template(Object):
-    """A pod template or a volume claim template."""
+    """A pod template or a volume PVC template."""
 
     metadata: Metadata = Metadata()
     spec: PodSpec = PodSpec()
@@ -249,7 +249,7 @@ class Service(Object):
     spec: ServiceSpec = ServiceSpec()
 
 
-class ClaimSpec(Object):
+class PvcSpec(Object):
     """Where the volume of a PersistentVolumeClaim comes from, if it is not to be a new one."""
 
     volume_name: str = ""
@@ -258,23 +258,23 @@ class ClaimSpec(Object):
     selector: Json | None = None
 
 
-class ClaimStatus(Object):
+class PvcStatus(Object):
     """The status of a PersistentVolumeClaim. It is Pending until it has a volume."""
 
     phase: str = ""
 
 
-class Claim(Object):
+class Pvc(Object):
     """A PersistentVolumeClaim."""
 
     metadata: Metadata = Metadata()
-    spec: ClaimSpec = ClaimSpec()
-    status: ClaimStatus = ClaimStatus()
+    spec: PvcSpec = PvcSpec()
+    status: PvcStatus = PvcStatus()
 
     @property
     def is_empty(self) -> bool:
         """Whether it has no volume, and waits for no particular one, and for no snapshot."""
-        return self.status.phase == "Pending" and self.spec == ClaimSpec()
+        return self.status.phase == "Pending" and self.spec == PvcSpec()
 
     @property
     def is_being_deleted(self) -> bool:
@@ -283,10 +283,10 @@ class Claim(Object):
         return self.metadata.deletion_timestamp is not None or "Pod" in owners
 
 
-class ClaimList(Object):
+class PvcList(Object):
     """A list of PersistentVolumeClaims."""
 
-    items: list[Claim] = []
+    items: list[Pvc] = []
 
 
 class AutoscalerSpec(Object):
@@ -309,7 +309,7 @@ class AutoscalerList(Object):
 
 
 class RetentionPolicy(Object):
-    """What happens to the claims of pods that are removed."""
+    """What happens to the PVCs of pods that are removed."""
 
     when_scaled: str = "Retain"
 

@@ -20,7 +20,7 @@ PLUGIN_SECONDS = 120.0
 """The longest time for a credential plugin, in seconds. A person may have to log in."""
 
 
-class Login(Confidential, Struct, frozen=True, rename="camel"):
+class ApiCredentials(Confidential, Struct, frozen=True, rename="camel"):
     """A token, or a client certificate and its key in PEM format. All may be empty."""
 
     token: str = ""
@@ -29,7 +29,7 @@ class Login(Confidential, Struct, frozen=True, rename="camel"):
 
 
 class _Answer(Confidential, Struct):
-    status: Login
+    status: ApiCredentials
 
 
 class Plugin(Confidential, Struct, frozen=True, rename="camel"):
@@ -40,7 +40,7 @@ class Plugin(Confidential, Struct, frozen=True, rename="camel"):
     args: list[str] = []
     env: list[Variable] = []
 
-    def run(self, folder: Path, cluster: Json) -> Login:
+    def run(self, folder: Path, cluster: Json) -> ApiCredentials:
         """Runs the plugin as client-go does. Its stderr is that of this process.
 
         A relative path starts at ``folder``. ``cluster`` is the kubeconfig's entry. Raises Denied

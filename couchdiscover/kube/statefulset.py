@@ -88,14 +88,14 @@ class StatefulSet(Object):
         created = self.metadata.creation_timestamp
         return (datetime.now(UTC) - created).total_seconds() if created else None
 
-    def claims_of(self, ordinal: int) -> list[str]:
+    def pvcs_of(self, ordinal: int) -> list[str]:
         """Returns the names of a pod's PersistentVolumeClaims."""
         templates = self.spec.volume_claim_templates
-        return [f"{claim.metadata.name}-{self.metadata.name}-{ordinal}" for claim in templates]
+        return [f"{pvc.metadata.name}-{self.metadata.name}-{ordinal}" for pvc in templates]
 
     @property
-    def deletes_claims(self) -> bool:
-        """Whether a scale-down deletes the claims of the pods that it removes."""
+    def deletes_pvcs(self) -> bool:
+        """Whether a scale-down deletes the PVCs of the pods that it removes."""
         return self.spec.persistent_volume_claim_retention_policy.when_scaled == "Delete"
 
     # --- the template ---

@@ -17,7 +17,7 @@ class Place(Struct, frozen=True):
     """Where a pod runs: the zone, and the name of the Kubernetes node. What is unknown is ""."""
 
     zone: str = ""
-    machine: str = ""
+    kubernetes_node: str = ""
 
 
 class Pod(Struct, frozen=True):
@@ -25,15 +25,15 @@ class Pod(Struct, frozen=True):
 
     ``host_name`` is the fully qualified name from the headless Service. ``addresses`` are tried in
     this order. They are empty until Kubernetes publishes one: while the pod does not exist, and
-    while its postStart hook runs. ``obscure`` is true if the pod may run without a published
-    address, because the Service does not exist, selects other pods, or cannot be read.
+    while its postStart hook runs. ``may_be_unlisted`` is true if the pod may run without a
+    published address, because the Service does not exist, selects other pods, or cannot be read.
     """
 
     name: str
     ordinal: int
     host_name: str
     addresses: tuple[Address, ...] = ()
-    obscure: bool = False
+    may_be_unlisted: bool = False
     place: Place = Place()
 
 
@@ -42,13 +42,13 @@ class Volume(Struct, frozen=True):
 
     ``persistent`` says whether the data stays if the pod is replaced, None if that is not known.
     ``shared`` is the kind of the volume if several pods can have the same folder of it, else "".
-    ``claim_template`` is the name of its volumeClaimTemplate, "" if it comes from none.
+    ``pvc_template`` is the name of its volumeClaimTemplate, "" if it comes from none.
     """
 
     persistent: bool | None = None
     shared: str = ""
     read_only: bool = False
-    claim_template: str = ""
+    pvc_template: str = ""
 
 
 class Topology(Struct, frozen=True):

@@ -107,7 +107,7 @@ class Mover(Planner[MoveStep]):
             or plan.judge_problems(
                 observation,
                 problems,
-                plan.final_doubts(observation, emptied, self.session.history.completed),
+                plan.final_findings(observation, emptied, self.session.history.completed),
             )
             or self._verify(readers, scope, problems)
         )

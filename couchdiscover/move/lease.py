@@ -111,7 +111,9 @@ class Lease(Lock):
             return False
         if unavailable := observation.unavailable.get(pod):
             if unavailable.kind is not Unavailability.NO_ANSWER:
-                self._lease_node = None  # it refuses the login, or another node has its address
+                self._lease_node = (
+                    None  # it refuses the credentials, or another node has its address
+                )
             return False
         with self._mutex:
             self._pods = chosen_pods(observation.topology, self._goal)

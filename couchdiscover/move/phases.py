@@ -34,7 +34,7 @@ RESTART_SECONDS = 40.0
 acknowledged write depends on a request that the restart ends: the source has not confirmed it."""
 
 SERVICE_SECONDS = 3.0
-"""Seconds in which all machines stop sending new connections to a pod that is not Ready."""
+"""Seconds in which all Kubernetes nodes stop sending new connections to a pod that is not Ready."""
 
 
 class Phase(IntEnum):
@@ -170,11 +170,11 @@ def find_sources(observation: Observation) -> NodeNames:
 
 
 def accept_moving_copies(observation: Observation) -> Observation:
-    """Returns the observation without the doubts that the moves in the shard maps will end.
+    """Returns the observation without the incomplete copies that its moves will complete.
 
     A new copy lacks the writes between its fill and its naming, and an old copy those during its
     restart. CouchDB may never bring them by itself. But finishing completes the new copy, and the
-    old copy leaves the map. Copies on lost volumes, or without a file, stay in doubt.
+    old copy leaves the map. Copies on lost volumes, or without a file, stay incomplete.
     """
     copies = observation.copies
     moving = {

@@ -1,5 +1,6 @@
 """Which shard copies must move so that nodes are empty, so that ranges are spread over zones and
-machines, and so that nodes have about the same amount of data. In this order. Pure functions."""
+Kubernetes nodes, and so that nodes have about the same amount of data. In this order. Pure
+functions."""
 
 import math
 from collections import Counter

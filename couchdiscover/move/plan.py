@@ -62,10 +62,10 @@ def wait_until_ready(
 
 
 def judge_problems(
-    observation: Observation, problems: Sequence[FoundProblem], doubts: Iterable[str] = ()
+    observation: Observation, problems: Sequence[FoundProblem], findings: Iterable[str] = ()
 ) -> Verdict[Never] | None:
     """Like ``final_check``, but waits for a fix where ``check --wait`` would."""
-    verdict = final_check(observation, problems, doubts)
+    verdict = final_check(observation, problems, findings)
     if not isinstance(verdict, Refuse) or observation.policy.dry_run:
         return verdict
     return verdict if verdict.error.reason in REPORTED_LAST else wait_for_fix(verdict)
@@ -216,7 +216,7 @@ def copy_shards(observation: Observation, moves: Iterable[Move]) -> Stage[MoveSt
     )
 
 
-def final_doubts(
+def final_findings(
     observation: Observation, emptied: NodeNames, completed: Iterable[Step]
 ) -> list[str]:
     """Returns what a second observation must confirm.

@@ -18,7 +18,8 @@ Sizes = Mapping[ShardFile, int]
 
 
 def warn_of_narrower_spread(observation: Observation, moves: Iterable[Move]) -> list[str]:
-    """Warns of the databases that a drain has to put into fewer zones, or on fewer machines."""
+    """Warns of the databases that a drain has to put into fewer zones, or on fewer Kubernetes
+    nodes."""
     domains, before, after = domains_of(observation), {}, dict[ShardFile, NodeNames]()
     if len({*domains.places.values()}) < 2:
         return []
@@ -35,8 +36,8 @@ def warn_of_narrower_spread(observation: Observation, moves: Iterable[Move]) -> 
     if not narrower:
         return []
     return [
-        "The pods that stay are in too few zones, or on too few machines. These databases will be "
-        f"spread over fewer of them than before: {join_names(narrower, shown=3)}."
+        "The pods that stay are in too few zones, or on too few Kubernetes nodes. These databases "
+        f"will be spread over fewer of them than before: {join_names(narrower, shown=3)}."
     ]
 
 
@@ -69,7 +70,7 @@ def describe_balance(
     if mean * (1 - tolerance) <= loads[least] and loads[most] <= mean * (1 + tolerance):
         return f"The data is balanced, {span}.{left_out}"
     if _holds_for_spread(observation, most, sizes, cordoned):
-        reason = "so that ranges stay spread over zones and machines"
+        reason = "so that ranges stay spread over zones and Kubernetes nodes"
         return f"The data is uneven, {span}, {reason}.{left_out}"
     largest = max(observation.maps.files, key=lambda file: sizes.get(file, 0))
     if sizes.get(largest, 0) > max(EMPTY_COPY, 2 * tolerance * mean):

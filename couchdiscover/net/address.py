@@ -34,12 +34,12 @@ class Route:
 
 
 FORMER_USER, FORMER_PASSWORD = "COUCHDB_FORMER_USER", "COUCHDB_FORMER_PASSWORD"
-"""The variables with the login before the last change. What is not set has not changed."""
+"""The variables with the credentials before the last change. What is not set has not changed."""
 
 
 class Credentials(Confidential, Struct, frozen=True):
     """CouchDB's administrator. ``source`` names the variable with the password. ``former`` is the
-    login before the last change, for nodes that have not restarted since."""
+    credentials before the last change, for nodes that have not restarted since."""
 
     user: str
     password: str
@@ -47,6 +47,6 @@ class Credentials(Confidential, Struct, frozen=True):
     former: "Credentials | None" = None
 
     @property
-    def logins(self) -> "list[Credentials]":
-        """The present login, and the former one if there is one."""
+    def candidates(self) -> "list[Credentials]":
+        """The present credentials, and the former ones if there are any."""
         return [self, self.former] if self.former else [self]

@@ -16,7 +16,7 @@ from couchdiscover.net.deadline import Clock
 from couchdiscover.observe.config import config_of
 
 LOGIN_TRIES = 3
-"""The refused logins after which one run gives up on a node. A former login gets one more try,
+"""The refused logins after which one run gives up on a node. A former password gets one more try,
 so there can be four."""
 
 LOGIN_PAUSE = 1.0
@@ -30,7 +30,7 @@ LOCKOUT_SECONDS = 300.0
 class Logins(Struct):
     """The refused logins at one pod.
 
-    ``times`` are those of the present login, in seconds. ``last_refusal`` is valid until
+    ``times`` are those with the present credentials, in seconds. ``last_refusal`` is valid until
     ``next_login_at``, which is infinite if there will be no further login.
     """
 
@@ -42,8 +42,8 @@ class Logins(Struct):
 
     @property
     def has_refused_former(self) -> bool:
-        """Whether the former login has had its try. One is enough: only a node's first start makes
-        it refuse a right password, and then the node has the present one."""
+        """Whether the former password has had its try. One is enough: only a node's first start
+        makes it refuse a right password, and then the node has the present one."""
         return self.clock.now() - self._former_refused_at < LOCKOUT_SECONDS
 
     def refusal(self, pod: Pod) -> UnavailableNode | None:
@@ -73,7 +73,7 @@ class Logins(Struct):
         """
         is_locked = failure.status == 403
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
-        message = f"to accept the login: {refusal.reason}"
+        message = f"to accept the credentials: {refusal.reason}"
         self.last_refusal = UnavailableNode(message, address, refusal=refusal)
         if rollout and not is_locked:
             if len(self.times) >= LOGIN_TRIES:
@@ -98,11 +98,11 @@ class Logins(Struct):
             self.last_refusal = None
 
 
-def possible_logins(
+def possible_credentials(
     reader: NodeReader, own: Node, member: str, credentials: Credentials
 ) -> list[Credentials]:
-    """Returns the logins that a member could accept, judged by its password hashes. ``own`` is a
-    node that is connected to the member, and ``reader`` is its reader.
+    """Returns the credentials that a member could accept, judged by its password hashes. ``own`` is
+    a node that is connected to the member, and ``reader`` is its reader.
 
     This costs no refused login. A pod keeps its address when Kubernetes repeats its container, so
     the refusals of all tries would add up.
@@ -110,45 +110,46 @@ def possible_logins(
     try:
         hashes = reader.administrators_of(member)
     except CouchFailure:
-        return credentials.logins
+        return credentials.candidates
     fingerprints = config_of({"admins": hashes}).hashes
 
     def is_possible(login: Credentials) -> bool:
-        key, is_own = f"admins/{login.user}", (login is credentials) != own.has_former_login
+        key, is_own = f"admins/{login.user}", (login is credentials) != own.has_former_credentials
         if key not in fingerprints:  # a user in `_users` can be an administrator, too
             return key not in own.config.hashes
         is_same = is_own and fingerprints[key] == own.config.hashes.get(key)
         return is_same or not is_hash_of_another(login.password, hashes[login.user])
 
-    return [*filter(is_possible, credentials.logins)]
+    return [*filter(is_possible, credentials.candidates)]
 
 
-def wrong_login(pod: Pod, credentials: Credentials) -> UnavailableNode:
-    """Returns the result for a pod whose hashes match no login."""
-    refusal = Refusal("Name or password is incorrect", (_correct_login(credentials),))
-    message = f"to accept the login: {refusal.reason}"
+def wrong_credentials(pod: Pod, credentials: Credentials) -> UnavailableNode:
+    """Returns the result for a pod whose hashes match no credentials."""
+    refusal = Refusal("Name or password is incorrect", (_correct_credentials(credentials),))
+    message = f"to accept the credentials: {refusal.reason}"
     return UnavailableNode(message, pod.addresses[0], Unavailability.DENIED, refusal)
 
 
-def _correct_login(credentials: Credentials) -> str:
+def _correct_credentials(credentials: Credentials) -> str:
     return f"Correct user {credentials.user!r} or the password from {credentials.source}"
 
 
 def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAccess) -> Refusal:
-    """Returns why a node has refused the login. It sends no password, so it locks no account."""
+    """Returns why a node has refused the credentials. It sends no password, so it locks no
+    account."""
     if failure.status == 401 and _ignores_logins(reader, failure):
         fix = (
             "Add {chttpd_auth, default_authentication_handler} to "
             "`[chttpd] authentication_handlers`, and restart the pods"
         )
         return Refusal("basic authentication is off", (fix,))
-    fix = _correct_login(access.credentials)
+    fix = _correct_credentials(access.credentials)
     fixes = (fix, "Then wait 5 minutes") if failure.status == 403 else (fix,)
     return Refusal(failure.reason.rstrip("."), fixes)
 
 
 def _ignores_logins(reader: NodeReader, refused: ErrorAnswer) -> bool:
-    """Whether a node is known to lack the handler that reads the login.
+    """Whether a node is known to lack the handler that reads the credentials.
 
     With ``require_valid_user``, a node does not list its handlers. But without the handler, it
     refuses a request with a login in the same words as one without.

@@ -2,7 +2,7 @@
 
 The nodes are asked one question after the other, so such a database can seem to lack files, a shard
 map, or documents. But all nodes were there when it was created, and clients could create one for
-each observation. So it casts no doubt on the result.
+each observation. So it needs no verification.
 """
 
 from msgspec import Struct

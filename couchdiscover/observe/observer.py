@@ -41,8 +41,8 @@ from couchdiscover.observe.logins import (
     LOGIN_TRIES,
     Logins,
     explain_refusal,
-    possible_logins,
-    wrong_login,
+    possible_credentials,
+    wrong_credentials,
 )
 from couchdiscover.observe.missing_maps import MAPS_SECONDS, MissingMaps
 from couchdiscover.observe.new_databases import NewDatabases, has_same_nodes
@@ -117,19 +117,19 @@ class Observer(Struct):
 
     def _ask_all(self, blank: Observation, previous: Observation, depth: Depth) -> Observation:
         pods, credentials = blank.topology.expected, self.pool.access.credentials
-        logins = dict.fromkeys(pods, credentials.logins)
+        candidates = dict.fromkeys(pods, credentials.candidates)
         answer_of = dict[str, Node | UnavailableNode]()
         untried = [pod for pod in pods if pod.addresses and previous.node(pod.name) is None]
         first = _first_to_ask(blank, credentials)
         if first is not None and (peers := [pod for pod in untried if pod is not first]):
-            answer_of = self._ask_pods(blank, previous, depth, {first: logins.pop(first)})
+            answer_of = self._ask_pods(blank, previous, depth, {first: candidates.pop(first)})
             if isinstance(node := answer_of[first.name], Node):
-                logins |= self._possible_logins(first, node, peers)
+                candidates |= self._possible_credentials(first, node, peers)
             elif blank.own_pod is not None:  # the pod cannot start without its node anyway
                 later = UnavailableNode(f"to be asked once {first.name} answers")
                 answer_of |= {pod.name: later for pod in peers}
-                logins = {pod: logins[pod] for pod in logins if pod not in peers}
-        answer_of |= self._ask_pods(blank, previous, depth, logins)
+                candidates = {pod: candidates[pod] for pod in candidates if pod not in peers}
+        answer_of |= self._ask_pods(blank, previous, depth, candidates)
         answer_of = {pod.name: answer_of[pod.name] for pod in pods}
         _exclude_misplaced_nodes(blank.topology, answer_of)
         return replace(
@@ -141,13 +141,13 @@ class Observer(Struct):
             },
         )
 
-    def _possible_logins(
+    def _possible_credentials(
         self, own: Pod, node: Node, peers: Sequence[Pod]
     ) -> dict[Pod, list[Credentials]]:
         reader = self.pool.reader(Server(own.name, own.host_name, node.address))
         members = {host_of(name).partition(".")[0]: name for name in node.members & node.connected}
         return {
-            pod: possible_logins(reader, node, members[pod.name], self.pool.access.credentials)
+            pod: possible_credentials(reader, node, members[pod.name], self.pool.access.credentials)
             for pod in peers
             if pod.name in members
         }
@@ -157,16 +157,16 @@ class Observer(Struct):
         blank: Observation,
         previous: Observation,
         depth: Depth,
-        logins: Mapping[Pod, Sequence[Credentials]],
+        candidates: Mapping[Pod, Sequence[Credentials]],
     ) -> dict[str, Node | UnavailableNode]:
-        """Asks these pods at once, each with the logins that it could accept."""
+        """Asks these pods at once, each with the credentials that it could accept."""
         answers = self.pool.runtime.for_each(
-            [*logins],
-            lambda pod: self._ask(blank, pod, previous.node(pod.name), depth, logins[pod]),
+            [*candidates],
+            lambda pod: self._ask(blank, pod, previous.node(pod.name), depth, candidates[pod]),
             self.pool.patience,
         )
         answer_of = dict[str, Node | UnavailableNode]()
-        for pod, answer in zip(logins, answers, strict=True):
+        for pod, answer in zip(candidates, answers, strict=True):
             if answer is None:
                 self.pool.forget(pod.name)
             answer_of[pod.name] = answer or UnavailableNode("to answer in time")
@@ -183,7 +183,7 @@ class Observer(Struct):
         """Asks the node of a pod, at one address after the other. ``known`` is the node as it was
         observed before."""
         if not possible:
-            return wrong_login(pod, self.pool.access.credentials)
+            return wrong_credentials(pod, self.pool.access.credentials)
         logins = self._logins.setdefault(pod.name, Logins(self.pool.runtime.clock))
         if refusal := logins.refusal(pod):
             return refusal
@@ -195,14 +195,16 @@ class Observer(Struct):
             server = Server(pod.name, pod.host_name, address)
             ask = partial(self._ask_at, server, known, pod, blank.policy, depth)
             try:
-                return self._with_any_login(pod, possible, ask)
+                return self._with_any_credentials(pod, possible, ask)
             except ErrorAnswer as failure:
                 if failure.status in (401, 403):
                     may_wait, present = (
                         self.pool.deadline.allows_waiting,
                         self.pool.access.credentials,
                     )
-                    is_former = present in possible and self.pool.login_for(pod.name) != present
+                    is_former = (
+                        present in possible and self.pool.credentials_for(pod.name) != present
+                    )
                     logins.count_refusal(is_former=is_former)
                     return logins.refuse(
                         address,
@@ -211,30 +213,30 @@ class Observer(Struct):
                         tries=LOGIN_TRIES if may_wait else 1,
                         rollout=blank.topology.rollout and may_wait,
                     )
-                result = UnavailableNode(f"to answer all questions: {failure}", address)
+                result = UnavailableNode(f"to answer: {failure}", address)
             except CouchFailure as failure:
                 result = UnavailableNode(f"to answer: {failure}", address)
         return result
 
-    def _with_any_login(
+    def _with_any_credentials(
         self, pod: Pod, possible: Sequence[Credentials], ask: Callable[[], Node | UnavailableNode]
     ) -> Node | UnavailableNode:
-        """Asks with one login after the other, first with the one that the pod has last accepted.
+        """Tries the credentials in turn, first those that the pod has last accepted.
         Raises the failure of the last one."""
-        accepted, logins = self.pool.login_for(pod.name), self._logins[pod.name]
+        accepted, logins = self.pool.credentials_for(pod.name), self._logins[pod.name]
         present = self.pool.access.credentials
         if logins.has_refused_former and present in possible:
             possible = [present]
         *first, last = sorted(possible, key=lambda login: login != accepted)
         for login in first:
-            self.pool.logins[pod.name] = login
+            self.pool.by_pod[pod.name] = login
             try:
                 return ask()
             except ErrorAnswer as failure:
                 if failure.status != 401:
                     raise
                 logins.count_refusal(is_former=login != present)
-        self.pool.logins[pod.name] = last
+        self.pool.by_pod[pod.name] = last
         return ask()
 
     def _ask_at(
@@ -285,7 +287,8 @@ class Observer(Struct):
             marker=history.marker if is_own_marker else None,
             traces=history.traces,
             noted_behind=history.behind,
-            has_former_login=self.pool.login_for(pod.name) != self.pool.access.credentials,
+            has_former_credentials=self.pool.credentials_for(pod.name)
+            != self.pool.access.credentials,
             features=known.features if known else None,
         )
         node = _with_uuid(reader, node, known)
@@ -456,8 +459,8 @@ def _with_nodes(
 
 
 def _first_to_ask(blank: Observation, credentials: Credentials) -> Pod | None:
-    """Returns the pod whose node tells which login the other nodes accept, None if all nodes are
-    asked at once. A former login shows that refusals must be expected."""
+    """Returns the pod whose node tells which credentials the other nodes accept, None if all nodes
+    are asked at once. Former credentials show that refusals must be expected."""
     topology = blank.topology
     if blank.own_pod is not None:
         return topology.pod(blank.own_pod)

@@ -23,7 +23,7 @@ class NodeReport(Struct, frozen=True):
     members: int | None = None
     connected: int | None = None
     zone: str | None = None
-    machine: str | None = None
+    kubernetes_node: str | None = None
     message: str | None = None
 
 
@@ -76,4 +76,4 @@ class Report(Struct, frozen=True, omit_defaults=True):
 
 def docs_url(reason: str | None, exit_code: int = 0) -> str:
     """Returns the address of the section on a problem, or else on an exit code."""
-    return f"{DOCS}/problems.md#{reason}" if reason else f"{DOCS}/exit-codes.md#{exit_code}"
+    return f"{DOCS}/problems.md#{reason}" if reason else f"{DOCS}/troubleshooting.md#{exit_code}"

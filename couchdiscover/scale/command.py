@@ -70,7 +70,7 @@ class Scaler:
         self._settings = session.settings
         self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
         self._release = session.settings.environment.get(RELEASE_VARIABLE) or None
-        self._unused_claims: Sequence[str] = ()
+        self._unused_pvcs: Sequence[str] = ()
         self._balance = ""
         self.after_dry_run = "Run the command without --dry-run."
         """What the user does to apply the plan of a dry run."""
@@ -92,7 +92,7 @@ class Scaler:
 
     def run_before(self, replicas: int) -> str:
         """Makes the coming upgrade safe. Nodes that are down stop it only if pods go, if pods
-        return with old claims, or if CouchDB's release goes back: it could be their repair."""
+        return with old PVCs, or if CouchDB's release goes back: it could be their repair."""
         session = self._session
         statefulset = ask_kubernetes(session, self._find_statefulset)
         if statefulset is None:
@@ -114,14 +114,14 @@ class Scaler:
         if replicas == 0:
             raise Unsafe(
                 "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
-                "sure that its claims stay (`whenScaled: Retain`), and use Helm's --no-hooks."
+                "sure that its PVCs stay (`whenScaled: Retain`), and use Helm's --no-hooks."
             )
         if replicas != change.old:
             self._require_volumes(statefulset)
         if replicas > change.old == 1:
             self._refuse_single_node()
         if replicas > change.old:
-            self._refuse_old_claims(change)
+            self._refuse_old_pvcs(change)
         self._try_to_cancel_drains(change)
         if replicas >= change.old:
             session.history.observation = None  # the result claims nothing about the nodes
@@ -131,7 +131,7 @@ class Scaler:
         result = self._shrink(change)
         if self._settings.dry_run:
             return "No data has to move. Run the command without --dry-run before you scale down."
-        return result + self._describe_claims("Then you can")
+        return result + self._describe_pvcs("Then you can")
 
     def run_after(self) -> str:
         """Makes a cluster of the pods that the StatefulSet has now. It cancels no drain: its Job
@@ -161,9 +161,9 @@ class Scaler:
     def _allow_creation(self, replicas: int) -> str:
         discovery = self._session.discovery
         name = discovery.target.statefulset
-        claims = discovery.kube.claims(discovery.target.namespace)
+        pvcs = discovery.kube.pvcs(discovery.target.namespace)
         others = discovery.kube.statefulsets(discovery.target.namespace)
-        if error := plan.refuse_orphans(name, self._release, replicas, claims, others):
+        if error := plan.refuse_orphans(name, self._release, replicas, pvcs, others):
             raise error
         return f"No drain is needed: StatefulSet {name} does not exist yet."
 
@@ -206,9 +206,9 @@ class Scaler:
 
     def _warn_of_smaller_start(self, change: Change) -> None:
         discovery = self._session.discovery
-        with contextlib.suppress(Forbidden):  # a start needs no permission for claims
-            claims = discovery.kube.claims(discovery.target.namespace)
-            self._session.warn(plan.start_warnings(change, discovery.read_statefulset(), claims))
+        with contextlib.suppress(Forbidden):  # a start needs no permission for PVCs
+            pvcs = discovery.kube.pvcs(discovery.target.namespace)
+            self._session.warn(plan.start_warnings(change, discovery.read_statefulset(), pvcs))
 
     def _refuse_fixed_size(self) -> None:
         if self._session.discovery.fixed_size() is not None:
@@ -219,16 +219,16 @@ class Scaler:
 
     # --- until the replicas are set ---
 
-    def _refuse_old_claims(self, change: Change) -> None:
-        """Asks the nodes only if there are old claims: the pods of these could still be members."""
-        read = partial(planners.read_old_claims, self._session, change)
+    def _refuse_old_pvcs(self, change: Change) -> None:
+        """Asks the nodes only if there are old PVCs: the pods of these could still be members."""
+        read = partial(planners.read_old_pvcs, self._session, change)
         if ask_kubernetes(self._session, read):
             part = self._session.next_part(self._settings)
-            text = "Checking whether new pods of {} may use their old claims."
+            text = "Checking whether new pods of {} may use their old PVCs."
             question = planners.Question(
                 part,
                 text,
-                lambda seen: plan.wait_for_a_node(seen) or plan.judge_old_claims(seen, read()),
+                lambda seen: plan.wait_for_a_node(seen) or plan.judge_old_pvcs(seen, read()),
             )
             converge(part, question, lambda *_: ())
 
@@ -303,7 +303,7 @@ class Scaler:
             if topology is not None and not plan.has_replicas(topology, change, change.old):
                 raise plan.changed_meanwhile(change) from None
             raise
-        self._unused_claims = planner.unused_claims
+        self._unused_pvcs = planner.unused_pvcs
         return result
 
     # --- afterwards ---
@@ -348,12 +348,12 @@ class Scaler:
         if observation is None or not observation.nodes:
             return f"StatefulSet {self._session.history.statefulset} is scaled to 0."
         result = f"The cluster is ready with {counted(len(observation.nodes), 'node')}."
-        return result + (self._describe_claims("You can") or self._balance)
+        return result + (self._describe_pvcs("You can") or self._balance)
 
-    def _describe_claims(self, start: str) -> str:
-        """Returns a sentence on the claims that this run has seen to be unused, unless Kubernetes
-        deletes them. Other claims are never named: they could have the only copies of some data."""
-        session, claims = self._session, self._unused_claims
-        if not claims or ask_kubernetes(session, session.discovery.read_statefulset).deletes_claims:
+    def _describe_pvcs(self, start: str) -> str:
+        """Returns a sentence on the PVCs that this run has seen to be unused, unless Kubernetes
+        deletes them. Other PVCs are never named: they could have the only copies of some data."""
+        session, pvcs = self._session, self._unused_pvcs
+        if not pvcs or ask_kubernetes(session, session.discovery.read_statefulset).deletes_pvcs:
             return ""
-        return f" {start} delete these unused claims: {join_names(claims)}."
+        return f" {start} delete these unused PVCs: {join_names(pvcs)}."

@@ -20,7 +20,7 @@ from couchdiscover.engine.verdicts import (
     unconfirmed,
 )
 from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
-from couchdiscover.kube.objects import Claim
+from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.statefulset import OWN_LABEL, StatefulSet
 from couchdiscover.kube.topology import Topology, Volume, volume_at
 from couchdiscover.output.listing import join_names
@@ -120,43 +120,43 @@ def refuse_single_node(observation: Observation) -> Refuse | None:
 
 def could_meet_old_volumes(change: Change, statefulset: StatefulSet) -> bool:
     """Whether clients could reach a new pod with an old volume before its node is a member. After
-    a stop, all claims are meant to return."""
+    a stop, all PVCs are meant to return."""
     has_safe_probe = statefulset.metadata.annotations.get(SAFE_PROBE) == "true"
     return bool(change.old and statefulset.spec.volume_claim_templates) and not has_safe_probe
 
 
-def find_old_claims(
-    change: Change, statefulset: StatefulSet, claims: Sequence[Claim]
-) -> dict[int, list[Claim]]:
-    """Returns the claims with a volume that new pods would get, by ordinal."""
-    in_use = {claim.metadata.name: claim for claim in claims if not claim.is_empty}
+def find_old_pvcs(
+    change: Change, statefulset: StatefulSet, pvcs: Sequence[Pvc]
+) -> dict[int, list[Pvc]]:
+    """Returns the PVCs with a volume that new pods would get, by ordinal."""
+    in_use = {pvc.metadata.name: pvc for pvc in pvcs if not pvc.is_empty}
     found = {
-        ordinal: [in_use[name] for name in statefulset.claims_of(ordinal) if name in in_use]
+        ordinal: [in_use[name] for name in statefulset.pvcs_of(ordinal) if name in in_use]
         for ordinal in change.ordinals
     }
     return {ordinal: own for ordinal, own in found.items() if own}
 
 
-def judge_old_claims(
-    observation: Observation, claims: Mapping[int, Sequence[Claim]]
+def judge_old_pvcs(
+    observation: Observation, pvcs: Mapping[int, Sequence[Pvc]]
 ) -> Wait | Refuse | None:
     """Refuses to start former members with their old volumes. Until such a node joins, it answers
     from the shard maps of its last day, and accepts writes that the cluster never gets.
 
-    Members keep their claims: they were removed without a drain, or the cluster still knows them.
+    Members keep their PVCs: they were removed without a drain, or the cluster still knows them.
     """
     members = former_ordinals(observation, observation.listed).values()
-    old = [claim for ordinal in claims if ordinal not in members for claim in claims[ordinal]]
-    if staying := [claim.metadata.name for claim in old if not claim.is_being_deleted]:
+    old = [pvc for ordinal in pvcs if ordinal not in members for pvc in pvcs[ordinal]]
+    if staying := [pvc.metadata.name for pvc in old if not pvc.is_being_deleted]:
         return Refuse(
             Unsafe(
                 f"New pods would start with old volumes: {join_names(staying, shown=3)}. Writes "
                 "to them could be lost until they have joined. If these pods were drained, delete "
-                "the claims. Otherwise keep clients away, and use --reuse-claims."
+                "the PVCs. Otherwise keep clients away, and use --reuse-claims."
             )
         )
-    if going := [claim.metadata.name for claim in old]:
-        return Wait(reason=f"Kubernetes has not deleted these claims yet: {join_names(going)}.")
+    if going := [pvc.metadata.name for pvc in old]:
+        return Wait(reason=f"Kubernetes has not deleted these PVCs yet: {join_names(going)}.")
     return None
 
 
@@ -192,48 +192,48 @@ def refuse_orphans(
     name: str,
     release: str | None,
     replicas: int,
-    claims: Sequence[Claim],
+    pvcs: Sequence[Pvc],
     others: Sequence[StatefulSet],
 ) -> Unsafe | None:
     """Refuses to create a StatefulSet again without the highest ordinal that has a volume. After
     `kubectl delete --cascade=orphan`, it would adopt that pod, and remove it without a drain."""
-    foreign = {claim for other in others for claim in _ordinals_by_claim(other, claims)}
+    foreign = {pvc for other in others for pvc in _ordinals_by_pvc(other, pvcs)}
     pattern = re.compile(rf".+-{re.escape(name)}-([0-9]+)")
     left_out = {
         match[0]: int(match[1])
-        for claim in claims
-        if (match := pattern.fullmatch(claim.metadata.name)) and int(match[1]) >= replicas
-        if not claim.is_empty and match[0] not in foreign
-        if release is None or release_name(claim.metadata) in (None, release)
-        if claim.metadata.labels.get(OWN_LABEL, name) == name
+        for pvc in pvcs
+        if (match := pattern.fullmatch(pvc.metadata.name)) and int(match[1]) >= replicas
+        if not pvc.is_empty and match[0] not in foreign
+        if release is None or release_name(pvc.metadata) in (None, release)
+        if pvc.metadata.labels.get(OWN_LABEL, name) == name
     }
     if not left_out:
         return None
     return Unsafe(
-        f"StatefulSet {name} does not exist. With {replicas} replicas, the data in these claims "
+        f"StatefulSet {name} does not exist. With {replicas} replicas, the data in these PVCs "
         f"could be lost: {join_names(left_out, shown=2)}. Use {max(left_out.values()) + 1} "
-        "replicas first, or delete the claims of pods that were drained."
+        "replicas first, or delete the PVCs of pods that were drained."
     )
 
 
-def start_warnings(change: Change, statefulset: StatefulSet, claims: Sequence[Claim]) -> list[str]:
+def start_warnings(change: Change, statefulset: StatefulSet, pvcs: Sequence[Pvc]) -> list[str]:
     """Warns if a stopped StatefulSet starts with fewer pods than have volumes. It is not refused:
     no node can tell whether they were drained, and a refusal would keep the database down."""
-    ordinals = _ordinals_by_claim(statefulset, claims)
+    ordinals = _ordinals_by_pvc(statefulset, pvcs)
     if not (unused := [name for name in ordinals if ordinals[name] not in change.ordinals]):
         return []
     return [
-        f"No pod starts with these claims: {join_names(unused, shown=3)}. If their pods were not "
+        f"No pod starts with these PVCs: {join_names(unused, shown=3)}. If their pods were not "
         "drained, databases lack their data. Start with the former size in this case."
     ]
 
 
-def _ordinals_by_claim(statefulset: StatefulSet, claims: Sequence[Claim]) -> dict[str, int]:
-    """Returns the ordinal of each claim of this StatefulSet that has a volume, by its name."""
+def _ordinals_by_pvc(statefulset: StatefulSet, pvcs: Sequence[Pvc]) -> dict[str, int]:
+    """Returns the ordinal of each PVC of this StatefulSet that has a volume, by its name."""
     found = {}
-    for name in (claim.metadata.name for claim in claims if not claim.is_empty):
+    for name in (pvc.metadata.name for pvc in pvcs if not pvc.is_empty):
         ordinal = name.rpartition("-")[2]
-        if ordinal.isdecimal() and name in statefulset.claims_of(int(ordinal)):
+        if ordinal.isdecimal() and name in statefulset.pvcs_of(int(ordinal)):
             found[name] = int(ordinal)
     return found
 

@@ -16,7 +16,7 @@ from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Done, ObserveAgain, Refuse, Verdict, Wait
 from couchdiscover.errors import Denied
 from couchdiscover.kube.client import Forbidden
-from couchdiscover.kube.objects import Claim
+from couchdiscover.kube.objects import Pvc
 from couchdiscover.move.command import Mover
 from couchdiscover.move.goals import Rebalance
 from couchdiscover.move.observe import move_readers, read_sizes, warn_of_lost_work
@@ -27,18 +27,18 @@ from couchdiscover.scale.phases import Phase, ScaleDown
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 
 
-def read_old_claims(session: Session, change: Change) -> dict[int, list[Claim]]:
-    """Returns the old claims that could harm the new pods, by ordinal. Raises Denied if they cannot
+def read_old_pvcs(session: Session, change: Change) -> dict[int, list[Pvc]]:
+    """Returns the old PVCs that could harm the new pods, by ordinal. Raises Denied if they cannot
     be listed, and NotReadyYet."""
     discovery = session.discovery
     statefulset = discovery.read_statefulset()
     if session.settings.reuse_claims or not plan.could_meet_old_volumes(change, statefulset):
         return {}
     try:
-        claims = discovery.kube.claims(discovery.target.namespace)
+        pvcs = discovery.kube.pvcs(discovery.target.namespace)
     except Forbidden as error:
-        raise Denied(f"{error} If no old claims exist, use --reuse-claims.") from None
-    return plan.find_old_claims(change, statefulset, claims)
+        raise Denied(f"{error} If no old PVCs exist, use --reuse-claims.") from None
+    return plan.find_old_pvcs(change, statefulset, pvcs)
 
 
 def read_cordoned(session: Session, observation: Observation) -> tuple[str, ...]:
@@ -83,7 +83,7 @@ class Grow(_Resize):
             or plan.wait_for_departures(observation)
             or plan.wait_for_a_node(observation)
             or plan.refuse_single_node(observation)
-            or plan.judge_old_claims(observation, read_old_claims(self.session, self._change))
+            or plan.judge_old_pvcs(observation, read_old_pvcs(self.session, self._change))
             or Apply([self._step], self._preview(observation) if settings.dry_run else ())
         )
 
@@ -110,8 +110,8 @@ class Shrink(_Resize):
         super().__init__(session, change)
         self._mover = mover
         self._state = ScaleDown(frozenset(change.pods).intersection(session.settings.remove_unread))
-        self.unused_claims: Sequence[str] = ()
-        """After success, the claims whose volumes were read, and have nothing of their own."""
+        self.unused_pvcs: Sequence[str] = ()
+        """After success, the PVCs whose volumes were read, and have nothing of their own."""
 
     def plan(self, observation: Observation) -> Verdict[ScaleStep]:
         if ended := self._end_if_scaled(observation):
@@ -147,14 +147,14 @@ class Shrink(_Resize):
         state, problems = self._state, find_problems(observation, Role.WAIT)
         if early := self._observe_other_pods() or plan.refuse_danger(observation, problems):
             return early
-        evidence = removal.Evidence(state.volumes, self._read_claims(observation), state.unread)
+        evidence = removal.Evidence(state.volumes, self._read_pvcs(observation), state.unread)
         reasons = {pod: removal.may_go(observation, pod, evidence) for pod in self._change.pods}
         verdict = removal.plan_removal(observation, reasons)
         if isinstance(verdict, Wait):
             self._state = state.waiting()
             return verdict
-        deletes = bool(state.unread) and self.session.discovery.read_statefulset().deletes_claims
-        if refused := removal.refuse_loss(observation, reasons, deletes_claims=deletes):
+        deletes = bool(state.unread) and self.session.discovery.read_statefulset().deletes_pvcs
+        if refused := removal.refuse_loss(observation, reasons, deletes_pvcs=deletes):
             return refused
         self.session.warn(removal.removal_warnings(observation, reasons))
         if observation.nodes:
@@ -169,19 +169,19 @@ class Shrink(_Resize):
                 for pod in reasons
                 if reasons[pod] in (removal.Reason.DRAINED, removal.Reason.EMPTY)
             ]
-            self.unused_claims = [
-                name for pod in read if (name := removal.data_claim(observation, pod))
+            self.unused_pvcs = [
+                name for pod in read if (name := removal.data_pvc(observation, pod))
             ]
             return replace(verdict, verified=state.verified)
         return verdict
 
-    def _read_claims(self, observation: Observation) -> Sequence[Claim] | None:
-        """Claims matter only for pods that do not answer."""
+    def _read_pvcs(self, observation: Observation) -> Sequence[Pvc] | None:
+        """PVCs matter only for pods that do not answer."""
         if observation.unavailable.keys().isdisjoint(self._change.pods):
             return None
         discovery = self.session.discovery
         try:
-            return discovery.kube.claims(discovery.target.namespace)
+            return discovery.kube.pvcs(discovery.target.namespace)
         except Forbidden as error:
             self.session.warn([f"Cannot tell whether pods have a volume. {error}"])
             return None

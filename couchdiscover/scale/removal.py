@@ -15,7 +15,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import ShardMap, count_copies
 from couchdiscover.engine.verdicts import Apply, Done, Refuse, Verdict, Wait, unconfirmed
 from couchdiscover.errors import Unsafe
-from couchdiscover.kube.objects import Claim
+from couchdiscover.kube.objects import Pvc
 from couchdiscover.move.plan import has_moves
 from couchdiscover.move.steps import CordonNode, MoveStep
 from couchdiscover.output.listing import join_names
@@ -29,7 +29,7 @@ class Reason(Enum):
     EMPTY = auto()
     """It has answered in the last observation, has no data, and no shard map names it."""
     NO_VOLUME = auto()
-    """It does not run, and the claim for its data has no volume."""
+    """It does not run, and the PVC for its data has no volume."""
     UNREAD = auto()
     """``--remove-unread`` names it."""
 
@@ -39,8 +39,8 @@ class Evidence(Struct, frozen=True):
 
     drained: frozenset[str] = frozenset()
     """The UUIDs of the volumes whose drain it has verified."""
-    claims: Sequence[Claim] | None = None
-    """The claims in the namespace, None if they were not read."""
+    pvcs: Sequence[Pvc] | None = None
+    """The PVCs in the namespace, None if they were not read."""
     unread: frozenset[str] = frozenset()
     """The pods that were not asked because of ``--remove-unread``."""
 
@@ -53,7 +53,7 @@ def may_go(observation: Observation, pod: str, evidence: Evidence) -> Reason | N
             return None
         if pod in evidence.unread:
             return Reason.UNREAD
-        return Reason.NO_VOLUME if _has_no_volume(observation, pod, evidence.claims) else None
+        return Reason.NO_VOLUME if _has_no_volume(observation, pod, evidence.pvcs) else None
     if _is_in_use(observation, node):
         return None
     if node.uuid in evidence.drained and node.name in observation.cordoned:
@@ -81,23 +81,23 @@ def plan_removal(
         # The drain cordons the other members, after it has checked that enough nodes remain.
         return None if observation.policy.dry_run else _cordon(observation, absent)
     # A database could just have been created on one of them, and a pod could just be starting.
-    doubts = [pod for pod, reason in reasons.items() if reason is not Reason.DRAINED]
+    findings = [pod for pod, reason in reasons.items() if reason is not Reason.DRAINED]
     return (
         _cordon(observation, members)
-        or (unconfirmed(observation, doubts) if doubts else None)
+        or (unconfirmed(observation, findings) if findings else None)
         or Done(f"It is safe to remove these pods: {join_names(reasons)}.")
     )
 
 
 def refuse_loss(
-    observation: Observation, reasons: Mapping[str, Reason | None], *, deletes_claims: bool
+    observation: Observation, reasons: Mapping[str, Reason | None], *, deletes_pvcs: bool
 ) -> Refuse | None:
-    """Refuses what pods that go without a drain must not take with them: their claims, or the last
+    """Refuses what pods that go without a drain must not take with them: their PVCs, or the last
     but one copy of a range."""
     unread = [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]
-    if unread and deletes_claims:
+    if unread and deletes_pvcs:
         text = (
-            f"Kubernetes would delete the claims of these unread pods: {join_names(unread)}. Set "
+            f"Kubernetes would delete the PVCs of these unread pods: {join_names(unread)}. Set "
             "`whenScaled: Retain` in the StatefulSet's persistentVolumeClaimRetentionPolicy first."
         )
         return Refuse(Unsafe(text))
@@ -136,7 +136,7 @@ def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | No
     if unread := [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]:
         warnings.append(
             f"These pods are removed unread: {join_names(unread)}. They could have documents that "
-            "no other pod has. Keep their claims."
+            "no other pod has. Keep their PVCs."
         )
     if named := [*_with_unread_copies(observation, reasons).values()]:
         warnings.append(
@@ -191,20 +191,20 @@ def without_members(observation: Observation, names: Collection[str]) -> Observa
     return replace(observation, nodes=nodes)
 
 
-def data_claim(observation: Observation, pod: str) -> str | None:
-    """Returns the name of the claim with a pod's data, None if the data is not certainly on a
+def data_pvc(observation: Observation, pod: str) -> str | None:
+    """Returns the name of the PVC with a pod's data, None if the data is not certainly on a
     volumeClaimTemplate."""
     volumes = {observation.topology.volume(node.config.folder) for node in observation.nodes}
-    template = volumes.pop().claim_template if len(volumes) == 1 else ""
+    template = volumes.pop().pvc_template if len(volumes) == 1 else ""
     return f"{template}-{pod}" if template else None
 
 
-def _has_no_volume(observation: Observation, pod: str, claims: Sequence[Claim] | None) -> bool:
-    """A pod with an address has mounted its volumes, whatever has happened to their claims."""
-    expected, name = observation.topology.pod(pod), data_claim(observation, pod)
-    if expected is None or expected.addresses or name is None or claims is None:
+def _has_no_volume(observation: Observation, pod: str, pvcs: Sequence[Pvc] | None) -> bool:
+    """A pod with an address has mounted its volumes, whatever has happened to their PVCs."""
+    expected, name = observation.topology.pod(pod), data_pvc(observation, pod)
+    if expected is None or expected.addresses or name is None or pvcs is None:
         return False
-    return all(claim.is_empty for claim in claims if claim.metadata.name == name)
+    return all(pvc.is_empty for pvc in pvcs if pvc.metadata.name == name)
 
 
 def _is_in_use(observation: Observation, node: Node) -> bool:

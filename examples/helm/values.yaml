@@ -9,7 +9,7 @@ couchdb:
   # Change only this number to scale up or down.
   clusterSize: 3
 
-  # No volume is ever deleted for you. After a scale-down, delete the claims that the first hook names. It refuses to
+  # No volume is ever deleted for you. After a scale-down, delete the PVCs that the first hook names. It refuses to
   # scale up onto them: this chart's probe would give such a pod clients before it is a member.
   persistentVolumeClaimRetentionPolicy:
     enabled: true

@@ -5,6 +5,6 @@ resources:
   # Creates the Secret and the ConfigMap unless they exist. Remove this line if a controller creates
   # them.
   - ../credentials
-  - couchdb.yaml
+  - ../statefulset
   - couchdiscover # if you already have a StatefulSet, apply only this folder
   - networkpolicy.yaml

@@ -56,7 +56,7 @@ kind: StatefulSet
 metadata:
   name: couchdb
   annotations:
-    # These pods are not Ready before they are members, so `couchdiscover scale` may reuse old claims.
+    # These pods are not Ready before they are members, so `couchdiscover scale` may reuse old PVCs.
     couchdiscover/ready-only-as-member: "true"
   labels:
     app.kubernetes.io/name: couchdb
@@ -78,7 +78,7 @@ spec:
       serviceAccountName: couchdb
       # Gives CouchDB time to finish requests when the pod stops.
       terminationGracePeriodSeconds: 60
-      topologySpreadConstraints: # puts the copies on different machines
+      topologySpreadConstraints: # puts the copies on different Kubernetes nodes
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -135,7 +135,7 @@ spec:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_PASSWORD
-            # Only for a change of the login: see docs/rotation.md.
+            # Only for a change of the credentials: see docs/rotation.md.
             - name: COUCHDB_FORMER_USER
               valueFrom:
                 secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_USER, optional: true}

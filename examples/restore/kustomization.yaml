@@ -11,7 +11,7 @@ resources:
   - ../credentials
   - import.yaml
   - volumes.yaml
-  - couchdb.yaml
+  - ../statefulset
   - couchdiscover.yaml
 components:
   - ../image

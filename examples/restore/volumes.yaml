@@ -1,4 +1,4 @@
-# Volumes from the snapshots. The StatefulSet uses these claims because of their names. It does not
+# Volumes from the snapshots. The StatefulSet uses these PVCs because of their names. It does not
 # matter which pod gets which volume. Kubernetes 1.29 or newer.
 apiVersion: v1
 kind: PersistentVolumeClaim

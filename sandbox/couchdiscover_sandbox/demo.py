@@ -53,7 +53,6 @@ class Scenario:
     prepare: Callable[["Demo"], None]
     calls: Sequence[Call] = (Call(),)
     verify: Callable[["Demo"], bool] | None = None
-    running: bool = True
     environment: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -64,8 +63,6 @@ class Demo:
     sandbox: Sandbox
     echo: Echo
     environment: Mapping[str, str] = field(default_factory=dict)
-    original: Sandbox | None = None
-    """The StatefulSet whose volumes were copied, if it is still running."""
     reads: list[bool] = field(default_factory=list)
     """Whether each read of the client returned the document."""
     finished: bool = False
@@ -130,36 +127,6 @@ def _verify_one_cluster(demo: Demo) -> bool:
     return all(document and document.get("text") == text for document in documents.values())
 
 
-def _slow_boot(demo: Demo) -> None:
-    demo.echo(
-        "No node is running yet. They start one after another, a second apart.\n"
-        "`run` waits for all of them before it finishes the cluster."
-    )
-
-    def start_nodes() -> None:
-        for pod in reversed(demo.sandbox.pods):
-            time.sleep(1)
-            demo.sandbox.start(pod)
-
-    threading.Thread(target=start_nodes, daemon=True).start()
-
-
-def _complete(demo: Demo) -> None:
-    demo.form_cluster()
-    demo.echo("The nodes are already one cluster. `run` verifies this and changes nothing.")
-
-
-def _scale_up(demo: Demo) -> None:
-    demo.form_cluster()
-    old = len(demo.sandbox.pods)
-    demo.sandbox.scale(old + 2)
-    new = " and ".join(demo.sandbox.pods[old:])
-    demo.echo(
-        f"A cluster of {old} was scaled up. {new} are new and not in the cluster yet.\n"
-        "`run` adds them."
-    )
-
-
 def _rebalance(demo: Demo) -> None:
     demo.form_cluster()
     demo.create_documents()
@@ -195,29 +162,9 @@ def _lost_volume(demo: Demo) -> None:
     )
 
 
-def _restarted(demo: Demo) -> None:
-    demo.form_cluster()
-    pod = demo.sandbox.pods[-1]
-    demo.sandbox.restart(pod)
-    demo.echo(
-        f"The nodes are one cluster. Then the container of {pod} was restarted.\n"
-        "Its password hash and UUID now differ from those of the other nodes.\n"
-        f"`run` copies the shared settings to {pod}."
-    )
-
-
 def _wrong_password(demo: Demo) -> None:
-    demo.echo("couchdiscover gets a wrong password. CouchDB refuses the login, and `run` gives up.")
-
-
-def _finished_twice(demo: Demo) -> None:
-    first, second = demo.sandbox.pods[:2]
-    for pod in (first, second):
-        demo.sandbox.ask(pod, "POST", "/_cluster_setup", {"action": "finish_cluster"})
-        demo.sandbox.ask(pod, "PUT", "/orders")
     demo.echo(
-        f"Somebody finished the cluster setup on {first}, and again on {second}, and used both.\n"
-        "These are two clusters now. Joining them could hide documents, so `run` refuses."
+        "couchdiscover gets a wrong password. CouchDB refuses the credentials, and `run` gives up."
     )
 
 
@@ -234,21 +181,6 @@ def _restore(demo: Demo) -> None:
     )
 
 
-def _clone(demo: Demo) -> None:
-    demo.form_cluster()
-    demo.create_documents()
-    demo.original = demo.sandbox
-    # Real nodes are separated by their cookies, simulated nodes as by a NetworkPolicy.
-    is_real = demo.original.is_real
-    demo.sandbox = demo.original.clone_into("clone", cookie="of-the-clone", separate=not is_real)
-    _pretend_uptime(demo.sandbox)
-    demo.echo(
-        "A cluster keeps running. Copies of its volumes were started in another namespace,\n"
-        "with another Erlang cookie and a NetworkPolicy, so that the two cannot connect.\n"
-        "`adopt` turns the copies into a cluster of their own. Then `run` finds nothing to do."
-    )
-
-
 def _pretend_uptime(sandbox: Sandbox) -> None:
     """Lets simulated nodes report one more minute of uptime, since ``adopt`` waits for 50 s."""
     for pod in sandbox.pods if not sandbox.is_real else ():
@@ -259,35 +191,20 @@ def _verify_restore(demo: Demo) -> bool:
     return demo.verify_documents(demo.sandbox, "the restored cluster")
 
 
-def _verify_clone(demo: Demo) -> bool:
-    original = demo.original
-    if original is None or not demo.verify_documents(demo.sandbox, "the clone"):
-        return False
-    members = original.ask(original.pods[0], "GET", "/_membership")["cluster_nodes"]
-    demo.echo(f"The original still has {len(members)} members.")
-    return demo.verify_documents(original, "the original") and len(members) == len(original.pods)
-
-
 SCENARIOS = {
     "fresh": Scenario(_fresh, (Call(), Call()), _verify_one_cluster),
-    "slow-boot": Scenario(_slow_boot, verify=_verify_one_cluster, running=False),
-    "complete": Scenario(_complete, verify=_verify_one_cluster),
-    "scale-up": Scenario(_scale_up, verify=_verify_one_cluster),
     "rebalance": Scenario(
         _rebalance,
         (Call("rebalance"), Call(f"drain --replicas={SMALL}")),
         _verify_rebalance,
     ),
     "lost-volume": Scenario(_lost_volume, verify=_verify_one_cluster),
-    "restarted": Scenario(_restarted, verify=_verify_one_cluster),
     "restore": Scenario(_restore, (Call(exit_code=6), Call("adopt"), Call()), _verify_restore),
-    "clone": Scenario(_clone, (Call("adopt"), Call()), _verify_clone),
     "wrong-password": Scenario(
         _wrong_password,
         (Call(exit_code=5),),
         environment={"COUCHDB_USER": USER, "COUCHDB_PASSWORD": "wrong"},
     ),
-    "finished-twice": Scenario(_finished_twice, (Call(exit_code=6),)),
 }
 
 
@@ -302,8 +219,6 @@ def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: fl
         raise SandboxError(
             f"Invalid --scenario {name!r}. Use one of these: {', '.join(SCENARIOS)}."
         )
-    if name == "finished-twice" and nodes < 2:
-        raise SandboxError("This scenario needs at least two nodes.")
     scenario = SCENARIOS[name]
     home = None if simulated else _find_release(nodes, echo)
     with _open(scenario, nodes, home, echo, pace) as demo:
@@ -358,12 +273,10 @@ def _call(demo: Demo, call: Call) -> bool:
     return code == call.exit_code
 
 
-def _start(scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: float) -> Sandbox:
+def _start(nodes: int, real: Path | None, echo: Echo, pace: float) -> Sandbox:
     """Starts the sandbox. If the downloaded release cannot run here, it simulates the nodes."""
     echo(f"Starting {_describe_nodes(nodes, real)} and a simulated Kubernetes API on this machine:")
-    sandbox = Sandbox(
-        nodes, user=USER, password=PASSWORD, running=scenario.running, real=real, pace=pace
-    )
+    sandbox = Sandbox(nodes, user=USER, password=PASSWORD, real=real, pace=pace)
     try:
         return sandbox.__enter__()
     except (NodeStartError, NoReleaseError, OSError) as error:
@@ -371,14 +284,14 @@ def _start(scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: 
             raise
         reason = str(error).partition(". ")[0].rstrip(".")
         echo(f"Using simulated nodes, because the downloaded CouchDB does not run: {reason}.")
-        return _start(scenario, nodes, None, echo, pace)
+        return _start(nodes, None, echo, pace)
 
 
 @contextmanager
 def _open(
     scenario: Scenario, nodes: int, real: Path | None, echo: Echo, pace: float
 ) -> Iterator[Demo]:
-    with closing(_start(scenario, nodes, real, echo, pace)) as sandbox:
+    with closing(_start(nodes, real, echo, pace)) as sandbox:
         demo = Demo(sandbox, echo, scenario.environment)
         try:
             yield demo

@@ -98,7 +98,8 @@ def choose(manifests: Manifests, name: str | None, namespace: str | None) -> Obj
         if not is_clear and _runs_couchdb(other):
             raise ManifestError(
                 f"CouchDB runs in {other['kind']} {other['metadata']['name']}, but couchdiscover "
-                "works with StatefulSets. Use a StatefulSet as in examples/job/couchdb.yaml."
+                "works with StatefulSets. Use a StatefulSet as in "
+                "examples/statefulset/couchdb.yaml."
             )
     statefulsets = with_couchdb or statefulsets
     if len(statefulsets) == 1:

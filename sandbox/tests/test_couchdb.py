@@ -184,7 +184,7 @@ def test_a_purge_reaches_the_other_copies() -> None:
     assert any(name.startswith("purge-mem3-") for name in files[0].local)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_hundreds_of_nodes_form_a_cluster() -> None:
     nodes = form_cluster(Network(pace=0), 300)
     assert are_connected(nodes)

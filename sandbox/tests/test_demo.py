@@ -71,7 +71,7 @@ def demo(*words: str, stdin: str | bytes = "", real: bool = False, **environment
     return running.wait(800)  # on real nodes, `rebalance` and `drain` wait for five minutes
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
 @pytest.mark.sampled
 def test_a_scenario(scenario: str) -> None:
@@ -80,7 +80,7 @@ def test_a_scenario(scenario: str) -> None:
     assert ended.out.startswith("Starting 3 simulated CouchDB nodes")
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -107,7 +107,7 @@ def test_without_couchdb_the_nodes_are_simulated(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not has_builds(), reason="CouchDB is not downloaded on this platform")
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_download_that_cannot_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As on a file system that is mounted with ``noexec``."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
@@ -141,7 +141,7 @@ def test_a_folder_without_a_release(tmp_path: Path) -> None:
 # --- a rehearsal ---
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RESULTS)
 @pytest.mark.sampled
 def test_manifests_of_the_field(name: str) -> None:
@@ -173,7 +173,7 @@ def mounted(path: str) -> dict[str, object]:
     return {"volumeMounts": [{"name": "v", "mountPath": path}]}
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("env", "fields", "text", "code", "message"),
     [
@@ -258,7 +258,7 @@ def follow_advice(name: str, old: str, new: str) -> None:
     assert ended.code == 0, ended.out + ended.err
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_advice_on_manifests_helps() -> None:
     follow_advice("39-restricted-without-a-user", "runAsNonRoot: true", "runAsUser: 5984")
     follow_advice("37-args-skip-the-entrypoint", "args:", "ignored:")

@@ -28,7 +28,7 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 Scenario = Callable[[Make], Iterator[object]]
 """Yields what must be the same with both kinds of nodes."""

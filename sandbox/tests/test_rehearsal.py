@@ -11,7 +11,7 @@ from couchdiscover_sandbox.manifests import Manifests, add
 from couchdiscover_sandbox.objects import Object, StatefulSetSpec, spec_of
 from tests.support.runs import fork_server
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 MANIFEST = Path(__file__).parent / "field" / "01-envfrom-other-names.yaml"
 ITEMS = [{"key": "other", "path": "other"}]

@@ -24,7 +24,7 @@ from tests.support.runs import call_after_requests, form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.shard_files import start_on_volumes
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 DATABASES = {"three": 3, "two": 2, "one": 1}
 """Databases with their numbers of copies."""

@@ -27,7 +27,7 @@ from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 WRITE = re.compile(r"(?:PUT|POST|DELETE) /(?!_session)\S*: 2\d\d after")
 """A line in the log. It also matches some requests that only read."""

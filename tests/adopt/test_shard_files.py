@@ -39,7 +39,7 @@ from tests.support.shard_files import (
     without_maps,
 )
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

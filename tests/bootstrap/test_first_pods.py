@@ -15,7 +15,7 @@ from tests.support.nodes import (
 from tests.support.runs import form_cluster, run, start
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 def test_an_empty_first_pod_waits_for_the_earlier_cluster(newest_or_real: Make) -> None:

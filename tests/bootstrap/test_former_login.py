@@ -32,7 +32,7 @@ def refused_logins(ended: Result) -> int:
     return sum(request.status in (401, 403) for request in ended.requests)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("changes", [{"password": NEW}, {"user": "root", "password": NEW}])
 def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, str]) -> None:
     sandbox = form_cluster(make_sandbox(3))
@@ -71,7 +71,7 @@ def test_the_former_login_alone_is_enough(make_sandbox: Make) -> None:
     assert started.json["not_checked"] == [], started.last_line
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_on_any_release(any_sandbox: Make, tmp_path: Path) -> None:
     """It follows the advice, with the password in a file."""
     sandbox = form_cluster(any_sandbox(3))
@@ -97,7 +97,9 @@ def test_without_the_former_login(make_sandbox: Make, copies: int, option: list[
     ended = run(sandbox, *option, pod=POD)
     ended.expect(0)
     assert refused_logins(ended) == 0
-    assert "could lack documents of nodes that refuse the login" in str(ended.json["warnings"])
+    assert "could lack documents of nodes that refuse the credentials" in str(
+        ended.json["warnings"]
+    )
 
 
 def test_two_wrong_passwords_lock_no_account(make_sandbox: Make) -> None:

@@ -42,7 +42,7 @@ def damage(sandbox: Sandbox, damaged: str, database: str) -> None:
     intercept(sandbox, answer)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", ["couchdb-1", POD])
 @pytest.mark.parametrize("missed", [3, 12])
 def test_a_damaged_file_is_named(
@@ -68,7 +68,7 @@ def test_a_damaged_file_is_named(
     assert "copies_incomplete" not in checked.problems
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")

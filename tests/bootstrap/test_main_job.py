@@ -51,7 +51,7 @@ def test_a_scale_up(real_sandbox: Make) -> None:
     assert_whole(sandbox)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_rolling_restart(real_sandbox: Make) -> None:
     """A restarted container has another password hash and UUID."""
     sandbox = form_cluster_with_documents(real_sandbox)

@@ -75,7 +75,7 @@ def test_pods_that_are_replaced(any_sandbox: Make) -> None:
     assert ask(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/uuid") == uuid
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("sick", ["couchdb-0", "couchdb-1"])
 def test_a_node_that_cannot_read_its_shard_maps(make_sandbox: Make, sick: str) -> None:
     """Other pods start nevertheless, but not with incomplete copies."""

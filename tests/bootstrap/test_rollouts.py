@@ -18,7 +18,7 @@ from tests.support.nodes import (
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 OLD, NEW = "3.3.3", "3.5.2"
 """CouchDB 3.3 takes a newer password hash for a plain password, and then refuses the right one."""

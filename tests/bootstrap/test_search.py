@@ -67,7 +67,7 @@ def test_two_copies_come_first(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("pod", [POD, None])
-@pytest.mark.proof
+@pytest.mark.slow
 def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None) -> None:
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=1)
@@ -78,7 +78,7 @@ def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None)
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=2)
@@ -90,7 +90,7 @@ def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("pod", [POD, None])
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_copy_that_was_found_behind_stays_behind(sandbox: Sandbox, pod: str | None) -> None:
     """Kubernetes repeats the container. A new sample can miss the one copy that is behind."""
     sandbox.stop(POD)
@@ -125,7 +125,7 @@ def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
     assert "no time was left to read all others" in str(ended.json["warnings"])
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_check_advises_to_read_all_copies(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     checked = run(sandbox, "check")

@@ -32,7 +32,7 @@ from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 CONFIG = "/_node/_local/_config"
 BACKUP, UUID = f"{CONFIG}/admins/backup", f"{CONFIG}/couchdb/uuid"

@@ -27,7 +27,7 @@ def knows(sandbox: Sandbox, pod: str) -> list[str]:
     return [name for name in ask(sandbox, pod, "/_all_dbs") if name in DATABASES]
 
 
-@pytest.mark.parametrize("pod", [NEW, pytest.param(None, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("pod", [NEW, pytest.param(None, marks=pytest.mark.slow)])
 def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(
     make_sandbox: Make, pod: str | None
 ) -> None:
@@ -39,7 +39,7 @@ def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(
     assert "Receiving shard maps: 10 of 10 shard maps done" in ended.err
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_maps_that_do_not_arrive(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox, seconds_a_map=100)
     sandbox.scale(4)
@@ -57,7 +57,7 @@ def test_maps_that_do_not_arrive(make_sandbox: Make) -> None:
     assert member.json["elapsed_seconds"] < 3, "another node's maps keep no pod out"
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "pod"), [("run", "couchdb-2"), ("run", None), ("rebalance", None)]
 )
@@ -77,7 +77,7 @@ def test_maps_are_copied_if_replication_is_stuck(
     assert send_request(sandbox, "couchdb-2", "/new").ok
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_returning_node_learns_of_deletions(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox)
     sandbox.stop("couchdb-2")
@@ -89,7 +89,7 @@ def test_a_returning_node_learns_of_deletions(make_sandbox: Make) -> None:
     assert knows(sandbox, "couchdb-2") == DATABASES[:1]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox)
     sandbox.scale(4)
@@ -103,7 +103,7 @@ def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbo
     assert knows(sandbox, NEW) == DATABASES
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox: Make) -> None:
     """The new node lacks the latest database at each moment."""
     sandbox, numbers = with_databases(make_sandbox, 0.1), itertools.count()
@@ -121,7 +121,7 @@ def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox: Make) -> N
     assert "timeout" not in ended.last_line
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_only_other_member_is_in_another_statefulset(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox)
     other = make_sandbox(1, statefulset="zone-b", beside=sandbox)
@@ -140,7 +140,7 @@ def test_equal_maps_need_no_request(make_sandbox: Make) -> None:
     assert not [request for request in ended.requests if request.path.endswith("/_dbs/_revs_diff")]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_new_real_node_beside_many_databases(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
     names = clone_databases(sandbox, 2000, ranges=1, documents=1)

@@ -44,7 +44,7 @@ def short(verdict: Verdict[Step]) -> str:
 def confirmed(seen: Observation | OwnNode, timed_out: Wait | None) -> Verdict[Step]:
     verdict = may_start(seen, timed_out)
     if isinstance(verdict, Confirm) and isinstance(seen, Observation):
-        seen = replace(seen, earlier_doubts=verdict.doubts)
+        seen = replace(seen, earlier_findings=verdict.findings)
     return may_start(seen, timed_out)
 
 
@@ -171,12 +171,12 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         "starts, warns",
         "starts, warns",
     ),
-    "its node refuses the login": (
+    "its node refuses the credentials": (
         observation(*cluster(0, 1), own_pod=2, unavailable={"couchdb-2": DENIED}),
         "exit 5",
         "exit 5",
     ),
-    "another node refuses the login": (
+    "another node refuses the credentials": (
         observation(*cluster(0, 1, 2)[:2], own_pod=0, unavailable={"couchdb-2": DENIED}),
         "starts, warns",
         "starts, warns",

@@ -5,7 +5,7 @@ import pytest
 from tests.support.nodes import Make, ask, create_database_on, create_documents, put
 from tests.support.runs import form_cluster, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 SERVING = ("check", "--for=serving")
 

@@ -26,7 +26,7 @@ def signal_handlers() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.usefixtures("signal_handlers")
 @pytest.mark.parametrize("clean_up_fails", [False, True])
 def test_ctrl_c_stops_a_scale_down(

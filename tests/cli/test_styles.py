@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.support.examples import ROOT
 from tests.support.nodes import Make
 from tests.support.processes import MAX_SECONDS, Result
 from tests.support.runs import form_cluster, run
@@ -64,7 +65,7 @@ def test_an_idle_command_is_one_table_and_one_line(make_sandbox: Make, command: 
     assert max(map(len, lines)) <= 100
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_narrow_terminal_breaks_no_word(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, running=False)
     lines = on_terminal(sandbox, "plan", columns=40)
@@ -94,10 +95,24 @@ def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
     assert (ended.out, len(ended.err.splitlines())) == ("", 1), ended.err
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
     ended.expect(0, out="", last_line=ended.termination)
     assert all(map(TIME.match, ended.err.splitlines()))
     assert re.search("(?s)with a longer --timeout.*round 1 of 1.*Restarted CouchDB on", ended.err)
     assert "couchdb-1 at " not in ended.err
+
+
+def test_the_readme_shows_the_real_output_of_check(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.restart("couchdb-2")
+    (shown,) = re.findall(r"```console\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    lines = shown.splitlines()
+    printed = on_terminal(sandbox, "check", columns=72)
+    assert [*map(without_address, printed[: len(lines)])] == lines
+
+
+def without_address(line: str) -> str:
+    """The addresses are random, and decide whether their column fits."""
+    return re.sub(r"(ADDRESS|127[\d.]+:\d+) +", "", line)

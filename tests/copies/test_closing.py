@@ -111,7 +111,7 @@ def test_no_client_reads_an_empty_copy(make_sandbox: Make) -> None:
     assert run(sandbox, "check").problems == {}
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "case", ["Job", "another pod", "no waiting", "liveness", "timeout 0", "plan"]
 )
@@ -125,7 +125,7 @@ def test_runs_that_close_nothing(make_sandbox: Make, case: str) -> None:
     assert sandbox.node(POD).maintenance is None
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["true", "nolb"])
 def test_the_maintenance_mode_of_an_operator_stays(make_sandbox: Make, mode: str) -> None:
     sandbox = lose_volume(with_orders(make_sandbox))
@@ -136,7 +136,7 @@ def test_the_maintenance_mode_of_an_operator_stays(make_sandbox: Make, mode: str
     assert sandbox.node(POD).maintenance == mode
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_later_maintenance_mode_is_the_operators(make_sandbox: Make) -> None:
     sandbox = close(with_orders(make_sandbox))
     sandbox.resume_replication(POD)
@@ -146,7 +146,7 @@ def test_a_later_maintenance_mode_is_the_operators(make_sandbox: Make) -> None:
     assert is_closed(sandbox)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "pod"), [([], POD), ([], None), (["--no-wait-for-copies"], POD)])
 def test_any_later_run_opens_the_node(
     make_sandbox: Make, words: list[str], pod: str | None
@@ -161,7 +161,7 @@ def test_any_later_run_opens_the_node(
     assert not is_closed(sandbox)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_run_is_killed_at_each_write(make_sandbox: Make) -> None:
     for at in itertools.count(1):
         sandbox = with_orders(make_sandbox)
@@ -178,7 +178,7 @@ def test_a_run_is_killed_at_each_write(make_sandbox: Make) -> None:
             break
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [2, 3])
 def test_the_node_stays_closed_while_the_other_copies_are_away(
     make_sandbox: Make, copies: int
@@ -197,7 +197,7 @@ def test_the_node_stays_closed_while_the_other_copies_are_away(
     assert run(sandbox, pod=POD).code == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_range_without_another_copy_does_not_keep_the_node_closed(make_sandbox: Make) -> None:
     sandbox = with_orders(make_sandbox)
     write(sandbox, create_database_on(sandbox, {sandbox.nodes[POD].name}), [1])
@@ -208,7 +208,7 @@ def test_a_range_without_another_copy_does_not_keep_the_node_closed(make_sandbox
     assert "were lost" in str(ended.json["warnings"])
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_restart_during_the_refill_closes_the_node_again(make_sandbox: Make) -> None:
     sandbox = lose_volume(with_orders(make_sandbox))
     call_after_requests(sandbox, "/_sync_shards", lambda: sandbox.restart(POD), 0)
@@ -216,7 +216,7 @@ def test_a_restart_during_the_refill_closes_the_node_again(make_sandbox: Make) -
     assert is_closed(sandbox)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "is_killed"), [(3, False), (3, True), (2, False)])
 def test_what_clients_write_right_before_the_opening(
     make_sandbox: Make, nodes: int, is_killed: bool
@@ -262,7 +262,7 @@ def test_what_clients_write_right_before_the_opening(
         assert not [r for r in ended.requests[opened:] if r.pod == POD and "unchanged." in r.path]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_local_document_that_only_the_opened_node_has_got_stays(make_sandbox: Make) -> None:
     sandbox, database = with_a_pair(make_sandbox)
     lose_volume(sandbox).resume_replication(POD)
@@ -277,7 +277,7 @@ def test_a_local_document_that_only_the_opened_node_has_got_stays(make_sandbox: 
     assert "cursor" in local_documents(sandbox, database)[-1]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("pod", [POD, None])
 def test_the_only_other_copy_comes_back_late(make_sandbox: Make, pod: str | None) -> None:
     sandbox, database = with_a_pair(make_sandbox)
@@ -290,7 +290,7 @@ def test_the_only_other_copy_comes_back_late(make_sandbox: Make, pod: str | None
     assert of_copies(sandbox, database, "_security") == [ANN_ONLY] * 2
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["a connection breaks", "the witness misses writes"])
 def test_the_second_comparison_with_a_second_fault(make_sandbox: Make, trouble: str) -> None:
     sandbox = form_cluster(make_sandbox(3))
@@ -310,7 +310,7 @@ def test_the_second_comparison_with_a_second_fault(make_sandbox: Make, trouble: 
     assert "new" in local_documents(sandbox, "one")[-1]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_many_copies_are_read_once_and_get_no_extra_push(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -331,7 +331,7 @@ def test_many_copies_are_read_once_and_get_no_extra_push(
     assert not any(path.endswith("/_sync_shards") for path in paths)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_on_real_nodes_with_writers_and_a_kill(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
     clone_databases(sandbox, 60, ranges=1, documents=30)

@@ -22,7 +22,7 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 def behind(make: Make) -> Sandbox:
@@ -89,7 +89,7 @@ def test_a_node_that_cannot_connect_names_the_cause(make_sandbox: Make) -> None:
     ended.expect(4, "to connect to couchdb-0")
 
 
-@pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the login"])
+@pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the credentials"])
 def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool) -> None:
     sandbox, refusal = behind(make_sandbox), Response(401, {"error": "unauthorized"})
     if refuses:
@@ -225,7 +225,6 @@ def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox: Make) -> N
     put(sandbox, "couchdb-0", "/later")
     sandbox.network.skip(60)
     assert run(sandbox, "check").problems == {
-        "copies_too_few": "warning",
         "copies_too_few": "warning",
     }
     sandbox.lose_volume("couchdb-2")

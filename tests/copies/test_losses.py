@@ -21,7 +21,7 @@ from tests.support.nodes import (
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 def make_cluster(make: Make, nodes: int = 3, **options: object) -> Sandbox:

@@ -18,7 +18,7 @@ from tests.support.nodes import (
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
 

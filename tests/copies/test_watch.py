@@ -19,7 +19,7 @@ NAMES = [f"db{number}" for number in range(7)]
 Judge = Callable[[Facts], CopyState]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_lost_volume_with_more_copies_than_are_watched(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -117,7 +117,7 @@ def test_a_session_is_extended_by_the_cookies_in_later_answers(api: Api) -> None
     assert cookies == [None, "AuthSession=first", "AuthSession=second"]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) -> None:
     sandbox = real_sandbox(1, ini={"chttpd_auth": {"timeout": "10"}})
     login = Credentials(sandbox.deployment.user, sandbox.deployment.password)

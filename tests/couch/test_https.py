@@ -55,7 +55,7 @@ def test_plain_http_needs_no_ca(make_sandbox: Make) -> None:
     assert run(make_sandbox(1), SSL_CERT_FILE="/missing").code == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [NAMES, [NAMES[1]]], ids=["no ca", "another pod's"])
 def test_invalid_certificates(
     make_sandbox: Make, authority: trustme.CA, tmp_path: Path, names: list[str]
@@ -70,7 +70,7 @@ def test_invalid_certificates(
     assert run(sandbox, "--insecure-skip-tls-verify").code == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_each_node_with_its_own_certificate(
     real_sandbox: Make, authority: trustme.CA, tmp_path: Path
 ) -> None:

@@ -24,7 +24,7 @@ def test_the_timeout_is_the_one_that_couchdb_uses(new: str, old: str, timeout: i
     assert int(session.split(b":")[1], 16) + timeout == 100_005
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_real_nodes_accept_it_until_it_expires(real_sandbox: Make) -> None:
     sandbox, config = real_sandbox(1), "/_node/_local/_config"
     host, port = sandbox.address("couchdb-0")

@@ -19,7 +19,7 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.situations import configure, make_cluster, pass_time
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 def number_pods(sandbox: Sandbox, start: int, replicas: int) -> None:
@@ -134,7 +134,7 @@ def test_one_node_on_purpose(make_sandbox: Make, name: str | None) -> None:
     assert run(sandbox, "check").problems.keys() <= {"uuid_not_configured"}
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", ["scale --replicas=2", "drain --replicas=2", "drain --pod=couchdb-2"]
 )

@@ -49,7 +49,7 @@ from tests.support.situations import (
     set_zones,
 )
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 FIRST = {("orders", "first"), ("_users", "org.couchdb.user:ann")}
 """The documents of ``make_cluster``."""
@@ -58,7 +58,7 @@ BEFORE, AFTER = "scale --phase=before", "scale --phase=after"
 
 
 def settled(make: Make, nodes: int = 3, **options: object) -> Sandbox:
-    """Returns a cluster with the documents ``FIRST`` in all copies, and a claim for each pod."""
+    """Returns a cluster with the documents ``FIRST`` in all copies, and a PVC for each pod."""
     sandbox = make_cluster(make, nodes, **options)
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
@@ -896,16 +896,16 @@ def test_old_files_are_deleted(make_sandbox: Make, monkeypatch: pytest.MonkeyPat
 
 
 def scaled_down(make: Make) -> Sandbox:
-    """Returns a cluster from which couchdb-3 was removed with a drain. Its claim still exists."""
+    """Returns a cluster from which couchdb-3 was removed with a drain. Its PVC still exists."""
     sandbox = settled(make, 4)
-    advised(sandbox, "scale --replicas=3", 0, "delete these unused claims: data-couchdb-3")
+    advised(sandbox, "scale --replicas=3", 0, "delete these unused PVCs: data-couchdb-3")
     return sandbox
 
 
 @pytest.mark.parametrize("option", ["", "--reuse-claims"])
 def test_a_scale_up_onto_an_old_claim(make_sandbox: Make, option: str) -> None:
     sandbox = scaled_down(make_sandbox)
-    advised(sandbox, "scale --replicas=4", 6, option or "were drained, delete the claims")
+    advised(sandbox, "scale --replicas=4", 6, option or "were drained, delete the PVCs")
     if not option:
         sandbox.delete_claim("couchdb-3")
     succeed(sandbox, f"scale --replicas=4 {option}")
@@ -915,7 +915,7 @@ def test_a_scale_up_onto_an_old_claim(make_sandbox: Make, option: str) -> None:
 def test_claims_cannot_be_listed(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox)
     sandbox.api.forbid("list", "persistentvolumeclaims")
-    advised(sandbox, "scale --replicas=4", 5, "If no old claims exist, use --reuse-claims")
+    advised(sandbox, "scale --replicas=4", 5, "If no old PVCs exist, use --reuse-claims")
     succeed(sandbox, "scale --replicas=4 --reuse-claims")
     assert_healthy(sandbox)
 

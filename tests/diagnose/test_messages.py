@@ -29,7 +29,7 @@ from tests.support.nodes import (
 from tests.support.runs import form_cluster, run
 from tests.support.situations import configure, make_cluster, pass_time
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not-the-password"}
 
@@ -56,7 +56,7 @@ def test_a_refused_login_says_everything_once(make_sandbox: Make) -> None:
     intercept(sandbox, lambda pod, _: sandbox.network.sleep(0.4) if pod == "couchdb-0" else None)
     ended = run(sandbox, **WRONG)
     assert ended.json["message"] == (
-        "CouchDB refused the login on couchdb-0, couchdb-1, couchdb-2: Name or password is "
+        "CouchDB refused the credentials on couchdb-0, couchdb-1, couchdb-2: Name or password is "
         "incorrect. Correct user 'admin' or the password from couchdiscover's COUCHDB_PASSWORD."
     )
 

@@ -23,7 +23,7 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 OLD, BETWEEN, NEW = "3.3.3", "3.4.3", "3.5.2"
 NAME = "couchdiscover-xxhash"

@@ -7,7 +7,7 @@ from tests.support.nodes import Make
 from tests.support.runs import run
 from tests.support.situations import QUICK, SITUATIONS, Situation, way_out
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 def cases() -> list[object]:

@@ -91,7 +91,7 @@ def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Re
 
 
 def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> None:
-    """One scale-down with data, and what happens to the claims."""
+    """One scale-down with data, and what happens to the PVCs."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
     assert installed.returncode == 0, installed.stdout
     assert namespace.ask("db-couchdb-2", "/_users/_design/_auth")["_rev"]
@@ -110,7 +110,7 @@ def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> No
     claim = "database-storage-db-couchdb-3"
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
-    assert f"delete these unused claims: {claim}." in log
+    assert f"delete these unused PVCs: {claim}." in log
 
     onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
     assert_failed(onto_old_claim, f"old volumes: {claim}")

@@ -60,7 +60,7 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
     namespace.assert_ready(4)
 
     result = namespace.couchdiscover("scale", "--replicas=3")
-    assert "unused claims: data-couchdb-3." in result["message"]
+    assert "unused PVCs: data-couchdb-3." in result["message"]
     assert_one_cluster(namespace, 3)
 
 
@@ -84,13 +84,13 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
     last_line = namespace.wait_for_job("db-couchdiscover-before").message
-    assert "delete these unused claims: data-db-couchdb-3." in last_line
+    assert "delete these unused PVCs: data-db-couchdb-3." in last_line
     documents = namespace.ask(first, "/orders")["doc_count"]
 
     cluster.succeed("uninstall", "db")
     namespace.wait_for_no_pods()
     refused = cluster.helm(*cluster.installation(*values))
-    assert_failed(refused, "Use 4 replicas first, or delete the claims")
+    assert_failed(refused, "Use 4 replicas first, or delete the PVCs")
     assert namespace.pods() == []
     namespace.kubectl("delete", "pvc", "data-db-couchdb-3")
     cluster.succeed(*cluster.installation(*values))

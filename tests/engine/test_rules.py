@@ -94,7 +94,7 @@ READING = [
     [
         scaled_up,
         *(
-            pytest.param(situation, marks=pytest.mark.proof)
+            pytest.param(situation, marks=pytest.mark.slow)
             for situation in (lambda make: make(3), restored, with_a_lost_volume, drained)
         ),
     ],

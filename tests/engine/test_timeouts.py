@@ -7,10 +7,10 @@ import pytest
 from couchdiscover.output.listing import LONGEST
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.nodes import Make, create_documents, intercept
+from tests.support.nodes import Make, create_documents, intercept, put
 from tests.support.runs import call_after_requests, form_cluster, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 READING = [
     "check",
@@ -117,3 +117,18 @@ def test_the_log_names_each_pod_for_which_it_waits(make_sandbox: Make) -> None:
     ended = run(sandbox, "--timeout=8s")
     waits = re.findall(r" INFO +Waiting for (couchdb-\d) to answer", ended.err)
     assert list(dict.fromkeys(waits)) == ["couchdb-1", "couchdb-2"]
+
+
+@pytest.mark.parametrize(("words", "code"), [("rebalance", 4), ("scale --replicas=3", 3)])
+def test_only_moves_wait_for_the_end_of_a_maintenance(
+    make_sandbox: Make, words: str, code: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-1", "/_node/_local/_config/couchdb/maintenance_mode", "true")
+    run(sandbox, *words.split(), "--timeout=3s").expect(code, "Maintenance mode is on: couchdb-1")
+
+
+def test_a_member_without_its_role_binding_stays_out(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.api.forbid("*", "*")
+    run(sandbox, pod="couchdb-2").expect(5, "Forbidden")

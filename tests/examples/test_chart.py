@@ -13,7 +13,7 @@ from tests.support.jobs import play, play_module, pod_of
 from tests.support.nodes import Make, assert_ready
 from tests.support.validation import validate, violations
 
-pytestmark = pytest.mark.proof  # they download Helm
+pytestmark = pytest.mark.slow  # they download Helm
 
 BEFORE, AFTER = "db-couchdiscover-before", "db-couchdiscover-after"
 SECRETS = "db-couchdiscover-secrets"

@@ -18,7 +18,7 @@ from tests.support.nodes import Make, ask
 from tests.support.scaling import put_claim
 from tests.support.validation import validate, violations
 
-pytestmark = pytest.mark.proof  # they download Helm
+pytestmark = pytest.mark.slow  # they download Helm
 
 STATEFULSET, BEFORE = "StatefulSet/db-couchdb", "Job/db-couchdiscover-before"
 
@@ -79,7 +79,7 @@ def test_argo_cd_notices_values_that_only_hooks_use() -> None:
 
 
 def test_nothing_deletes_a_claim() -> None:
-    """Claims get the labels of the selector, and Argo CD can track objects by the instance."""
+    """PVCs get the labels of the selector, and Argo CD can track objects by the instance."""
     spec = render(CLUSTER_CHART)[STATEFULSET]["spec"]
     assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
     assert "app.kubernetes.io/instance" not in spec["selector"]["matchLabels"]
@@ -277,7 +277,7 @@ def test_the_hooks_in_the_sandbox(make_sandbox: Make) -> None:
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
     sandbox.api.remove("StatefulSet", "default", "db-couchdb")
-    assert "Use 4 replicas first, or delete the claims" in play(sandbox, objects, BEFORE).last_line
+    assert "Use 4 replicas first, or delete the PVCs" in play(sandbox, objects, BEFORE).last_line
 
 
 def test_the_examples_for_gitops() -> None:

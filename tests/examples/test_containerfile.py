@@ -16,7 +16,7 @@ from tests.support.markdown import rows
 TEXT = (ROOT / "Containerfile").read_text()
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.release
 def test_the_program_is_installed(tmp_path: Path) -> None:
     """Runs the Containerfile's commands with the files that .dockerignore allows."""

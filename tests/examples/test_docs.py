@@ -3,7 +3,7 @@
 import json
 import re
 from pathlib import Path
-from typing import get_args
+from typing import get_args, get_type_hints
 
 import pytest
 import typer.main
@@ -96,7 +96,7 @@ EFFECTS = {
     Effect.INVALID_CONFIG: "2",
     Effect.DENIED: "5",
     Effect.UNSAFE: "6",
-    Effect.START_UNCHANGED: "starts unchanged",
+    Effect.START_UNCHANGED: "Ready, unchanged",
     Effect.ERROR: "3",
     Effect.WARNING: "warns",
     Effect.INFO: "informs",
@@ -133,6 +133,19 @@ def test_steps() -> None:
     assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
 
+def test_the_words_of_steps_name_their_fields() -> None:
+    """mypy cannot check the names in these strings."""
+    for step in {step for union in (AdoptStep, ScaleStep) for step in get_args(union)}:
+        texts = getattr(step, "words", [""])[1:]
+        paths = [*re.findall(r"{0\.([\w.]+)", " ".join(texts)), *step.subject_fields]
+        assert texts or "describe" in vars(step)
+        for path in filter(None, [*paths, step.source_field]):
+            kind = step
+            for name in path.split("."):
+                assert hasattr(kind, name), f"{step.__name__}: {path}"
+                kind = get_type_hints(kind).get(name, str)
+
+
 def test_keys_of_the_result(make_sandbox: Make) -> None:
     result = run(make_sandbox(2), "check").json
     (example,) = re.findall(r"```json\n(.*?)```", page("output.md"), re.DOTALL)
@@ -160,7 +173,7 @@ def test_the_index_lists_each_page() -> None:
     assert linked == {path.name for path in (ROOT / "docs").glob("*.md")} - {"README.md"}
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_picture_of_the_imports_is_up_to_date() -> None:
     from tests.support import architecture  # it needs the extra ``dev``
 

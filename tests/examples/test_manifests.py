@@ -23,7 +23,7 @@ from tests.support.validation import validate, violations
 PODS = [document for document in documents() if document.pod]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("document", documents(), ids=str)
 def test_manifests_are_valid_for_all_supported_versions(document: Document) -> None:
     if "snapshot.storage" not in document.content["apiVersion"]:  # not part of Kubernetes

@@ -76,7 +76,8 @@ def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
     file = tmp_path / "credentials.yaml"
     file.write_text(yaml.safe_dump_all([{"apiVersion": "v1", **obj} for obj in objects]))
     words = ["demo", "--manifest", str(file), str(EXAMPLES / folder)]
-    words += [str(EXAMPLES / "job" / "couchdiscover")] if folder == "job" else []
+    if folder == "job":
+        words += [str(EXAMPLES / "job" / "couchdiscover"), str(EXAMPLES / "statefulset")]
     ended = fork_server().start(*words, environment={}, verbose=False).wait()
     assert ended.code == 0, ended.out + ended.err
 
@@ -102,7 +103,7 @@ def test_pods_become_ready_when_they_have_joined(newest_or_real: Make, tmp_path:
 
 
 @pytest.mark.moves
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(
     newest_or_real: Make, tmp_path: Path
 ) -> None:

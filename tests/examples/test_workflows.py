@@ -14,7 +14,7 @@ WORKFLOWS = [*sorted((ROOT / ".github" / "workflows").glob("*.yml")), EXAMPLE]
 PEDANTIC = ["--offline", "--no-progress", "--persona=pedantic", "--min-severity=medium"]
 
 
-@pytest.mark.proof  # only the extra ``dev`` has the linters
+@pytest.mark.slow  # only the extra ``dev`` has the linters
 @pytest.mark.parametrize(
     "linter", [["zizmor", *PEDANTIC], ["actionlint"]], ids=lambda args: args[0]
 )

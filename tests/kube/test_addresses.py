@@ -8,7 +8,7 @@ import pytest
 from tests.support.nodes import QUICK, Make, publish_address
 from tests.support.runs import form_cluster, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("finished", [False, True])

@@ -196,7 +196,7 @@ def test_endpoints_if_slices_are_forbidden(
     assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
     topology = kubernetes.discover().topology()
     assert (topology.warnings, topology.unpublished) == ((), unpublished)
-    assert not any(pod.obscure for pod in topology.expected)
+    assert not any(pod.may_be_unlisted for pod in topology.expected)
 
 
 def test_endpoints_if_the_api_has_no_slices(kubernetes: Environment) -> None:
@@ -218,7 +218,7 @@ def test_endpoints_with_several_subsets(kubernetes: Environment) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "status", "obscure"),
+    ("name", "status", "may_be_unlisted"),
     [
         ("endpoints-1-pending", {"readyReplicas": 0}, False),
         ("endpoints-0-noset", {"readyReplicas": 3}, True),  # the selector misses the pods
@@ -227,12 +227,12 @@ def test_endpoints_with_several_subsets(kubernetes: Environment) -> None:
     ],
 )
 def test_a_pod_that_endpoints_omit_may_run(
-    kubernetes: Environment, name: str, status: Object, obscure: bool
+    kubernetes: Environment, name: str, status: Object, may_be_unlisted: bool
 ) -> None:
     only_endpoints(kubernetes, name)
     kubernetes.change(status=status)
     pods = kubernetes.discover().topology().expected
-    assert {pod.obscure for pod in pods if not pod.addresses} == {obscure}
+    assert {pod.may_be_unlisted for pod in pods if not pod.addresses} == {may_be_unlisted}
 
 
 def test_endpoints_omit_the_pod_of_a_scale_down(kubernetes: Environment) -> None:
@@ -245,7 +245,7 @@ def test_endpoints_list_a_published_terminating_pod(kubernetes: Environment) -> 
     only_endpoints(kubernetes, "endpoints-8-one-terminating")
     kubernetes.change(status={"updatedReplicas": 2})
     pods = kubernetes.discover().topology().expected
-    assert all(pod.addresses and not pod.obscure for pod in pods)
+    assert all(pod.addresses and not pod.may_be_unlisted for pod in pods)
 
 
 @pytest.mark.parametrize("is_forbidden", [True, False], ids=["403", "404"])
@@ -256,7 +256,7 @@ def test_dns_names_are_the_last_resort(kubernetes: Environment, is_forbidden: bo
     topology = kubernetes.discover().topology()
     address = str(topology.expected[2].addresses[0])
     assert address == "couchdb-2.couchdb.couch.svc.cluster.local:5984"
-    assert all(pod.obscure for pod in topology.expected)
+    assert all(pod.may_be_unlisted for pod in topology.expected)
     assert any("DNS names" in warning for warning in topology.warnings)
 
 

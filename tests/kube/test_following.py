@@ -22,7 +22,7 @@ from tests.support.runs import run, start
 from tests.support.sandbox import Sandbox
 from tests.support.situations import make_cluster
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 @dataclass

@@ -15,7 +15,7 @@ from tests.support.nodes import Make, ask, has_equal_copies, intercept, put, sen
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 NAMES = [f"db{number}" for number in range(4)]
 DRAIN = ("drain", "--replicas=3")

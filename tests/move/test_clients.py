@@ -18,7 +18,7 @@ from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.situations import configure, make_cluster, pass_time
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 OLD, FIRST = "couchdb-3", "couchdb-0"
 DRAIN = "drain", f"--pod={OLD}"

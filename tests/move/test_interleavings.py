@@ -26,7 +26,7 @@ from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 OLD = "couchdb-3"
 """The pod that is emptied."""

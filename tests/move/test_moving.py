@@ -31,7 +31,7 @@ from tests.support.sandbox import Sandbox
 MAP = "/_node/_local/_dbs/orders"
 THREE = {"couchdb-0", "couchdb-1", "couchdb-2"}
 
-pytestmark = pytest.mark.proof  # each takes seconds. test_clock.py has a drain for the usual tests
+pytestmark = pytest.mark.slow  # each takes seconds. test_clock.py has a drain for the usual tests
 
 
 @pytest.fixture(params=[observe.FEW, -1], ids=["small", "large"], autouse=True)

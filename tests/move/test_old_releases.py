@@ -12,7 +12,7 @@ from tests.support.nodes import Make, ask, intercept, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 OLD = "3.3.3"
 

@@ -126,7 +126,7 @@ def on_three_nodes(databases: int) -> Maps:
     return [ShardMap(f"d{at}", {"a": owners, "b": owners}) for at in range(databases)]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("databases", [3, 12, 13, 200])
 @pytest.mark.parametrize(("size", "rounds"), [(4, 1), (5, 1), (9, 2)])
 def test_the_fewest_rounds_up_and_down(databases: int, size: int, rounds: int) -> None:
@@ -156,7 +156,7 @@ def test_a_planned_range_gets_no_further_move() -> None:
     assert [move for move in found if move.file == planned[0].file] == planned
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.data())
 def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
@@ -171,7 +171,7 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
 
     def spread(names: Iterable[str]) -> tuple[int, int]:
         own = [places[name] for name in names]
-        return len({place.zone for place in own}), len({place.machine for place in own})
+        return len({place.zone for place in own}), len({place.kubernetes_node for place in own})
 
     for move in plan_moves(maps, {}, places, rules):
         before, maps = maps, placed(maps, [move])
@@ -182,7 +182,7 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
         )
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_ten_thousand_databases() -> None:
     """From three nodes to five."""
     maps, sizes = many(10_000)

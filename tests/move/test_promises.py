@@ -23,7 +23,7 @@ from tests.support.sandbox import Sandbox
 from tests.support.scaling import with_data
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 LEASE = "/_node/_local/_config/couchdiscover/moving"
 CANCEL = "/_node/_local/_config/couchdiscover/cancel"

@@ -32,7 +32,7 @@ def index_waits(ended: Result) -> int:
     return sum("to build its indexes" in part for part in rounds)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
     sandbox = with_views(form_cluster(make_sandbox(3)), 10)
     for replicas in (5, 3):
@@ -44,7 +44,7 @@ def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
         assert "dead nodes" not in ended.err
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [4, 5, 6, 7])
 def test_a_first_installation_moves_nothing(make_sandbox: Make, nodes: int) -> None:
     ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b")
@@ -78,7 +78,7 @@ def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> 
     assert not re.search(r"\d of \d+ databases", ended.err)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox: Make) -> None:
     sandbox, database = on_both_leaving_pods(make_sandbox)
     path = f"/{database}/_design/late"
@@ -88,7 +88,7 @@ def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox: Make) -> None
     assert index_waits(ended) == 2
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_purge_between_the_rounds_stays(make_sandbox: Make) -> None:
     sandbox, database = on_both_leaving_pods(make_sandbox)
     purge = {"secret": [ask(sandbox, "couchdb-0", f"/{database}/secret", "PUT", {})["rev"]]}
@@ -102,7 +102,7 @@ def test_a_purge_between_the_rounds_stays(make_sandbox: Make) -> None:
     assert (database, "secret") not in stored_documents(sandbox)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
     """``test_scaling_real.py`` shows that real nodes answer if the file has the design document."""
     sandbox = with_views(form_cluster(make_sandbox(3)), 4, "?q=1")
@@ -117,7 +117,7 @@ def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
 # --- the result ---
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     span = r"from [\d.]+ .B on couchdb-\d to [\d.]+ .B on couchdb-\d\."
@@ -129,7 +129,7 @@ def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox: Make
         assert re.search(f"is uneven, {span} The ranges of main are too large to balance", line)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_replications_without_a_document_are_named(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox, 4)
     nodes = [node.name for node in sandbox.nodes.values()]
@@ -152,7 +152,7 @@ def test_replications_without_a_document_are_named(make_sandbox: Make) -> None:
 # --- fewer nodes than copies ---
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 2), (3, 1), (4, 1)])
 def test_surplus_copies_are_dropped(make_sandbox: Make, old: int, new: int) -> None:
     sandbox, command = make_cluster(make_sandbox, old), f"scale --replicas={new}"
@@ -169,7 +169,7 @@ def test_surplus_copies_are_dropped(make_sandbox: Make, old: int, new: int) -> N
     assert_readable(sandbox, documents)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Make) -> None:
     """While the drain waits, one copy gets a document and a local one. Nothing replicates them."""
     sandbox = make_cluster(make_sandbox)
@@ -189,7 +189,7 @@ def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Ma
         assert ask(sandbox, pod, local)["seq"] == 7
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None:
     sandbox, security = make_cluster(make_sandbox), {"members": {"names": ["ann"]}}
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -208,7 +208,7 @@ def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None
     assert ask(sandbox, "couchdb-1", "/orders/_security") == security
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_cancelled_drain_drops_no_copy(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     configure(sandbox, sandbox.pods, "cluster/n", "2")

@@ -1,4 +1,5 @@
-"""Zones and machines. A move could make the cluster less available, and nobody would be told."""
+"""Zones and Kubernetes nodes. A move could make the cluster less available, and nobody would be
+told."""
 
 import pytest
 
@@ -17,7 +18,7 @@ def zones_in_couchdb(sandbox: Sandbox) -> list[str | None]:
     return [ask(sandbox, "couchdb-0", path).get("zone") for path in paths]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["zone", "nodeName"])
 def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> None:
     sandbox = make_cluster(make_sandbox)
@@ -30,7 +31,7 @@ def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> 
     assert_readable(sandbox, FIRST)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     create_large_database(sandbox, "main")
@@ -40,7 +41,7 @@ def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox: Make) -> No
     )
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     place(sandbox, "abca")
@@ -69,7 +70,7 @@ def test_the_zones_are_shown(make_sandbox: Make) -> None:
     assert [row.split()[1] for row in rows] == ["ZONE", "a", "b"]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("placement", "expected"), [("a:1,b:2", "abb"), ("a:2,b:2", "aabb"), ("b:1", "aab")]
 )

@@ -19,7 +19,7 @@ from tests.support.nodes import Make, ask, put, send_request
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 DATABASES = [f"db-{number}" for number in range(16)]
 BULK = FEW + 10

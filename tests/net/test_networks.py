@@ -9,7 +9,7 @@ from tests.support.network import IPV6, SIX
 from tests.support.nodes import QUICK, Make, intercept
 from tests.support.runs import form_cluster, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.own_network(IPV6)

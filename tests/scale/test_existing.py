@@ -32,7 +32,7 @@ def test_check_lists_what_it_may_see(make_sandbox: Make, name: str, sees_all: bo
     assert run(sandbox, "check", *options[0].split(), COUCHDISCOVER_STATEFULSET=name).code == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
 @pytest.mark.parametrize("option", ["--dry-run", "--dry-run --force-replicas", ""])
 def test_the_last_line_gives_the_commands(

@@ -23,7 +23,7 @@ from tests.support.scaling import (
     with_data,
 )
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 TRIES = 3 * DRAWS**2
 """The moments that are tried for each case."""

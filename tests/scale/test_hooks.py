@@ -13,7 +13,7 @@ from tests.support.scaling import assert_data_on, put_claim, with_data
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_both_hooks_around_each_change(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     sandbox.api.forbid("patch", "*")
@@ -59,7 +59,7 @@ def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> 
     assert [run(sandbox, *BEFORE, f"--replicas={size}").code for size in (3, 4)] == [6, 0]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
     """The second hook of an earlier upgrade can run after the first hook of the next one."""
     sandbox = form_cluster(make_sandbox(3))
@@ -76,7 +76,7 @@ def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
         cancelled.expect(0, steps=[f"uncordon_node {pod}"])
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
@@ -111,15 +111,15 @@ def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
 
 
-# --- old claims ---
+# --- old PVCs ---
 
 
 def scaled_down(make: Make) -> Sandbox:
-    """couchdb-3 was removed as it should be. Its claim is still there."""
+    """couchdb-3 was removed as it should be. Its PVC is still there."""
     sandbox = form_cluster(make(3))
     sandbox.scale(4)
     form_cluster(sandbox)
-    assert "unused claims: data-couchdb-3." in run(sandbox, *BEFORE, "--replicas=3").last_line
+    assert "unused PVCs: data-couchdb-3." in run(sandbox, *BEFORE, "--replicas=3").last_line
     sandbox.scale_with_claims(3)
     assert run(sandbox, *AFTER).code == 0
     return sandbox
@@ -147,7 +147,7 @@ def test_claims_that_may_return(make_sandbox: Make) -> None:
     assert run(sandbox, *BEFORE, "--replicas=3").json["warnings"] == []
     smaller = run(sandbox, *BEFORE, "--replicas=2")
     smaller.expect(0)
-    assert "claims: data-couchdb-2." in smaller.json["warnings"][0]
+    assert "PVCs: data-couchdb-2." in smaller.json["warnings"][0]
 
 
 # --- the name of the StatefulSet ---

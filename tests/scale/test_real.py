@@ -18,7 +18,7 @@ from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.proof, pytest.mark.moves]
+pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 FIRST = "couchdb-0"
 JOBS = [f"job-{number}" for number in range(4)]

@@ -111,7 +111,7 @@ Prepare = Callable[[Sandbox], None]
         (seed_without_claim, ["cordon_node couchdb-3"], False),
     ],
 )
-@pytest.mark.proof
+@pytest.mark.slow
 def test_pods_that_need_no_drain(
     make_sandbox: Make, prepare: Prepare, steps: list[str], names_claim: bool
 ) -> None:
@@ -119,13 +119,13 @@ def test_pods_that_need_no_drain(
     prepare(sandbox)
     ended = run(sandbox, *BEFORE)
     ended.expect(0, steps=steps)
-    assert ("delete these unused claims: data-couchdb-3" in ended.last_line) == names_claim
+    assert ("delete these unused PVCs: data-couchdb-3" in ended.last_line) == names_claim
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
     assert_ready(sandbox)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prepare", "code"),
     [
@@ -195,7 +195,7 @@ def test_pods_that_a_fixed_size_hides(make_sandbox: Make) -> None:
 # --- with a drain ---
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox: Make) -> None:
     """`helm upgrade --reuse-values` keeps the value for later scale-downs."""
     sandbox = with_data(make_sandbox, 4)
@@ -205,7 +205,7 @@ def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox: Ma
     assert_data_on(sandbox, 3)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_member_with_data_is_gone_for_good(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     stop_pods(sandbox, "couchdb-3")
@@ -217,7 +217,7 @@ def test_a_member_with_data_is_gone_for_good(make_sandbox: Make) -> None:
     assert_data_on(sandbox, 3)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     put(sandbox, "couchdb-0", "/single?n=1&q=4")
@@ -228,17 +228,17 @@ def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox: Make) 
     assert run(sandbox, *BEFORE, UNREAD).code == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     add_pending_pods(sandbox, 5)
-    assert "unused claims: data-couchdb-3." in run(sandbox, *BEFORE).last_line
+    assert "unused PVCs: data-couchdb-3." in run(sandbox, *BEFORE).last_line
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
     assert_data_on(sandbox, 3)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("then", "code"), [("answers", 6), ("stops", 4)])
 def test_a_pod_starts_during_the_drain_and_gets_a_database(
     make_sandbox: Make, then: str, code: int
@@ -259,7 +259,7 @@ def test_a_pod_starts_during_the_drain_and_gets_a_database(
     assert "restart_node" in ended.step_kinds
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.moves
 def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Make) -> None:
     """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
@@ -278,7 +278,7 @@ def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Ma
     assert_data_on(sandbox, 3)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_drained_pod_has_returned_with_its_old_volume(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     assert run(sandbox, "scale", "--replicas=3").code == 0
@@ -290,7 +290,7 @@ def test_a_drained_pod_has_returned_with_its_old_volume(make_sandbox: Make) -> N
 # --- each file of a drained pod is verified ---
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "split"), [(1, "failed"), (2100, "completed")])
 def test_late_writes_are_saved(make_sandbox: Make, count: int, split: str) -> None:
     """The second run stands for one that was stopped before it had verified the old files."""
@@ -304,7 +304,7 @@ def test_late_writes_are_saved(make_sandbox: Make, count: int, split: str) -> No
     assert all(file.docs.keys() == files[-1].docs.keys() for file in files)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("late_writes", "code"), [(0, 0), (1, 3)])
 def test_an_old_file_of_a_database_that_was_created_again(
     make_sandbox: Make, late_writes: int, code: int
@@ -327,7 +327,7 @@ def test_no_pod_goes_unread_if_its_claim_goes_with_it(make_sandbox: Make) -> Non
     assert sandbox.replicas == 4
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("is_member", [True, False])
 @pytest.mark.parametrize(("copies", "refused", "allowed"), [(1, 3, 3), (2, 6, 0), (3, 0, 0)])
 def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
@@ -349,7 +349,7 @@ def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
     assert (names[-1] in owners) == (allowed != 0)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", ["3", "2"])
 def test_a_drained_pod_that_stays_counts(make_sandbox: Make, copies: str) -> None:
     sandbox = make_cluster(make_sandbox, 4)
@@ -358,3 +358,10 @@ def test_a_drained_pod_that_stays_counts(make_sandbox: Make, copies: str) -> Non
     ended = run(sandbox, "scale", "--replicas=3")
     ended.expect(0)
     assert layout(sandbox, "orders") == [[0, 1, 2]] * 2, ended.last_line
+
+
+def test_an_unread_pod_may_leave_fewer_nodes_than_copies(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    run(sandbox, "scale", "--replicas=2").expect(6, "too few nodes")
+    sandbox.stop("couchdb-2")
+    run(sandbox, "scale", "--replicas=2", "--remove-unread=couchdb-2").expect(0, "2 warnings")

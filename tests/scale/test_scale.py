@@ -22,7 +22,7 @@ def is_patch(request: Request) -> bool:
     return request.method == "PATCH" and "dryRun" not in request.query
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_up_down_and_up(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     grown = run(sandbox, "scale", "--replicas=5")
@@ -33,7 +33,7 @@ def test_up_down_and_up(make_sandbox: Make) -> None:
 
     shrunk = run(sandbox, "scale", "--replicas=3")
     assert shrunk.code == 0
-    assert "delete these unused claims: data-couchdb-3, data-couchdb-4." in shrunk.last_line
+    assert "delete these unused PVCs: data-couchdb-3, data-couchdb-4." in shrunk.last_line
     kinds = [*dict.fromkeys(shrunk.step_kinds)]
     assert kinds[-2:] == ["set_replicas", "remove_old_name"]
     assert_data_on(sandbox, 3)
@@ -68,7 +68,7 @@ def test_without_moving_data_on_any_release(any_sandbox: Make) -> None:
     assert_data_on(sandbox, 3)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.moves
 def test_with_real_nodes(real_sandbox: Make) -> None:
     sandbox = with_data(real_sandbox, 3)
@@ -156,7 +156,7 @@ def test_claims_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
     sandbox.api.forbid("list", "persistentvolumeclaims")
     assert (run(sandbox, "scale", "--replicas=4").code, sandbox.replicas) == (5, 3)
     assert run(sandbox, "scale", "--replicas=4", "--reuse-claims", "--no-rebalance").code == 0
-    assert "claims: data-couchdb-3." in run(sandbox, "scale", "--replicas=3").last_line
+    assert "PVCs: data-couchdb-3." in run(sandbox, "scale", "--replicas=3").last_line
 
 
 def test_a_start_after_a_stop(make_sandbox: Make) -> None:
@@ -187,11 +187,11 @@ def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:
     ended = run(sandbox, "scale", "--replicas=4", "--timeout=3s")
     ended.expect(4)
     assert sandbox.replicas == 3
-    assert "has not deleted these claims yet" in ended.last_line
+    assert "has not deleted these PVCs yet" in ended.last_line
 
 
 def test_pods_that_were_removed_without_a_drain_may_return(make_sandbox: Make) -> None:
-    """Their claims have data, so nothing may suggest deleting them."""
+    """Their PVCs have data, so nothing may suggest deleting them."""
     sandbox = with_data(make_sandbox, 5)
     sandbox.scale_with_claims(3)
     stale = run(sandbox, "scale", "--replicas=3")
@@ -224,7 +224,7 @@ def test_bad_input_changes_nothing(make_sandbox: Make, words: str, code: int, me
 # --- the moment at which the replicas are lowered ---
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("other", [3, 4, 6])
 def test_somebody_else_scales_during_the_drain(make_sandbox: Make, other: int) -> None:
     sandbox = with_data(make_sandbox, 5)
@@ -236,7 +236,7 @@ def test_somebody_else_scales_during_the_drain(make_sandbox: Make, other: int) -
     assert "somebody else has scaled" in ended.last_line
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_somebody_else_scales_right_before_the_patch(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     intercept(sandbox, lambda _, request: sandbox.scale(5) if is_patch(request) else None)
@@ -246,7 +246,7 @@ def test_somebody_else_scales_right_before_the_patch(make_sandbox: Make) -> None
     assert sandbox.replicas == 5
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_patch_is_sent_under_the_lease_and_its_answer_may_be_lost(make_sandbox: Make) -> None:
     sandbox, leases = with_data(make_sandbox, 4), []
 
@@ -264,7 +264,7 @@ def test_the_patch_is_sent_under_the_lease_and_its_answer_may_be_lost(make_sandb
     assert_data_on(sandbox, 3)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_pod_that_goes_does_not_answer(make_sandbox: Make) -> None:
     """Also if no shard map names it any more: its old files could have the last writes."""
     sandbox = with_data(make_sandbox, 4)
@@ -287,7 +287,7 @@ def cut_off(sandbox: Sandbox, requests: int) -> None:
     intercept(sandbox, lambda *_: Wire(()) if next(left, None) is None else None)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.2, 0.5, 0.8, 0.95])
 @pytest.mark.parametrize(("old", "new", "then"), [(3, 4, 4), (4, 3, 3), (4, 3, 4)])
 @pytest.mark.sampled

@@ -50,9 +50,11 @@ class Document:
 
 def documents(folder: str = "") -> list[Document]:
     """Returns all objects in a folder, by default in all folders."""
+    folders = [folder, "statefulset"] if folder in ("job", "restore") else [folder]
     return [
         Document(path, content)
-        for path in sorted((EXAMPLES / folder).rglob("*.yaml"))
+        for name in folders
+        for path in sorted((EXAMPLES / name).rglob("*.yaml"))
         if path.name not in NO_MANIFESTS and path.relative_to(EXAMPLES).parts[0] not in FOR_HELM
         for content in copy.deepcopy(_parse(path))
     ]

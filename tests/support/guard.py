@@ -1,4 +1,4 @@
-"""Shared code of the proofs: random numbers, and a guard that checks every write."""
+"""Shared code of the slow tests: random numbers, and a guard that checks every write."""
 
 import os
 import random

@@ -59,7 +59,7 @@ Json = dict[str, Any]
 def overlay(folder: Path, example: str, patches: list[Json], images: dict[str, str]) -> Path:
     """Creates a kustomization of an example with other images and patches. Returns its folder."""
     top = folder / f"overlay-{secrets.token_hex(4)}"
-    for name in {example.partition("/")[0], "credentials", "image"}:
+    for name in {example.partition("/")[0], "credentials", "image", "statefulset"}:
         shutil.copytree(EXAMPLES / name, top / name)
     replaced = [
         {"name": name, "newName": image.rpartition(":")[0], "newTag": image.rpartition(":")[2]}

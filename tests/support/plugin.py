@@ -26,16 +26,16 @@ from tests.support.sandbox import Sandbox
 
 TESTS = Path(__file__).parents[1]
 
-PROOFS = (TESTS / "benchmarks", TESTS / "proof")
-"""Folders that contain only proofs: `pytest -m proof` runs them, `pytest` does not."""
+SLOW_FOLDERS = (TESTS / "benchmarks", TESTS / "slow")
+"""Folders that contain only slow tests: `pytest -m slow` runs them, `pytest` does not."""
 
-BY_DEFAULT = "not proof and not e2e"
+BY_DEFAULT = "not slow and not e2e"
 """The selection of tests without `-m` (pyproject.toml)."""
 
 SAMPLE_STEP = 5
 """A prime that divides few numbers of parameters, so that a sample varies all of them."""
 
-TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "proof": 900}
+TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "slow": 900}
 """Seconds by mark, after which a test fails with a stack trace. The first mark counts.
 pyproject.toml has the limit of the other tests."""
 
@@ -52,7 +52,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Runs all tests of a file that is named on the command line, including proofs."""
+    """Runs all tests of a file that is named on the command line, including slow tests."""
     names_file = any(".py" in str(argument) for argument in config.invocation_params.args)
     if names_file and config.getoption("markexpr") == BY_DEFAULT:
         config.option.markexpr = ""
@@ -66,16 +66,17 @@ def pytest_unconfigure() -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Skips the import of deselected folders, which every worker process would repeat."""
     is_default = config.getoption("markexpr") == BY_DEFAULT
-    return True if is_default and collection_path in (*PROOFS, TESTS / "e2e") else None
+    return True if is_default and collection_path in (*SLOW_FOLDERS, TESTS / "e2e") else None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests in ``PROOFS`` as proofs, and leaves most ``sampled`` cases to the release."""
+    """Marks the tests in ``SLOW_FOLDERS`` as slow tests, and leaves most ``sampled`` cases to the
+    release."""
     cases = Counter[str]()
     for item in items:
-        if item.path.parent in PROOFS:
-            item.add_marker(pytest.mark.proof)
+        if item.path.parent in SLOW_FOLDERS:
+            item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("sampled"):
             test = item.nodeid.partition("[")[0]
             if cases[test] % SAMPLE_STEP:
@@ -144,11 +145,11 @@ Release = str | RealRelease
 NEWEST, *OLDER = SIMULATED
 
 
-def _cases(usual: Sequence[Release], proofs: Sequence[Release] = ()) -> list[object]:
-    """Returns releases as parameters of a fixture. Slow ones belong to the proofs."""
+def _cases(usual: Sequence[Release], slow: Sequence[Release] = ()) -> list[object]:
+    """Returns releases as parameters of a fixture. Slow ones belong to the slow tests."""
     cases: list[object] = []
-    for release in (*usual, *proofs):
-        marks = [pytest.mark.proof] if release in proofs else []
+    for release in (*usual, *slow):
+        marks = [pytest.mark.slow] if release in slow else []
         if isinstance(release, str):
             cases.append(pytest.param(release, id=f"simulated-{release}", marks=marks))
         else:
@@ -157,7 +158,7 @@ def _cases(usual: Sequence[Release], proofs: Sequence[Release] = ()) -> list[obj
     return cases
 
 
-@pytest.fixture(params=_cases([NEWEST], proofs=[*OLDER, *real_releases()]))
+@pytest.fixture(params=_cases([NEWEST], slow=[*OLDER, *real_releases()]))
 def any_sandbox(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
     """Creates sandboxes, once for each simulated version and each real release."""
     return _of_release(request, make_sandbox)
@@ -169,7 +170,7 @@ def real_sandbox(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
     return _of_release(request, make_sandbox)
 
 
-@pytest.fixture(params=_cases([NEWEST], proofs=real_releases()))
+@pytest.fixture(params=_cases([NEWEST], slow=real_releases()))
 def newest_or_real(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
     """Creates sandboxes, once for the newest simulated version and for each real release."""
     return _of_release(request, make_sandbox)

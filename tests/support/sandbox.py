@@ -38,8 +38,8 @@ class Sandbox(sandbox.Sandbox):
             self.scale_with_claims(replicas)
 
     def scale_with_claims(self, replicas: int) -> None:
-        """Scales like Kubernetes: a removed pod leaves a claim, and returns with its volume unless
-        this claim was deleted."""
+        """Scales like Kubernetes: a removed pod leaves a PVC, and returns with its volume unless
+        this PVC was deleted."""
         namespace = self.deployment.namespace
         with self._lock:
             for pod in self.pods[replicas:]:
@@ -54,7 +54,7 @@ class Sandbox(sandbox.Sandbox):
         return pod in self._volumes
 
     def delete_claim(self, pod: str) -> None:
-        """Deletes the claim and the volume of a pod that ``scale_with_claims`` has removed."""
+        """Deletes the PVC and the volume of a pod that ``scale_with_claims`` has removed."""
         self.api.remove("PersistentVolumeClaim", self.deployment.namespace, f"data-{pod}")
         del self._volumes[pod]
 

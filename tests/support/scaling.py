@@ -18,7 +18,7 @@ from tests.support.sandbox import Sandbox
 
 def with_data(make: Make, nodes: int, **options: object) -> Sandbox:
     """Returns a cluster with the database ``orders``, which has copies on all nodes, and with a
-    claim for each pod."""
+    PVC for each pod."""
     sandbox = form_cluster(make(nodes, **options))
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
@@ -47,7 +47,7 @@ def assert_data_on(sandbox: Sandbox, size: int, late_writes: int = 0) -> None:
 
 
 def add_pending_pods(sandbox: Sandbox, size: int) -> None:
-    """Scales up. The new pods cannot be scheduled, so they have neither address nor claim."""
+    """Scales up. The new pods cannot be scheduled, so they have neither address nor PVC."""
     old = sandbox.replicas
     sandbox.scale(size, running=False)
     for pod in sandbox.pods[old:]:
@@ -55,7 +55,7 @@ def add_pending_pods(sandbox: Sandbox, size: int) -> None:
 
 
 def put_claim(sandbox: Sandbox, pod: str, phase: str = "Bound", **spec: object) -> None:
-    """Creates or replaces the claim of a pod."""
+    """Creates or replaces the PVC of a pod."""
     claim = {"metadata": {"name": f"data-{pod}"}, "spec": spec, "status": {"phase": phase}}
     sandbox.api.put({"kind": "PersistentVolumeClaim", **claim})
 

@@ -40,7 +40,7 @@ The Secret and the key of each of CouchDB's variables, as JSON. Templates must n
 {{- end }}
 
 {{/*
-Kubernetes copies these labels to the claims. So they lack app.kubernetes.io/instance, by which Argo CD can take an object
+Kubernetes copies these labels to the PVCs. So they lack app.kubernetes.io/instance, by which Argo CD can take an object
 for its own, and prune it.
 */}}
 {{- define "couchdb-cluster.selector" -}}

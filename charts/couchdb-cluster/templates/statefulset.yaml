@@ -39,7 +39,7 @@ spec:
       {{- end }}
       {{- end }}
       {{- end }}
-      {{- /* Not two constraints: the scheduler would ignore both on machines without a zone. */}}
+      {{- /* Not two constraints: the scheduler would ignore both on Kubernetes nodes without a zone. */}}
       {{- $zones := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector }}
       {{- $machines := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
       {{- $affinity := deepCopy (.Values.affinity | default dict) }}
@@ -123,7 +123,7 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 5
             failureThreshold: 6
-          lifecycle: # until no machine sends new connections to a pod that is being deleted
+          lifecycle: # until no Kubernetes node sends new connections to a pod that is being deleted
             preStop:
               exec:
                 command: [sleep, "3"]

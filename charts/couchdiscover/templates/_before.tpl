@@ -1,6 +1,6 @@
 {{/*
-The hook that drains pods before Helm removes them. It refuses a scale-up onto old claims, an installation with fewer pods
-than claims, and a rollback of CouchDB that would hide documents.
+The hook that drains pods before Helm removes them. It refuses a scale-up onto old PVCs, an installation with fewer pods
+than PVCs, and a rollback of CouchDB that would hide documents.
 
 A chart cannot see the values of its siblings, so the parent chart includes this template. It takes:
 

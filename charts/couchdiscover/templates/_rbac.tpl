@@ -26,7 +26,7 @@ subjects:
 {{- end }}
 
 {{/*
-A service account that can only read. Instead of `rules`, it optionally takes `lists`: whether it may list claims and
+A service account that can only read. Instead of `rules`, it optionally takes `lists`: whether it may list PVCs and
 StatefulSets.
 */}}
 {{- define "couchdiscover.reader" -}}

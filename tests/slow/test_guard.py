@@ -1,4 +1,4 @@
-"""The guard must report wrong writes. Otherwise, the proofs would prove nothing."""
+"""The guard must report wrong writes. Otherwise, the slow tests would prove nothing."""
 
 from typing import Any
 

@@ -1,5 +1,5 @@
-# A StatefulSet for the restored volumes, like the one in ../job/. Its pods become Ready when the volumes
-# are adopted. Until then, CouchDB answers 500 to every request for a database. Kubernetes 1.29 or newer.
+# A CouchDB StatefulSet for couchdiscover. Nodes keep their name, UUID and secrets when a pod is
+# replaced. Kubernetes 1.29 or newer.
 #
 # The pods need a Secret and a ConfigMap, which ../credentials/ creates: see "Passwords and secrets" in
 # ../README.md.
@@ -54,7 +54,7 @@ kind: StatefulSet
 metadata:
   name: couchdb
   annotations:
-    # These pods are not Ready before they are members, so `couchdiscover scale` may reuse old claims.
+    # These pods are not Ready before they are members, so `couchdiscover scale` may reuse old PVCs.
     couchdiscover/ready-only-as-member: "true"
   labels:
     app.kubernetes.io/name: couchdb
@@ -77,7 +77,7 @@ spec:
       automountServiceAccountToken: false
       # Gives CouchDB time to finish requests when the pod stops.
       terminationGracePeriodSeconds: 60
-      topologySpreadConstraints: # puts the copies on different machines
+      topologySpreadConstraints: # puts the copies on different Kubernetes nodes
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -144,8 +144,14 @@ spec:
             # replace it.
             - name: NODENAME
               value: $(POD_NAME).couchdb.$(POD_NAMESPACE).svc.cluster.local
-          # The pod becomes Ready when the volumes are adopted, because `_users` is not readable before.
-          # ../job/couchdb.yaml explains this probe.
+          # The pod becomes Ready when its node is in the cluster. Until then, clients would get 404, and
+          # databases that they create could prevent the node from joining. The probe reads `_users` as
+          # the administrator, because this database is only readable in a finished cluster. After the
+          # first success it only checks /_up, so that a new password does not make the pod unready. A pod
+          # that was drained and removed can return with its old volume. Its node then has the databases of
+          # that time, until `couchdiscover run` adds it again: so the probe also reads `decom`. If
+          # /_up requires credentials (401), the probe cannot detect maintenance mode. It uses bash, because
+          # the image has no HTTP client.
           readinessProbe:
             exec:
               command:
