@@ -61,7 +61,7 @@ STEPS = 'Follow "Existing volumes" in the README of the chart couchdb-cluster.'
 class Wanted(Struct, frozen=True, rename="upper"):
     """The variables of the Job. An object without a name is not created.
 
-    With ``pvc_prefix``, such as ``data-db-couchdb``, it first looks for the volumes of an earlier
+    With ``claim_prefix``, such as ``data-db-couchdb``, it first looks for the volumes of an earlier
     installation. That needs ``get`` on the Secret and ``list`` on PVCs, besides ``create``. A Job
     that starts together with the pods also names itself in ``job_name``, and needs ``get`` on it.
 
@@ -76,7 +76,7 @@ class Wanted(Struct, frozen=True, rename="upper"):
     session_secret_key: str = "COUCHDB_SECRET"  # noqa: S105
     cookie_key: str = "COUCHDB_ERLANG_COOKIE"
     uuid_config_map: str = ""
-    pvc_prefix: str = ""
+    claim_prefix: str = ""
     job_name: str = ""
     existing_secret: str = ""
     existing_keys: str = ""
@@ -107,7 +107,7 @@ def refuse_other_chart(
         if pvc.metadata.name.startswith("database-storage-") and not pvc.is_empty
         if pvc.metadata.labels.get("release") == wanted.release
     ]
-    if left and not used_pvcs(pvcs, wanted.pvc_prefix):
+    if left and not used_pvcs(pvcs, wanted.claim_prefix):
         raise Unsafe(
             f"The official chart has left PVCs of this release: {join_names(left, shown=1)}. "
             f"Clients would get an empty cluster. {STEPS}"
@@ -126,10 +126,10 @@ def require_keys(kube: Kube, wanted: Wanted) -> None:
 def create_once(kube: Kube, wanted: Wanted) -> None:
     """Creates the missing objects. Raises Unsafe, InvalidConfig, Denied or NotReadyYet."""
     namespace = kube.access.namespace or "default"
-    used = used_pvcs(_read_old_pvcs(kube, namespace, wanted), wanted.pvc_prefix)
+    used = used_pvcs(_read_old_pvcs(kube, namespace, wanted), wanted.claim_prefix)
     if name := wanted.secret_name:
         values = _random_secret(wanted)
-        if wanted.pvc_prefix:
+        if wanted.claim_prefix:
             secret = _find_secret(kube, name)
             check_secret(name, None if secret is None else secret.metadata, used)
             if secret is not None and (missing := _missing_keys(secret, [*values])):
@@ -172,7 +172,7 @@ def check_secret(name: str, secret: Metadata | None, pvcs: Sequence[str]) -> Non
 
 def _read_old_pvcs(kube: Kube, namespace: str, wanted: Wanted) -> list[Pvc]:
     """Returns the PVCs that could have data. Those of pods that wait for this Job have none."""
-    pvcs = kube.pvcs(namespace) if wanted.pvc_prefix else []
+    pvcs = kube.pvcs(namespace) if wanted.claim_prefix else []
     began = kube.job(namespace, wanted.job_name).creation_timestamp if wanted.job_name else None
     return [
         pvc

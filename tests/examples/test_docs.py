@@ -143,7 +143,13 @@ def test_the_words_of_steps_name_their_fields() -> None:
             kind = step
             for name in path.split("."):
                 assert hasattr(kind, name), f"{step.__name__}: {path}"
-                kind = get_type_hints(kind).get(name, str)
+                member = getattr(kind, name)
+                is_property = isinstance(member, property)
+                kind = (
+                    get_type_hints(member.fget)["return"]
+                    if is_property
+                    else get_type_hints(kind)[name]
+                )
 
 
 def test_keys_of_the_result(make_sandbox: Make) -> None:

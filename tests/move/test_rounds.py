@@ -29,7 +29,7 @@ def with_views(sandbox: Sandbox, databases: int, query: str = "") -> Sandbox:
 def index_waits(ended: Result) -> int:
     """Returns the number of rounds that have waited for CouchDB's indexer."""
     rounds = ended.err.split(FINISHED)
-    return sum("to build its indexes" in part for part in rounds)
+    return sum("to build indexes" in part for part in rounds)
 
 
 @pytest.mark.slow

@@ -233,7 +233,7 @@ def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox: Make) 
         put(sandbox, FIRST, f"/db{number}/_design/by", VIEW)
     ended = start(sandbox, "scale", "--replicas=4").wait(900)
     ended.expect(0)
-    assert "to build its indexes" not in ended.err
+    assert "to build indexes" not in ended.err
     new = [path for path in ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs") if "/db" in path]
     assert new
     for path in new:

@@ -196,7 +196,7 @@ def test_pods_that_were_removed_without_a_drain_may_return(make_sandbox: Make) -
     sandbox.scale_with_claims(3)
     stale = run(sandbox, "scale", "--replicas=3")
     stale.expect(3, reason="members_stale")
-    assert "claims" not in stale.last_line
+    assert "PVCs" not in stale.last_line
     assert run(sandbox, "scale", "--replicas=5", "--no-rebalance").code == 0
     assert_data_on(sandbox, 5)
 
