@@ -16,7 +16,7 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
 
 GRACE_SECONDS = 30.0
-"""Seconds after which a node that has stopped to answer counts as down, and a file with errors as
+"""Seconds after which a node that has stopped answering counts as down, and a file with errors as
 unreadable. A busy node misses single requests."""
 
 UPTIME_SECONDS = 2.0

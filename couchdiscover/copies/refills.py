@@ -19,7 +19,7 @@ WRITE_SECONDS = 1.5
 
 
 class Stalls(Struct):
-    """Counts how often the incomplete copies have stopped to advance."""
+    """Counts how often the incomplete copies have stopped advancing."""
 
     count: int = 0
     is_stalled: bool = False

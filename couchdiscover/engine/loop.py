@@ -257,6 +257,8 @@ def _has_looked_too_long(session: Session) -> bool:
 
 
 def _is_same(wait: Wait, other: Wait | None) -> bool:
+    if isinstance(wait, ObserveAgain):
+        return False  # it is always for other pods than the last observation
     return other is not None and (wait.pods, wait.reason) == (other.pods, other.reason)
 
 

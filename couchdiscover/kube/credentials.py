@@ -134,7 +134,7 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
 def _find_former(
     get: Callable[[str], Value | None], user: Value, password: Value
 ) -> Credentials | None:
-    """Returns the former credentials, None if it is the present one."""
+    """Returns the former credentials, None if they are the present ones."""
     old_user = _stored_value(get(FORMER_USER)) or user
     old_password = _stored_value(get(FORMER_PASSWORD)) or password
     if (old_user.text, old_password.text) == (user.text, password.text):

@@ -157,7 +157,7 @@ class PodSpec(Object):
 
 
 class Template(Object):
-    """A pod template or a volume PVC template."""
+    """A pod template or a volumeClaimTemplate."""
 
     metadata: Metadata = Metadata()
     spec: PodSpec = PodSpec()

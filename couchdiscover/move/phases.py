@@ -1,8 +1,8 @@
 """How one shard copy moves, and what comes next for a move that has begun. Pure.
 
 Only one copy of a range moves at a time, so the old and the new shard map share a majority of
-copies. Requests with either map see every acknowledged write. The next change waits until requests
-with the old map have ended.
+copies. Requests with either map see every acknowledged write. The old copy leaves the map only
+after requests with the old map have ended. docs/moves-design.md has the whole argument.
 
 The shard map stores the move in a *note* (``NewCopy``), so any run can continue it. The note has no
 time: the clocks of two runs can differ, and a map can reach a node long after it was written. So

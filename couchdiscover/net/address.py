@@ -38,7 +38,7 @@ FORMER_USER, FORMER_PASSWORD = "COUCHDB_FORMER_USER", "COUCHDB_FORMER_PASSWORD"
 
 
 class Credentials(Confidential, Struct, frozen=True):
-    """CouchDB's administrator. ``source`` names the variable with the password. ``former`` is the
+    """CouchDB's administrator. ``source`` names the variable with the password. ``former`` has the
     credentials before the last change, for nodes that have not restarted since."""
 
     user: str

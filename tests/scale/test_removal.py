@@ -365,3 +365,10 @@ def test_an_unread_pod_may_leave_fewer_nodes_than_copies(make_sandbox: Make) -> 
     run(sandbox, "scale", "--replicas=2").expect(6, "too few nodes")
     sandbox.stop("couchdb-2")
     run(sandbox, "scale", "--replicas=2", "--remove-unread=couchdb-2").expect(0, "2 warnings")
+
+
+def test_a_dry_run_may_observe_different_pods_several_times(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    run(sandbox, "drain", "--pod=couchdb-3").expect(0)
+    add_pending_pods(sandbox, 5)
+    run(sandbox, "scale", "--replicas=3", "--dry-run").expect(3, "Changes needed")
