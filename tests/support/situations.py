@@ -448,7 +448,7 @@ def a_copy_lost_in_a_scale_down(make: Make) -> Iterator[Sandbox]:
     sandbox.scale(3)
     remove_member(sandbox, "couchdb-0", gone)
     yield sandbox
-    sandbox.scale(4)
+    run(sandbox, "rebalance").expect(0)
 
 
 @situation("copies_incomplete", (4, 4, 3, 4))
