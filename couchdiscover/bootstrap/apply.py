@@ -178,7 +178,7 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
         case run_steps.DeleteEmptyDatabases():
             for database in step.databases:
                 shard_map = _node_of(observation, step.pod).maps[database]
-                _delete_empty_database(writer, shard_map, readers.pool.runtime.clock)
+                _delete_empty_database(writer, shard_map, readers)
         case run_steps.FinishCluster():
             _finish(writer, step, readers)
         case run_steps.CreateDatabase():
@@ -361,7 +361,7 @@ def _remove_old_name(writer: NodeWriter, step: run_steps.RemoveOldName) -> None:
     writer.delete_member(step.name, str(old["_rev"]))
 
 
-def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, clock: Clock) -> None:
+def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, readers: Readers) -> None:
     """Deletes an empty database of a node that has not joined yet.
 
     Only this revision of the shard map is deleted. So nothing is lost if another run adds the node
@@ -373,12 +373,25 @@ def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, clock: Clock
     if writer.holds_documents(shard_map.database):
         raise CouchFailure(f"{shard_map.database} is not empty any more")
     writer.delete_map(shard_map.database, shard_map.revision)
-    clock.sleep(LAST_WRITES_SECONDS)
+    readers.pool.runtime.clock.sleep(LAST_WRITES_SECONDS)
     files = [shard_map.file(range_) for range_ in shard_map.by_range]
     if any(writer.holds_documents(shard_map.database, file) for file in files):
         raise CouchFailure(f"a client has just written to {shard_map.database}, so its files stay")
-    for file in files:
-        writer.delete_empty_file(file)
+    if not _shares_file_names(readers.observation, shard_map):
+        for file in files:
+            writer.delete_empty_file(file)
+
+
+def _shares_file_names(observation: Observation, duplicate: ShardMap) -> bool:
+    """Whether the cluster's database has the same file names as a duplicate, because both were
+    created in the same second. Another run can add the node at any moment, and then these files are
+    the cluster's."""
+    database = duplicate.database
+    return any(
+        node.maps[database].suffix == duplicate.suffix
+        for node in observation.nodes
+        if database in node.maps and database not in observation.duplicates.get(node.pod, ())
+    )
 
 
 def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None:

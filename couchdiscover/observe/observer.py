@@ -503,11 +503,13 @@ def read_member_settings(reader: NodeReader) -> MemberSettings:
 
 def _read_blank(reader: NodeReader, node: Node, maps: ShardMaps) -> frozenset[str]:
     """Returns ``Node.blank``."""
+    own = {name for name in maps.keys() & SYSTEM_DATABASES if maps[name].names <= {node.name}}
+    if node.edits and node.members <= {node.name}:  # files can outlast ``DeleteEmptyDatabases``
+        own |= SYSTEM_DATABASES.intersection(maps.unmapped(node.files))
     return frozenset(
         database
-        for database in maps.keys() & SYSTEM_DATABASES
-        if maps[database].names <= {node.name}
-        and not any(
+        for database in own
+        if not any(
             reader.holds_documents(database, file)
             for file in node.files.of_database(database)
             if file.range

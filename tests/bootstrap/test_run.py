@@ -1,6 +1,7 @@
 """``run`` for a whole set, as a Job does it."""
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -131,6 +132,27 @@ def test_empty_system_databases_on_each_node(any_sandbox: Make) -> None:
     for pod in sandbox.pods:
         files = ask(sandbox, pod, "/_node/_local/_all_dbs")
         assert len({file.partition(".")[2] for file in files if "/_users." in file}) == 1, files
+
+
+def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox: Make) -> None:
+    """Another run may add the node as soon as its own shard map is gone."""
+    sandbox = make_sandbox(2)
+    with patch.object(sandbox.network, "wall", return_value=1_700_000_000):  # part of file names
+        for pod in sandbox.pods:
+            put(sandbox, pod, "/_users")
+    deleted = []
+
+    def note_deletion(_: str, request: Request) -> None:
+        if request.method == "DELETE" and "shards" in request.path:
+            deleted.append(request.path)
+
+    intercept(sandbox, note_deletion)
+    ended = run(sandbox)
+    ended.expect(0)
+    assert "delete_empty_databases" in ended.step_kinds
+    assert deleted == []
+    settled(sandbox)
+    run(sandbox, "check").expect(0, problems={})
 
 
 def test_a_user_on_one_node_before_it_joins(make_sandbox: Make) -> None:
