@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from couchdiscover.asking import Readers
 from couchdiscover.bootstrap import steps as run_steps
 from couchdiscover.bootstrap.steps import BootstrapStep
-from couchdiscover.cluster.nodes import REFILL, UNSAVED, Node, RefillMark
+from couchdiscover.cluster.nodes import REFILL, SECRET, UNSAVED, Node, RefillMark
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.file_settings import BATCH, Refill, read_refills
 from couchdiscover.copies.watch import CONNECTIONS, CopyWatch
@@ -237,9 +237,7 @@ def _change_settings(
 ) -> None:
     match step:
         case run_steps.SetSessionSecret():
-            # CouchDB still uses the secret of 3.1 and older, but finish_cluster does not.
-            old = writer.config().get("couch_httpd_auth", {}).get("secret")
-            _set(writer, "chttpd_auth", "secret", old or secrets.token_hex(SECRET_BYTES))
+            _set_session_secret(writer)
         case run_steps.EnablePeruser():
             _set(writer, "couch_peruser", "enable", "true")
         case run_steps.SyncSettings():
@@ -268,6 +266,17 @@ def _wait_for_turn(readers: Readers) -> None:
     observation = readers.observation
     if observation.own_pod and (pod := observation.topology.pod(observation.own_pod)):
         readers.pool.runtime.clock.sleep(TURN_SECONDS * (pod.ordinal % TURNS))
+
+
+def _set_session_secret(writer: NodeWriter) -> None:
+    """Sets a secret, unless the node has got one since the observation. Another run could have
+    verified that one, and a new one would end the sessions of clients."""
+    config = writer.config()
+    if SECRET in config_of(config).identity:
+        raise CouchFailure("it has got one in the meantime")
+    # CouchDB still uses the secret of 3.1 and older, but finish_cluster does not.
+    old = config.get("couch_httpd_auth", {}).get("secret")
+    _set(writer, "chttpd_auth", "secret", old or secrets.token_hex(SECRET_BYTES))
 
 
 def _sync_settings(writer: NodeWriter, step: run_steps.SyncSettings, readers: Readers) -> None:

@@ -174,6 +174,23 @@ def test_replacing_a_secret_is_a_warning(make_sandbox: Make) -> None:
     assert warns(succeed(sandbox), "couchdb-1 had other values")
 
 
+def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox: Make) -> None:
+    """Another run could have set it, verified the nodes, and exited."""
+    sandbox = form_cluster(make_sandbox(3, secret=False))
+    restart_all(sandbox)
+
+    def set_everywhere() -> None:
+        for pod in sandbox.pods:
+            sandbox.node(pod).config.set("chttpd_auth", "secret", NEW)
+
+    call_after_requests(sandbox, "/_config", set_everywhere, len(sandbox.pods))
+    ended = succeed(sandbox)
+    assert "Failed to set a session secret" in ended.err, "the run has seen nodes without one"
+    assert ended.json["warnings"] == []
+    assert "set_session_secret" not in ended.step_kinds
+    assert {sandbox.node(pod).config.secret for pod in sandbox.pods} == {NEW}
+
+
 # --- the ini file ---
 
 
