@@ -24,7 +24,7 @@ RESULTS = {
     "04-not-headless": (4, "Service couchdb"),
     "05-admin-next-door": (2, "COUCHDB_USER"),
     "06-couchdb-2": (2, "couchdb_too_old"),
-    "07-one-unnamed": (0, "node_name_unsuitable"),
+    "07-one-unnamed": (0, "ready: 1 node"),  # a loopback name harms no single node
     "08-unnamed-three": (6, "node_name_unsuitable"),
     "09-short-names": (6, "node_name_unsuitable"),
     "10-named-by-address": (0, "node_name_unsuitable"),

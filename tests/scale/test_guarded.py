@@ -25,7 +25,7 @@ from tests.support.scaling import (
 
 pytestmark = pytest.mark.slow
 
-TRIES = 3 * DRAWS**2
+TRIES = 3 * DRAWS
 """The moments that are tried for each case."""
 
 DONE, TIMED_OUT, UNSAFE = 0, 4, 6

@@ -254,7 +254,9 @@ def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> N
     process = start(sandbox, "rebalance")
     wait_until(lambda: "couchdb-3" in str(ask(sandbox, FIRST, "/small/_shards")), 300)
     own = sum("/small." in path for path in ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs"))
-    mapped = ask(sandbox, "couchdb-3", "/_node/_local/_stats/couchdb/mrview/map_doc")["value"]
+    # Without a flush, the counter is up to 10 s old, and null on a node that has just started.
+    counter = "/_node/_local/_stats/couchdb/mrview/map_doc?flush=true"
+    mapped = ask(sandbox, "couchdb-3", counter)["value"]
     assert mapped >= own * FEW / 8 * 0.8 > 0
     ended = process.wait(900)
     seconds_left = [int(left) for left in re.findall(r"indexes: (\d+) s left", ended.err)]

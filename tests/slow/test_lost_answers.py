@@ -12,7 +12,7 @@ from tests.support.nodes import Make, create_documents, finish_setup, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
-MOST_CASES = 10 * DRAWS**2
+MOST_CASES = 10 * DRAWS
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
 
 
