@@ -124,7 +124,8 @@ class NewCopy(Struct, frozen=True):
 
     ``removes_source`` is false if the source keeps its copy, because the range gets one more.
     ``purge_limit`` is the number of purges that the new copy must remember. With ``drops``, no
-    copy is new: the target had one before, and the range gets one fewer.
+    copy is new: the target had one before, and the range gets one fewer. ``purge_seq`` is that of
+    the source when the new copy was last filled.
     """
 
     source: str
@@ -132,6 +133,7 @@ class NewCopy(Struct, frozen=True):
     removes_source: bool = False
     purge_limit: int = 0
     drops: bool = False
+    purge_seq: int = 0
 
 
 NewCopies = Mapping[str, NewCopy]

@@ -5,10 +5,11 @@ from collections.abc import Iterable, Mapping
 from itertools import dropwhile
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, Transfer
 from couchdiscover.diagnose.finders import NOTABLE_BYTES, describe_sizes, how_to_free
 from couchdiscover.diagnose.problems import FILES_LEFT, sentence
 from couchdiscover.diagnose.spread import Swap, domains_of
+from couchdiscover.move.journal import TransferState
 from couchdiscover.move.phases import without_old_copies
 from couchdiscover.move.placement import EMPTY_COPY
 from couchdiscover.move.steps import Move
@@ -47,6 +48,29 @@ def warn_of_drops(moves: Iterable[Move]) -> list[str]:
         return []
     names = join_names(databases, shown=3)
     return [f"Surplus copies are dropped, because too few pods stay for these databases: {names}."]
+
+
+def warn_of_purges(
+    notes: Mapping[Transfer, NewCopy], states: Mapping[Transfer, TransferState]
+) -> list[str]:
+    """Warns of the databases whose sources have had purges since their new copies were filled.
+
+    CouchDB's internal replication can bring back a document that is purged while it is pushed
+    (``findings/couchdb-brings-purged-documents-back.sh``), and a new copy pushes all of its
+    documents. Another purge is no cure: a client could have created the document again.
+    """
+    databases = {
+        transfer.file.database
+        for transfer, state in states.items()
+        if not notes[transfer].drops and state.source.counts.purges != notes[transfer].purge_seq
+    }
+    if not databases:
+        return []
+    return [
+        f"Documents were purged while these databases moved: {join_names(databases, shown=3)}. "
+        "CouchDB can bring such documents back. Read them after the move, and purge again those "
+        "that exist."
+    ]
 
 
 def describe_balance(

@@ -138,6 +138,40 @@ def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copi
     assert database.send("GET", "_local/deleted")["error"] == "not_found"
 
 
+PURGED = "Documents were purged while these databases moved"
+
+
+@pytest.mark.parametrize("phase", ["is_named", "is_restarting"])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_purge_during_a_move_gets_a_warning(
+    make_sandbox: Make, phase: str, is_killed: bool
+) -> None:
+    """Real nodes can undo it. The shard map tells a later run which purges are new."""
+    database = Database(make_sandbox, 1)
+    purge = {"d2": [database.revision("d2")]}
+
+    def is_due() -> bool:
+        return bool(getattr(database, phase))
+
+    if is_killed:
+        kill_when(database.sandbox, is_due, *DRAIN)
+        database.send("POST", "_purge", purge)
+    else:
+        act_once(database.sandbox, is_due, lambda: database.send("POST", "_purge", purge))
+    ended = run(database.sandbox, *DRAIN)
+    ended.expect(0)
+    assert ended.err.count(f"{PURGED}: {database.name}.") == 1
+
+
+def test_a_purge_before_a_move_gets_no_warning(make_sandbox: Make) -> None:
+    database = Database(make_sandbox, 3)
+    database.send("POST", "_purge", {"d2": [database.revision("d2")]})
+    act_once(database.sandbox, lambda: database.is_named, lambda: database.send("PUT", "new", {}))
+    ended = run(database.sandbox, *DRAIN)
+    ended.expect(0)
+    assert PURGED not in ended.err
+
+
 def test_the_check_objects_if_the_source_always_wins(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,6 +5,7 @@ the move, all during one ``drain``. Meanwhile the command or a node is killed, o
 over.
 """
 
+import re
 import signal
 import threading
 import time
@@ -236,8 +237,22 @@ def watch(sandbox: Sandbox, databases: Mapping[str, Database]) -> Iterator[None]
         thread.join()
 
 
-def drain(sandbox: Sandbox) -> Running:
-    return start(sandbox, "drain", f"--pod={OLD}")
+@dataclass
+class Drains:
+    """The runs of ``drain`` in one test. ``reach`` waits until some database is in a phase."""
+
+    sandbox: Sandbox
+    reach: Callable[[int], None]
+    started: list[Running] = field(default_factory=list)
+
+    def start(self) -> Running:
+        self.started.append(start(self.sandbox, "drain", f"--pod={OLD}"))
+        return self.started[-1]
+
+    def find_warned(self) -> set[str]:
+        """Returns the databases of which any run has said that a purge could be undone."""
+        text = "".join(process.read("err") for process in self.started)
+        return set(re.findall(r"purge-\d", " ".join(re.findall("Documents were purged.*", text))))
 
 
 def complete(process: Running) -> None:
@@ -245,39 +260,39 @@ def complete(process: Running) -> None:
     ended.expect(0)
 
 
-def without_disruption(sandbox: Sandbox, reach: Callable[[int], None]) -> None:
-    complete(drain(sandbox))
+def without_disruption(drains: Drains) -> None:
+    complete(drains.start())
 
 
-def kill_command(sandbox: Sandbox, reach: Callable[[int], None]) -> None:
+def kill_command(drains: Drains) -> None:
     for phase in range(len(PHASES)):
-        process = drain(sandbox)
-        reach(phase)
+        process = drains.start()
+        drains.reach(phase)
         process.kill()
         process.over.wait()
-    complete(drain(sandbox))
+    complete(drains.start())
 
 
-def freeze_command(sandbox: Sandbox, reach: Callable[[int], None]) -> None:
+def freeze_command(drains: Drains) -> None:
     """Another run completes the work meanwhile."""
     frozen = []
     for phase in range(2):
-        frozen.append(drain(sandbox))
-        reach(phase)
+        frozen.append(drains.start())
+        drains.reach(phase)
         frozen[-1].send_signal(signal.SIGSTOP)
-    complete(drain(sandbox))
+    complete(drains.start())
     for process in frozen:
         process.send_signal(signal.SIGCONT)
     for process in frozen:
         process.wait(900)
 
 
-def kill_nodes(sandbox: Sandbox, reach: Callable[[int], None]) -> None:
-    process = drain(sandbox)
+def kill_nodes(drains: Drains) -> None:
+    process = drains.start()
     for phase, pod in ((FILLED, "couchdb-0"), (NAMED, OLD), (MOVED, "couchdb-1")):
-        reach(phase)
-        sandbox.stop(pod, kill=True)
-        sandbox.start(pod)
+        drains.reach(phase)
+        drains.sandbox.stop(pod, kill=True)
+        drains.sandbox.start(pod)
     complete(process)
 
 
@@ -299,9 +314,7 @@ def find_wrong(database: Database, expected: Expected) -> list[str]:
 
 @pytest.mark.moves
 @pytest.mark.parametrize("disrupt", [without_disruption, kill_command, freeze_command, kill_nodes])
-def test_every_action_in_every_phase(
-    real_sandbox: Make, disrupt: Callable[[Sandbox, Callable[[int], None]], None]
-) -> None:
+def test_every_action_in_every_phase(real_sandbox: Make, disrupt: Callable[[Drains], None]) -> None:
     sandbox = form_cluster(real_sandbox(4))
     databases = create_databases(sandbox)
 
@@ -313,10 +326,14 @@ def test_every_action_in_every_phase(
         wait_until(lambda: databases[name].phase >= number % len(PHASES), 900)
         return ACTIONS[number // len(PHASES)](databases[name])
 
+    drains = Drains(sandbox, reach)
     with watch(sandbox, databases), ThreadPoolExecutor(len(databases)) as threads:
         results = threads.map(act, enumerate(databases))
-        disrupt(sandbox, reach)
+        disrupt(drains)
         expected = dict(zip(databases, results, strict=True))
+    # The new copy's first push can undo this purge, so the promise is a warning.
+    assert f"purge-{NAMED}" in drains.find_warned()
+    expected[f"purge-{NAMED}"] = {}
     time.sleep(10)  # CouchDB replicates between copies after 5 s
     assert [e for name, each in expected.items() for e in find_wrong(databases[name], each)] == []
     sandbox.scale(3)

@@ -58,6 +58,7 @@ def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
         "removes_source": True,
         "purge_limit": 1000,
         "drops": False,
+        "purge_seq": 0,
     }
     assert document["couchdiscover"] == {"version": 1, "moves": {RANGE: fields}}
     assert shard_map_of(document).moving == {RANGE: MOVING}

@@ -49,7 +49,8 @@ def apply_moves(
     databases |= {step.copy.file.database for step in deletions}
     databases.update(observation.maps.where(lambda layout: layout.moving))
     readers, watch = move_readers(session, observation), session.observer.copies
-    work = MoveContext(readers, journal, lease, waiter, session.watchdog.report, watch, databases)
+    report, warn = session.watchdog.report, session.warn
+    work = MoveContext(readers, journal, lease, waiter, report, warn, watch, databases)
     work.renew_lease()
     try:
         if copies:

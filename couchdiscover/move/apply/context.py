@@ -34,6 +34,7 @@ class MoveContext(Struct):
     lease: Lease
     waiter: Waiter
     report: Report
+    warn: Callable[[Iterable[str]], None]
     watch: CopyWatch
     databases: Collection[str]
     """The databases whose copies are moving, or whose files these steps copy or delete."""

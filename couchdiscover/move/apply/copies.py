@@ -185,15 +185,20 @@ def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
     )
     limits = batch.fill.purge_limits
     notes = {
-        move.file: NewCopy(
-            move.source, move.target, move.removes_source, limits[move.file.database]
+        move.transfer: NewCopy(
+            move.source,
+            move.target,
+            move.removes_source,
+            purge_limit=limits[move.file.database],
+            purge_seq=states[move.transfer].source.counts.purges,
         )
         for move in (step.move for step in steps)
     }
+    by_file = {transfer.file: note for transfer, note in notes.items()}
     work.journal.never_named.difference_update(targets)  # also if the edit seems to fail
     with work.watching({copy.node: None for copy in targets}):
-        edit_maps(work, _databases_of(steps), partial(with_new_copies, notes=notes))
-        complete_named_copies(work, transfers)
+        edit_maps(work, _databases_of(steps), partial(with_new_copies, notes=by_file))
+        complete_named_copies(work, notes)
         begin_checkpoints(work, states)
     return steps
 

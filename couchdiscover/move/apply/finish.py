@@ -1,6 +1,6 @@
 """Takes old copies out of the shard maps, once the new copies have everything."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import product
@@ -18,6 +18,7 @@ from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.observe import find_changed, find_restarted, find_unchanged_files
 from couchdiscover.move.phases import find_sources, rounds_of, without_old_copies
 from couchdiscover.move.progress import DATABASES, in_batches
+from couchdiscover.move.results import warn_of_purges
 from couchdiscover.move.steps import DropCopy
 from couchdiscover.net.workers import batches
 from couchdiscover.progress import Progress, Work, report_batches
@@ -29,14 +30,12 @@ TELLING_SECONDS = 0.2
 """Seconds in which all nodes have told each other of a change."""
 
 
-def complete_named_copies(
-    work: MoveContext, transfers: Collection[Transfer], dropped: Collection[Transfer] = ()
-) -> None:
-    """Gives copies that the shard maps name what their sources got since they were last equal. The
-    sources of the ``dropped`` transfers go without a new copy."""
-    changed = find_changed(work.readers, work.journal, transfers)
+def complete_named_copies(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> None:
+    """Gives copies that the shard maps name what their sources got since they were last equal."""
+    changed = find_changed(work.readers, work.journal, notes)
+    work.warn(warn_of_purges(notes, changed))
     push_to_named(work, changed)
-    assume_last_copy(work, changed, dropped)
+    assume_last_copy(work, changed, _dropped(notes))
     copy_changed_settings(work, changed)
     work.journal.note_copied(changed)
 
@@ -108,7 +107,7 @@ def finish_moves(work: MoveContext, databases: Sequence[str]) -> None:
 
 
 def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
-    complete_named_copies(work, notes, _dropped(notes))
+    complete_named_copies(work, notes)
     sources = {
         note.source for note in notes.values() if note.removes_source
     } & work.observation.names
