@@ -184,6 +184,8 @@ def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox: Make)
         run_and_kill(sandbox, "drain", f"--pod={drained}", placeholder="quorum")
         sandbox.stop(owner)  # it forgets its redirects
         sandbox.start(owner)
+        # It could have stopped before it got the shard map with the placeholder.
+        wait_until(lambda: "'quorum" in str(ask(sandbox, owner, "/orders/_shards")))
         ask(sandbox, owner, "/orders/_sync_shards", "POST")
         wait_until(lambda: bool(failed_pushes(sandbox)), seconds=30)
         run_to_end(sandbox, "drain", f"--pod={drained}")
