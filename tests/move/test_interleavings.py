@@ -331,9 +331,10 @@ def test_every_action_in_every_phase(real_sandbox: Make, disrupt: Callable[[Drai
         results = threads.map(act, enumerate(databases))
         disrupt(drains)
         expected = dict(zip(databases, results, strict=True))
-    # The new copy's first push can undo this purge, so the promise is a warning.
-    assert f"purge-{NAMED}" in drains.find_warned()
-    expected[f"purge-{NAMED}"] = {}
+    if f"purge-{NAMED}" in drains.find_warned():  # the new copy's first push can undo this purge
+        expected[f"purge-{NAMED}"] = {}
+    else:
+        assert disrupt is kill_nodes  # only then can the old copy miss it
     time.sleep(10)  # CouchDB replicates between copies after 5 s
     assert [e for name, each in expected.items() for e in find_wrong(databases[name], each)] == []
     sandbox.scale(3)
