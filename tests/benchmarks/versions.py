@@ -42,8 +42,10 @@ def compare(
             rows += _rows(command, databases, _in_turns(move, other, runs))
     if home:
         rows += _rows("rebalance", 1, _in_turns(partial(_move_large, home), other, runs))
-    with cluster(home, 3, 0, 4) as sandbox:
-        create_empty(sandbox, many)
+    with cluster(home, 3, 0, 3) as sandbox:
+        create_empty(sandbox, many)  # before the scale-up, or chance could leave nothing to move
+        sandbox.scale(4)
+        run(sandbox, "run")
         for command in ("run", "check", "rebalance --dry-run"):
             rows += _rows(command, many, _in_turns(partial(run, sandbox, command), other, runs))
     return rows

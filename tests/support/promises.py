@@ -25,7 +25,7 @@ from weakref import WeakKeyDictionary
 from couchdiscover.diagnose.problems import PROBLEMS
 from couchdiscover_sandbox.couchdb import Node, Volume
 from couchdiscover_sandbox.couchdb.documents import Document, merge
-from couchdiscover_sandbox.couchdb.volume import File, ShardMap, has_hash
+from couchdiscover_sandbox.couchdb.volume import AUTH_DESIGN, File, ShardMap, has_hash
 from tests.support.moved import BeforeMove
 from tests.support.processes import Result
 from tests.support.sandbox import Sandbox
@@ -288,6 +288,9 @@ def _find_incomplete(
                     for doc in wanted
                     if has_hash(range_, doc.id) and doc.id not in purged
                     if own is None or own.lacks(doc)
+                    # A node gives up its own empty `_users` to join. If it was created in the
+                    # same second as that of the cluster, only the shard map tells them apart.
+                    if doc.id != AUTH_DESIGN.id or holder in now.by_range[range_]
                 ]
                 if lacking:
                     yield f"lacks {len(lacking)} documents in {path}, such as {lacking[0]}"
