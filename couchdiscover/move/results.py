@@ -57,7 +57,7 @@ def warn_of_purges(
 
     CouchDB's internal replication can bring back a document that is purged while it is pushed
     (``findings/couchdb-brings-purged-documents-back.sh``), and a new copy pushes all of its
-    documents. Another purge is no cure: a client could have created the document again.
+    documents. The run does not purge it again, because a client could have recreated it.
     """
     databases = {
         transfer.file.database

@@ -250,7 +250,7 @@ class Drains:
         return self.started[-1]
 
     def find_warned(self) -> set[str]:
-        """Returns the databases of which any run has said that a purge could be undone."""
+        """Returns the databases that any run has named in a warning about purges."""
         text = "".join(process.read("err") for process in self.started)
         return set(re.findall(r"purge-\d", " ".join(re.findall("Documents were purged.*", text))))
 
