@@ -224,9 +224,13 @@ def supervise(order: bytes, pauses: float, out: int, err: int, status: int) -> N
         os.environ.update(environment)
         accelerate(pauses)
         run_command(arguments)
-    os.write(status, f"{pid}\n".encode())
+    try:
+        os.write(status, f"{pid}\n".encode())
+    except BrokenPipeError:  # a signal has ended the demo before it could know the command
+        os.kill(pid, signal.SIGKILL)
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    os.write(status, f"{code}\n".encode())
+    with suppress(BrokenPipeError):  # the demo has ended
+        os.write(status, f"{code}\n".encode())
     os._exit(0)
 
 
