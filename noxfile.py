@@ -63,9 +63,10 @@ def tests(session: nox.Session) -> None:
 
 @nox.session(tags=["release"])
 def slow(session: nox.Session) -> None:
-    """Runs the slow tests with ten times as many random cases."""
+    """Runs the slow tests with three times as many random cases, or COUCHDISCOVER_DRAWS times."""
     install_project(session)
-    session.run("pytest", "-m", "slow", *session.posargs, env={"COUCHDISCOVER_DRAWS": "10"})
+    draws = os.environ.get("COUCHDISCOVER_DRAWS", "3")  # 10 needs about three hours on two cores
+    session.run("pytest", "-m", "slow", *session.posargs, env={"COUCHDISCOVER_DRAWS": draws})
 
 
 @nox.session(tags=["release"])

@@ -212,5 +212,5 @@ def test_data_is_moved_without_errors_or_losses(real_sandbox: Make) -> None:
         )
         assert moving <= 2 * usual + 0.01, kind
     if DRAWS > 1:
-        assert during.counts["reads"] >= 5000
-        assert during.counts["writes"] >= 2000
+        assert during.counts["reads"] >= 500 * DRAWS
+        assert during.counts["writes"] >= 200 * DRAWS

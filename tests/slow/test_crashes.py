@@ -130,6 +130,7 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
 
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.sampled
+@pytest.mark.timeout(1800)  # a drain is killed after each of its many writes
 def test_killed_after_every_write(
     make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,7 +140,7 @@ def test_killed_after_every_write(
     moves = not command.startswith(("run", "adopt"))
     at = 0
     while True:
-        at += 1 if not moves else max(1, 10 - DRAWS)  # the others write more
+        at += 9 if moves and DRAWS == 1 else 1  # moves write too often for CI
         sandbox = prepare(make_sandbox)
         guard = run_and_kill(sandbox, at, *command.split(), pod=own_pod)
         if guard.ended:
@@ -168,7 +169,7 @@ def test_a_killed_drain_that_cannot_move_one_database(make_sandbox: Make) -> Non
     """Only the drained node has split it. ``drain`` succeeds once the other nodes have, too."""
     at, words = 0, ("drain", "--pod=couchdb-2")
     while True:
-        at += max(1, 20 // DRAWS**2)
+        at += 20 if DRAWS == 1 else 1
         sandbox = split_on_one_node(make_sandbox)
         sandbox.scale(4)
         form_cluster(sandbox)

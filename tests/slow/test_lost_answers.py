@@ -137,4 +137,4 @@ def test_each_answer_is_lost_once(
         else:
             assert (ended.code, ended.reason) == expected, f"answer {lost}: {ended.last_line}"
         sandbox.close()
-        lost = lost + max(1, 8 - DRAWS, total // MOST_CASES) if lost else 1
+        lost = lost + max(7 if DRAWS == 1 else 1, total // MOST_CASES) if lost else 1
