@@ -15,6 +15,8 @@ from tests.support.sandbox import Sandbox
 DATABASES = 200 * DRAWS
 OPEN = DATABASES // 4
 """The highest number of open databases: 500, CouchDB's default, for 2,000 databases."""
+SECONDS = 1500 * DRAWS
+"""The limit for one command. A move takes longer with each database."""
 
 
 class Readers:
@@ -46,6 +48,7 @@ class Readers:
 
 
 @pytest.mark.moves
+@pytest.mark.timeout(2 * SECONDS)
 def test_clients_can_read_meanwhile(real_sandbox: Make) -> None:
     ini = {"couchdb": {"max_dbs_open": str(OPEN)}}
     sandbox = form_cluster(real_sandbox(3, ini=ini))
@@ -54,7 +57,7 @@ def test_clients_can_read_meanwhile(real_sandbox: Make) -> None:
     sandbox.scale(4)
     with Readers(sandbox) as readers:
         for command in ("run", "check", "rebalance", "drain --replicas=3"):
-            ended = start(sandbox, *command.split()).wait(1500.0)
+            ended = start(sandbox, *command.split()).wait(SECONDS)
             ended.expect(0)
             assert readers.answers.keys() <= {0, 200, 404}, (command, readers.answers)
     assert readers.answers[404] > 100
