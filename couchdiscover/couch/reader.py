@@ -170,7 +170,7 @@ class NodeReader:
 
     def authentication_handlers(self) -> frozenset[str]:
         """Returns how the node accepts logins: ``default`` is basic authentication. It asks without
-        a login."""
+        credentials."""
         request = Request("GET", SESSION, anonymous=True)
         return self._connection.fetch(request, answers.SessionInfo).info.authentication_handlers
 
@@ -658,7 +658,9 @@ class ReaderPool(Struct):
         """Removes a pod's connections, which a blocked thread may still use."""
         known = list(self._readers.items())
         self._readers = {
-            (server, login): reader for (server, login), reader in known if server.pod != pod
+            (server, credentials): reader
+            for (server, credentials), reader in known
+            if server.pod != pod
         }
 
     def with_deadline(self, deadline: Deadline) -> "ReaderPool":

@@ -138,7 +138,7 @@ class Connection:
             "Host": f"{server.host_name}:{address.port}",
         }
         # Bytes, because requests would encode a str as Latin-1.
-        self._login = HTTPBasicAuth(user.encode(), password.encode())
+        self._basic_auth = HTTPBasicAuth(user.encode(), password.encode())
         self._session = http.new_session()
         adapter = http.BoundedAdapter(
             partial(http.tls_context, access.verify), tls_name=server.host_name, transport=transport
@@ -171,8 +171,8 @@ class Connection:
         if self._cookie:
             return
         credentials = self._access.credentials
-        login = {"name": credentials.user, "password": credentials.password}
-        self.send(Request("POST", SESSION, login))
+        body = {"name": credentials.user, "password": credentials.password}
+        self.send(Request("POST", SESSION, body))
         if not self._cookie:
             # Without a session, the next answer would be 401 and look like a wrong password.
             raise NoAnswer(f"POST {SESSION} returned no session cookie")
@@ -230,7 +230,7 @@ class Connection:
                 base + request.path.replace(OWN_NODE, self._files_of, 1),
                 json=request.body,
                 headers=headers,
-                auth=None if "Cookie" in headers or request.anonymous else self._login,
+                auth=None if "Cookie" in headers or request.anonymous else self._basic_auth,
             ).prepare()
             timeout = self._deadline.cap(seconds)
             response = self._session.send(

@@ -38,8 +38,8 @@ from couchdiscover.couch.shards import DBS, Copy, ShardFile, VolumeMarker
 from couchdiscover.couch.wire import Request
 from couchdiscover.net.workers import batches
 
-LOGIN_SECONDS = 5
-"""Seconds for which the login of a dangerous request is valid. A paused process cannot know that
+SESSION_SECONDS = 5
+"""Seconds for which the session of a dangerous request is valid. A paused process cannot know that
 its lease has expired (``move/lease.py``), so CouchDB must refuse such a request if it is late."""
 
 
@@ -68,10 +68,10 @@ class NodeWriter(NodeReader):
                     f"failed to {action} {plain(row.id, 80)}: {plain(row.error, 80)}"
                 )
 
-    def _expiring_login(self) -> Mapping[str, str]:
-        """Returns the headers of a login that this node refuses after ``LOGIN_SECONDS``."""
+    def _expiring_cookie(self) -> Mapping[str, str]:
+        """Returns the headers of a session that this node refuses after ``SESSION_SECONDS``."""
         config, user = self.config(), self._connection.user
-        session = expiring_session(config, user, self.server_time, LOGIN_SECONDS)
+        session = expiring_session(config, user, self.server_time, SESSION_SECONDS)
         self._connection.hide_until_next(session)
         return {"Cookie": f"AuthSession={session}"}
 
@@ -208,8 +208,8 @@ class NodeWriter(NodeReader):
     def touch(self, file: ShardFile | None) -> None:
         """Has CouchDB write to a file, or to ``_dbs``, without changing anything in it."""
         path = f"{path_of(file) if file else '/_node/_local/_dbs'}/_revs_limit"
-        login = self._expiring_login()  # a late request could reverse a client's change
-        self._connection.send(Request("PUT", path, self._read(path, int), headers=login))
+        cookie = self._expiring_cookie()  # a late request could reverse a client's change
+        self._connection.send(Request("PUT", path, self._read(path, int), headers=cookie))
 
     def delete_empty_file(self, file: ShardFile) -> None:
         """Deletes a shard file of an empty database, which no shard map names any more."""
@@ -218,7 +218,7 @@ class NodeWriter(NodeReader):
     def delete_file(self, copy: Copy) -> None:
         """Deletes a file. The path names its node: another node could have this address by now."""
         path = f"/_node/{quote(copy.node, safe='@')}/{quote(copy.file.path, safe='')}"
-        self._connection.send(Request("DELETE", path, headers=self._expiring_login()))
+        self._connection.send(Request("DELETE", path, headers=self._expiring_cookie()))
 
     def put_revisions(self, file: ShardFile, documents: Sequence[Document]) -> bool:
         """Writes documents to a file with the revisions that they have. Returns whether CouchDB has
@@ -226,14 +226,14 @@ class NodeWriter(NodeReader):
         if not documents:
             return True
         path, body = f"{path_of(file)}/_bulk_docs", {"docs": list(documents), "new_edits": False}
-        login = self._expiring_login()  # purged documents must not come back
-        refused = self._connection.send(Request("POST", path, body, patient=True, headers=login))
+        cookie = self._expiring_cookie()  # purged documents must not come back
+        refused = self._connection.send(Request("POST", path, body, patient=True, headers=cookie))
         return not refused.content
 
     def purge(self, file: ShardFile, revisions: Revisions) -> None:
         """Purges revisions, by document id, from a file. CouchDB passes that on to other copies."""
-        login = self._expiring_login()  # a client could create a purged revision again
-        self._connection.send(Request("POST", f"{path_of(file)}/_purge", revisions, headers=login))
+        cookie = self._expiring_cookie()  # a client could create a purged revision again
+        self._connection.send(Request("POST", f"{path_of(file)}/_purge", revisions, headers=cookie))
 
     def put_file_settings(
         self, file: ShardFile, wanted: FileSettings, present: FileSettings, *, expires: bool = True
@@ -242,8 +242,8 @@ class NodeWriter(NodeReader):
         and the node needs no session secret."""
 
         def request(method: str, name: str, body: object) -> Request:
-            login = self._expiring_login() if expires else {}
-            return Request(method, f"{path_of(file)}/{name}", body, headers=login)
+            cookie = self._expiring_cookie() if expires else {}
+            return Request(method, f"{path_of(file)}/{name}", body, headers=cookie)
 
         if present.security != wanted.security:
             self._connection.send(request("PUT", "_security", wanted.security))

@@ -217,8 +217,8 @@ class Session:
 
     def _connect(self, *, reread: bool = False) -> ReaderPool:
         credentials = self.discovery.credentials(reread=reread)
-        for login in credentials.candidates:
-            self._run.redactor.hide(login.password, f"{login.user}:{login.password}")
+        for candidate in credentials.candidates:
+            self._run.redactor.hide(candidate.password, f"{candidate.user}:{candidate.password}")
         settings, route = self.settings, self._run.route
         access = CouchAccess(
             credentials, settings.scheme, settings.verify, settings.request_timeout, route

@@ -113,12 +113,13 @@ def possible_credentials(
         return credentials.candidates
     fingerprints = config_of({"admins": hashes}).hashes
 
-    def is_possible(login: Credentials) -> bool:
-        key, is_own = f"admins/{login.user}", (login is credentials) != own.has_former_credentials
+    def is_possible(candidate: Credentials) -> bool:
+        key = f"admins/{candidate.user}"
+        is_own = (candidate is credentials) != own.has_former_credentials
         if key not in fingerprints:  # a user in `_users` can be an administrator, too
             return key not in own.config.hashes
         is_same = is_own and fingerprints[key] == own.config.hashes.get(key)
-        return is_same or not is_hash_of_another(login.password, hashes[login.user])
+        return is_same or not is_hash_of_another(candidate.password, hashes[candidate.user])
 
     return [*filter(is_possible, credentials.candidates)]
 
@@ -152,7 +153,7 @@ def _ignores_logins(reader: NodeReader, refused: ErrorAnswer) -> bool:
     """Whether a node is known to lack the handler that reads the credentials.
 
     With ``require_valid_user``, a node does not list its handlers. But without the handler, it
-    refuses a request with a login in the same words as one without.
+    refuses a request with credentials in the same words as a request without.
     """
     try:
         return "default" not in reader.authentication_handlers()

@@ -227,15 +227,15 @@ class Observer(Struct):
         present = self.pool.access.credentials
         if logins.has_refused_former and present in possible:
             possible = [present]
-        *first, last = sorted(possible, key=lambda login: login != accepted)
-        for login in first:
-            self.pool.by_pod[pod.name] = login
+        *first, last = sorted(possible, key=lambda candidate: candidate != accepted)
+        for candidate in first:
+            self.pool.by_pod[pod.name] = candidate
             try:
                 return ask()
             except ErrorAnswer as failure:
                 if failure.status != 401:
                     raise
-                logins.count_refusal(is_former=login != present)
+                logins.count_refusal(is_former=candidate != present)
         self.pool.by_pod[pod.name] = last
         return ask()
 

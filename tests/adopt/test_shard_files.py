@@ -258,7 +258,8 @@ def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox: Make) -> No
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox) == {404}
     assert any("orders" in warning for warning in run(sandbox, "adopt").json["warnings"])
-    assert (run(sandbox).code, run(sandbox, "check").problems) == (0, {"files_obsolete": "info"})
+    run(sandbox).expect(0)
+    assert run(sandbox, "check").problems == {"files_obsolete": "info"}
 
 
 def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> None:

@@ -140,7 +140,8 @@ def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sand
     sandbox.start(POD)
     assert run(sandbox, "--timeout=3s", pod=POD).code == 4
     sandbox.resume_replication(POD)
-    assert (run(sandbox, pod=POD).code, has_equal_copies(sandbox, "orders")) == (0, True)
+    run(sandbox, pod=POD).expect(0)
+    assert has_equal_copies(sandbox, "orders")
 
 
 # --- timeouts ---

@@ -126,7 +126,8 @@ def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
         return None
 
     intercept(sandbox, list_once_more)
-    assert (run(sandbox, "check", "--write-test").code, deleted) == (0, [])
+    run(sandbox, "check", "--write-test").expect(0)
+    assert deleted == []
 
 
 def test_a_write_that_stalls_once(make_sandbox: Make) -> None:
@@ -138,5 +139,6 @@ def test_a_write_that_stalls_once(make_sandbox: Make) -> None:
         return stalls.pop() if request.method == "PUT" and stalls else answer
 
     sandbox.intercept = stall
-    assert (run(sandbox, "check", "--write-test").code, stalls) == (0, [])
+    run(sandbox, "check", "--write-test").expect(0)
+    assert stalls == []
     assert contents(sandbox) == before

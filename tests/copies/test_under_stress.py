@@ -69,7 +69,8 @@ def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox: Make)
         return failures.pop() if is_due and (len(failures) == 2 or syncs) else None
 
     intercept(sandbox, miss)
-    assert (run(sandbox, "--timeout=6s", pod="couchdb-1").code, failures) == (4, [])
+    run(sandbox, "--timeout=6s", pod="couchdb-1").expect(4)
+    assert failures == []
 
 
 @pytest.mark.parametrize("command", ["check --wait", "run"])
@@ -139,7 +140,7 @@ def test_a_new_volume_does_not_start_without_the_kubernetes_api(make_sandbox: Ma
 
 
 def test_all_ranges_vote_on_the_permissions(make_sandbox: Make) -> None:
-    """With two copies a range has one voter, and couchdb-0 has missed a revocation."""
+    """With two copies a range has one source, and couchdb-0 has missed a revocation."""
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?n=2&q=3")
     copies = paths_by_pod(sandbox, "orders")

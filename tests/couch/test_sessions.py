@@ -1,4 +1,4 @@
-"""The login that stops a paused run must last for some seconds, whatever the session timeout is."""
+"""The session that stops a paused run must last for some seconds, whatever the timeout is."""
 
 import base64
 import time

@@ -158,7 +158,8 @@ def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(
             synced.update([name] if timeline.now() < timeline.named[name] + 10 else [])
 
     intercept(sandbox, note)
-    assert (run(sandbox, *DRAIN).code, synced) == (0, {*NAMES})
+    run(sandbox, *DRAIN).expect(0)
+    assert synced == {*NAMES}
 
 
 def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Make) -> None:
@@ -176,7 +177,9 @@ def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Mak
             lacking.extend([] if has_equal_copies(sandbox, "db0") else [request.path])
 
     intercept(sandbox, write_and_look)
-    assert (run(sandbox, *DRAIN).code, written, lacking) == (0, late, [])
+    run(sandbox, *DRAIN).expect(0)
+    assert written == late
+    assert lacking == []
 
 
 def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandbox: Make) -> None:

@@ -105,7 +105,8 @@ def kill_when(sandbox: Sandbox, is_due: Callable[[], bool], *words: str) -> None
         return Wire(reset=True) if is_dead else None
 
     intercept(sandbox, lose)
-    assert (run(sandbox, *words, "--timeout=45s").code, is_dead) == (4, True)
+    run(sandbox, *words, "--timeout=45s").expect(4)
+    assert is_dead
     sandbox.intercept = None
 
 
@@ -119,7 +120,8 @@ CASES = [
 def test_each_write_in_each_phase(make_sandbox: Make, copies: int, phase: str) -> None:
     database = Database(make_sandbox, copies)
     done = act_once(database.sandbox, lambda: getattr(database, phase), database.change_everything)
-    assert (run(database.sandbox, *DRAIN).code, done) == (0, [True])
+    run(database.sandbox, *DRAIN).expect(0)
+    assert done == [True]
     assert database.send("GET", "_local/edited")["new"]
 
 
@@ -198,7 +200,8 @@ def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) 
             database.send("DELETE", "_local/lock?rev=0-1")
 
     intercept(database.sandbox, lock)
-    assert (run(database.sandbox, *DRAIN).code, len(named_at)) == (0, 2)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert len(named_at) == 2
     assert database.send("GET", "_local/lock")["error"] == "not_found"
 
 
@@ -228,7 +231,8 @@ def test_a_local_document_begins_again_at_its_first_revision(make_sandbox: Make)
             database.send("PUT", "_local/counted", {"new": True})
 
     intercept(database.sandbox, write)
-    assert (run(database.sandbox, *DRAIN).code, done) == (0, [True])
+    run(database.sandbox, *DRAIN).expect(0)
+    assert done == [True]
     assert database.send("GET", "_local/counted")["new"]
 
 
@@ -328,7 +332,8 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
     sandbox = database.sandbox
     assert [run(sandbox, *words).code for words in (DRAIN, ("drain", "--cancel"))] == [0, 0]
     done = act_once(sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
-    assert (run(sandbox, "drain", "--pod=couchdb-1").code, done) == (0, [True])
+    run(sandbox, "drain", "--pod=couchdb-1").expect(0)
+    assert done == [True]
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
@@ -443,7 +448,8 @@ def test_a_pod_is_not_ready_when_it_restarts(make_sandbox: Make, liveness: str) 
         return proceed()
 
     guard = Guard(sandbox, note)
-    assert (run(sandbox, *DRAIN).code, guard.harmful) == (0, [])
+    run(sandbox, *DRAIN).expect(0)
+    assert guard.harmful == []
     if liveness == "/_up":
         assert "maintenance_mode" not in seen
     else:

@@ -647,7 +647,8 @@ def test_the_last_edit_fails_once(make_sandbox: Make) -> None:
         return failures.pop() if is_late_edit and failures else None
 
     intercept(sandbox, fail)
-    assert (run(sandbox, "rebalance", "--timeout=45s").code, failures) == (0, [])
+    run(sandbox, "rebalance", "--timeout=45s").expect(0)
+    assert failures == []
 
 
 def test_progress_is_shown_before_all_copies_are_filled(

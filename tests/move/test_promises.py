@@ -156,7 +156,8 @@ def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox: Make) -
         raise Interrupted(15, "SIGTERM")
 
     after(sandbox, 30, interrupt)
-    assert (run(sandbox, "rebalance").code, is_released(sandbox)) == (143, True)
+    run(sandbox, "rebalance").expect(143)
+    assert is_released(sandbox)
     sandbox.stop("couchdb-2")
     ended = run(sandbox, "rebalance", "--timeout=3s")
     ended.expect(4)

@@ -13,6 +13,7 @@ from couchdiscover_sandbox.http import Request, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.guard import DRAWS, Answer, Guard, Hook, random_for
 from tests.support.nodes import Make, put, stop_pods
+from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.scaling import (
@@ -99,21 +100,22 @@ CASES = [
     Case(old_claim, 4, UNSAFE),
 ]
 
-Way = Callable[[Guard, int, str], int]
-"""Changes the replicas with a timeout, and returns the exit code."""
+Way = Callable[[Guard, int, str], Result]
+"""Changes the replicas with a timeout, and returns the result of the last command."""
 
 
-def by_command(guard: Guard, replicas: int, timeout: str) -> int:
-    return run(guard.sandbox, "scale", f"--replicas={replicas}", f"--timeout={timeout}").code
+def by_command(guard: Guard, replicas: int, timeout: str) -> Result:
+    return run(guard.sandbox, "scale", f"--replicas={replicas}", f"--timeout={timeout}")
 
 
-def by_hooks(guard: Guard, replicas: int, timeout: str) -> int:
+def by_hooks(guard: Guard, replicas: int, timeout: str) -> Result:
     sandbox, words = guard.sandbox, ("scale", f"--timeout={timeout}")
-    if code := run(sandbox, *words, "--phase=before", f"--replicas={replicas}").code:
-        return code
+    before = run(sandbox, *words, "--phase=before", f"--replicas={replicas}")
+    if before.code != DONE:
+        return before
     guard.check_replicas(replicas)
     sandbox.scale_with_claims(replicas)
-    return run(sandbox, *words, "--phase=after").code
+    return run(sandbox, *words, "--phase=after")
 
 
 class Losses:
@@ -141,16 +143,18 @@ def moments(case: Case, way: Way, make: Make, kind: str) -> Iterator[int]:
     """Yields the numbers of some requests, one from each part of an undisturbed change."""
     counter = Losses()
     guard = guarded(case, make, counter)
-    assert (way(guard, case.replicas, "20s"), guard.harmful) == (case.code, [])
+    way(guard, case.replicas, "20s").expect(case.code)
+    assert guard.harmful == []
     guard.sandbox.close()
     chance, part = random_for(case.prepare.__name__, kind), max(1, counter.count // TRIES)
     return (chance.randrange(first, first + part) for first in range(1, counter.count, part))
 
 
-def assert_result(case: Case, guard: Guard, code: int, moment: int) -> None:
-    assert (code, guard.harmful) == (case.code, []), moment
-    assert (guard.sandbox.replicas == case.replicas) == (code == DONE), moment
-    if code == DONE:
+def assert_result(case: Case, guard: Guard, ended: Result, moment: int) -> None:
+    assert guard.harmful == [], moment
+    ended.expect(case.code)
+    assert (guard.sandbox.replicas == case.replicas) == (case.code == DONE), moment
+    if case.code == DONE:
         assert_data_on(guard.sandbox, case.replicas, case.late_writes)
     guard.sandbox.close()
 

@@ -243,4 +243,5 @@ def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox: Make, name: str, c
         intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
     started = sandbox.network.now()
     ended = run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}")
-    assert (ended.code, sandbox.network.now() - started < 40) == (code, True)  # simulated time
+    ended.expect(code)
+    assert sandbox.network.now() - started < 40  # simulated time

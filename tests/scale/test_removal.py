@@ -169,7 +169,8 @@ def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox: Make) -> None:
         return resets.pop() if pod == "couchdb-3" and has_lease[0] and resets else None
 
     intercept(sandbox, answer)
-    assert (run(sandbox, *BEFORE).code, resets) == (6, [])
+    run(sandbox, *BEFORE).expect(6)
+    assert resets == []
 
 
 def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> None:

@@ -154,7 +154,8 @@ def test_a_missing_permission_is_found_before_the_drain(make_sandbox: Make) -> N
 def test_claims_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.api.forbid("list", "persistentvolumeclaims")
-    assert (run(sandbox, "scale", "--replicas=4").code, sandbox.replicas) == (5, 3)
+    run(sandbox, "scale", "--replicas=4").expect(5)
+    assert sandbox.replicas == 3
     assert run(sandbox, "scale", "--replicas=4", "--reuse-claims", "--no-rebalance").code == 0
     assert "PVCs: data-couchdb-3." in run(sandbox, "scale", "--replicas=3").last_line
 

@@ -59,7 +59,8 @@ def helm(*arguments: str, version: PackageSet = HELM) -> subprocess.CompletedPro
 
 def assert_failed(ended: subprocess.CompletedProcess[str], reason: str) -> None:
     """Asserts that Helm has failed, and that its output matches a regular expression."""
-    assert (ended.returncode, bool(re.search(reason, ended.stdout))) == (1, True), ended.stdout
+    assert ended.returncode == 1, ended.stdout
+    assert re.search(reason, ended.stdout), ended.stdout
 
 
 def example_chart(folder: Path) -> Path:

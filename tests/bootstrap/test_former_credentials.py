@@ -16,7 +16,7 @@ POD, NEW = "couchdb-2", "the-new-one"
 
 
 def begin_rollout(sandbox: Sandbox, copies: int, **changes: str) -> dict[str, str]:
-    """Restarts the last pod with a new login. It misses writes. Returns the optional variables."""
+    """Restarts the last pod with new credentials. It misses writes. Returns the extra variables."""
     old = sandbox.deployment
     put(sandbox, "couchdb-0", f"/orders?n={copies}&q=3")
     sandbox.stop(POD)
@@ -34,7 +34,7 @@ def refused_logins(ended: Result) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("changes", [{"password": NEW}, {"user": "root", "password": NEW}])
-def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, str]) -> None:
+def test_a_rollout_with_the_former_credentials(make_sandbox: Make, changes: dict[str, str]) -> None:
     sandbox = form_cluster(make_sandbox(3))
     hashes = {**sandbox.node("couchdb-0").config.admins}
     former = begin_rollout(sandbox, 2, **changes)
@@ -61,8 +61,8 @@ def test_a_rollout_with_the_former_login(make_sandbox: Make, changes: dict[str, 
     assert run(sandbox, "check", **own).code == 0
 
 
-def test_the_former_login_alone_is_enough(make_sandbox: Make) -> None:
-    """The present login comes from CouchDB's container."""
+def test_the_former_credentials_alone_are_enough(make_sandbox: Make) -> None:
+    """The present credentials come from CouchDB's container."""
     sandbox = form_cluster(make_sandbox(3))
     former = begin_rollout(sandbox, 2, password=NEW)
     sandbox.resume_replication(POD)
@@ -91,7 +91,7 @@ def test_on_any_release(any_sandbox: Make, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("copies", "option"), [(2, ["--no-wait-for-copies"]), (3, [])])
-def test_without_the_former_login(make_sandbox: Make, copies: int, option: list[str]) -> None:
+def test_without_the_former_credentials(make_sandbox: Make, copies: int, option: list[str]) -> None:
     sandbox = form_cluster(make_sandbox(3))
     begin_rollout(sandbox, copies, password=NEW)
     ended = run(sandbox, *option, pod=POD)
