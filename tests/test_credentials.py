@@ -39,7 +39,8 @@ def test_the_example_creates_all_keys_once(make_sandbox: Make) -> None:
     secret, uuid = stored(sandbox, "couchdb-admin", "couchdb-uuid")
     assert re.match(r"\[couchdb\]\nuuid = [0-9a-f]{32}\n", uuid["uuid.ini"])
     values = {b64decode(value).decode() for value in secret.values()} - {"admin"}
-    assert (len(values), any(value in log for value in values)) == (3, False)
+    assert len(values) == 3
+    assert [value for value in values if value in log] == []
     couchdb = container(find("job", "StatefulSet")["spec"]["template"], "couchdb")
     sources = [entry.get("valueFrom", {}).get("secretKeyRef") for entry in couchdb["env"]]
     assert {source["key"] for source in sources if source} == set(secret)

@@ -169,8 +169,8 @@ class NodeWriter(NodeReader):
         self._write("POST", f"/{quote(database, safe='')}/_sync_shards", ignore=404)
 
     def set_purge_limit(self, database: str, limit: int) -> None:
-        """Sets the number of purges that all copies remember. CouchDB returns 500 while a shard map
-        contains a node that does not exist."""
+        """Sets the number of purges that all copies remember. While a shard map names a node that
+        does not exist, the copies get the limit, but the request can fail or time out."""
         self._write("PUT", f"/{quote(database, safe='')}/_purged_infos_limit", limit)
 
     def put_maps(self, documents: Sequence[Document]) -> None:

@@ -64,13 +64,26 @@ def warn_of_purges(
         for transfer, state in states.items()
         if not notes[transfer].drops and state.source.counts.purges != notes[transfer].purge_seq
     }
-    if not databases:
-        return []
     return [
-        f"Documents were purged while these databases moved: {join_names(databases, shown=3)}. "
-        "CouchDB can bring such documents back. Read them after the move, and purge again those "
-        "that exist."
+        f"Documents were purged while these databases moved: {names}. CouchDB can bring such "
+        "documents back. Read them after the move, and purge again those that exist."
+        for names in _name_all(databases)
     ]
+
+
+def warn_of_unequal_copies(databases: Iterable[str]) -> list[str]:
+    """Warns of databases that lose a copy, although it is unknown which copy has missed a write."""
+    return [
+        f"Copies of these databases differ in local documents or `_revs_limit`: {names}. The "
+        "copies that stay could keep an outdated or deleted value. Check the values after the move."
+        for names in _name_all(databases)
+    ]
+
+
+def _name_all(databases: Iterable[str]) -> list[str]:
+    """Returns three names for each warning. None is left out, since no later run can find them."""
+    names = sorted(databases)
+    return [join_names(names[first : first + 3]) for first in range(0, len(names), 3)]
 
 
 def describe_balance(

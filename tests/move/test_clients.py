@@ -4,6 +4,7 @@ exit code 0 that they still read what was acknowledged."""
 import itertools
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -55,6 +56,7 @@ class Database:
         self.send("DELETE", "_local/deleted?rev=0-1")
         self.send("PUT", "_security", {"members": {"names": ["ann"]}})
         self.send("PUT", "_revs_limit", 77)
+        self.send("PUT", "_purged_infos_limit", 5000)
         self.send("PUT", "new", {})
         self.send("DELETE", f"d1?rev={self.revision('d1')}")
         self.send("POST", "_purge", {"d2": [self.revision("d2")]})
@@ -138,6 +140,38 @@ def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copi
     assert run(database.sandbox, *DRAIN).code == 0
     assert database.send("GET", "_local/edited")["new"]
     assert database.send("GET", "_local/deleted")["error"] == "not_found"
+
+
+@pytest.mark.parametrize("phase", ["is_filled", "is_named"])
+@pytest.mark.parametrize("limit", [200, 1000, 7000])
+def test_a_second_change_of_the_purge_limit(make_sandbox: Make, phase: str, limit: int) -> None:
+    database = Database(make_sandbox, 1)
+    set_limit = partial(database.send, "PUT", "_purged_infos_limit")
+    set_limit(5000)
+    act_once(database.sandbox, lambda: getattr(database, phase), lambda: set_limit(limit))
+    run(database.sandbox, *DRAIN).expect(0)
+    assert database.send("GET", "_purged_infos_limit") == limit
+
+
+def test_the_purge_limit_outlasts_a_kill_after_the_last_edit(make_sandbox: Make) -> None:
+    database = Database(make_sandbox, 1)
+    database.send("PUT", "_purged_infos_limit", 5000)
+    kill_when(database.sandbox, lambda: OLD not in str(database.send("GET", "_shards")), *DRAIN)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert database.send("GET", "_purged_infos_limit") == 5000
+
+
+def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox: Make) -> None:
+    database = Database(make_sandbox, 1)
+    database.send("PUT", "_purged_infos_limit", 5000)
+
+    def lose(_pod: str, request: Request) -> Wire | None:
+        sets_limit = request.method == "PUT" and request.path.endswith("/_purged_infos_limit")
+        return Wire(reset=True) if sets_limit and database.is_named else None
+
+    intercept(database.sandbox, lose)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert database.send("GET", "_purged_infos_limit") == 5000
 
 
 PURGED = "Documents were purged while these databases moved"
@@ -269,6 +303,33 @@ def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> 
     ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy")
     ended.expect(0)
     assert ask(sandbox, FIRST, path)["at"] == 2, ended.last_line
+    assert "differ in local documents" not in ended.err
+
+
+@pytest.mark.parametrize("absent", [FIRST, "couchdb-2"])
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("DELETE", "_local/c?rev=0-1", None),
+        ("PUT", "_local/c", {"at": 2}),
+        ("PUT", "_revs_limit", 7),
+    ],
+)
+def test_dropping_copies_warns_if_no_revision_decides(
+    make_sandbox: Make, absent: str, method: str, path: str, body: object
+) -> None:
+    sandbox, names = make_cluster(make_sandbox), [f"shop-{number}" for number in range(5)]
+    for name in names:
+        put(sandbox, FIRST, f"/{name}")
+        put(sandbox, FIRST, f"/{name}/_local/c", {"at": 1})
+    sandbox.stop(absent)
+    for name in names:
+        ask(sandbox, "couchdb-1", f"/{name}/{path}", method, body)
+    sandbox.start(absent)
+    configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "1")
+    ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy").expect(0)
+    warned = re.findall(r"differ in local documents or `_revs_limit`: (.*?)\.", ended.err)
+    assert {*", ".join(warned).split(", ")} == {*names}
 
 
 # --- revisions that the source has lost ---

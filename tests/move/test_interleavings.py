@@ -128,6 +128,11 @@ def write_local(database: Database) -> Expected:
     return {"/_local/new": {"new": True}}
 
 
+def edit_local(database: Database) -> Expected:
+    database.send("PUT", "/_local/old", {"new": True})  # this keeps its revision
+    return {"/_local/old": {"new": True}}
+
+
 def delete_local(database: Database) -> Expected:
     database.send("DELETE", "/_local/old?rev=0-1")
     return {"/_local/old": 404}
@@ -142,6 +147,11 @@ def change_security(database: Database) -> Expected:
 def change_limit(database: Database) -> Expected:
     database.send("PUT", "/_revs_limit", 7)
     return {"/_revs_limit": 7}
+
+
+def change_purge_limit(database: Database) -> Expected:
+    database.send("PUT", "/_purged_infos_limit", 5000)
+    return {"/_purged_infos_limit": 5000}
 
 
 def add_view(database: Database) -> Expected:
@@ -172,6 +182,7 @@ def replace_database(database: Database) -> Expected:
 ACTIONS: tuple[Callable[[Database], Expected], ...] = (
     edit, delete, purge, create_conflict, write_many, upload_slowly, write_local, delete_local,
     change_security, change_limit, add_view, compact, delete_database, replace_database,
+    edit_local, change_purge_limit,
 )  # fmt: skip
 
 

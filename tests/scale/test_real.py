@@ -264,3 +264,19 @@ def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> N
     seconds_left = [int(left) for left in re.findall(r"indexes: (\d+) s left", ended.err)]
     assert ended.code == 0
     assert min(seconds_left, default=65) > 10, "it has waited for CouchDB's back-off"
+
+
+def test_the_purge_limit_of_a_database_that_moves_in_part(real_sandbox: Make) -> None:
+    """The last range gets a placeholder, so CouchDB applies the limit without confirming it."""
+    sandbox, path = form_cluster(real_sandbox(4)), "/partial/_purged_infos_limit"
+    put(sandbox, FIRST, "/partial?q=2&n=1")
+    put(sandbox, FIRST, path, 5000)
+    (owner,) = ask(sandbox, FIRST, "/partial/_shards")["shards"]["00000000-7fffffff"]
+    (old,) = (pod for pod in sandbox.pods if sandbox.nodes[pod].name == owner)
+    staying = [pod for pod in sandbox.pods if pod != old]
+    process = start(sandbox, "drain", f"--pod={old}")
+    wait_until(lambda: owner not in str(ask(sandbox, staying[0], "/partial/_shards")), 400)
+    process.kill()
+    process.wait()
+    run_to_end(sandbox, "drain", f"--pod={old}")
+    assert [ask(sandbox, pod, path) for pod in staying] == [5000] * 3

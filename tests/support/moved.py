@@ -1,7 +1,7 @@
 """The part of ``promises.py`` for moves: has a database that has moved lost anything?
 
 A client must read each acknowledged document, local document, deletion, purge and setting, unless
-it could not before the command. No range may have fewer copies, unless a warning says so.
+it could not before the command. No range may lose more copies than a warning has announced.
 """
 
 from collections.abc import Iterator, Mapping
@@ -12,7 +12,11 @@ from couchdiscover_sandbox.couchdb.documents import merge
 from couchdiscover_sandbox.couchdb.listings import SETTINGS
 from couchdiscover_sandbox.couchdb.volume import File, ShardMap
 
-FEWER_COPIES = "Surplus copies are dropped", "lose their copies"
+DROPPED = "Surplus copies are dropped"
+"""This announces one copy for each node that stays."""
+
+UNREAD = "lose their copies"
+"""This announces the loss of the copies on the removed nodes."""
 
 
 class BeforeMove:
@@ -35,9 +39,25 @@ class BeforeMove:
         for key, value, found in self._find_wrong(moved):
             if key not in self._excused or self._excused[key] is not value:
                 yield f"{key[0]}/{key[2]} is {found}, but {value} was acknowledged"
-        for name, now in () if any(phrase in text for phrase in FEWER_COPIES) else moved.items():
-            if self._count_copies(now) < self._copies[name]:
+        for name, now in moved.items():
+            if self._count_copies(now) < self._count_announced(name, text):
                 yield f"{name} has a range with fewer copies"
+
+    def _count_announced(self, database: str, text: str) -> int:
+        """Returns the number of copies that each range must still have."""
+        members = {name: doc.winner for name, doc in self._node.membership.docs.items()}
+        staying = {
+            name
+            for name, node in self._node.network.nodes.items()
+            if node.running and name in members
+            if not (members[name].deleted or members[name].body.get("decom"))
+        }
+        limits = [self._copies[database]]
+        if DROPPED in text:
+            limits.append(len(staying))
+        if UNREAD in text:
+            limits += (len(staying & {*names}) for names in self._maps[database].by_range.values())
+        return min(limits)
 
     def _count_copies(self, shard_map: ShardMap) -> int:
         """A copy that is being moved counts once. One on a node that does not run is none."""

@@ -15,6 +15,7 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.journal import Digest, digest
+from couchdiscover.move.results import warn_of_unequal_copies
 
 SECURITY, REVS_LIMIT = SETTINGS = "_security", "_revs_limit"
 
@@ -48,11 +49,11 @@ def assume_last_copy(
     """Decides what counts as copied for the transfers that this run has not copied yet.
 
     Raises CouchFailure if a copy is dropped whose permissions differ from those of the target:
-    either could be the outdated ones.
+    either could be the outdated ones. For other such values, it warns.
     """
     journal = work.journal
     unknown = [transfer for transfer in transfers if transfer not in journal.copied_values]
-    values = _read_values(work, unknown)
+    values, unequal = _read_values(work, unknown), set[str]()
     for transfer in unknown:
         source, target = values[transfer.source], values[transfer.target]
         if (before_restart := journal.before_restart.get(transfer.source)) is not None:
@@ -66,10 +67,23 @@ def assume_last_copy(
             copied = {**target, **{name: source[name] for name in missed}}
         elif source[SECURITY] == target[SECURITY]:  # both have served clients for long
             copied = {name: source[name] for name in SETTINGS}
+            if _is_ambiguous(source, target):
+                unequal.add(transfer.file.database)
         else:
             database = transfer.file.database
             raise CouchFailure(f"the copies of {database} differ in `_security`. Set it again")
         journal.copied_values[transfer] = _digests_of(copied)
+    work.warn(warn_of_unequal_copies(unequal))
+
+
+def _is_ambiguous(source: Values, target: Values) -> bool:
+    """Whether two copies differ in a value, and no revision tells which copy is newer. A deleted
+    local document leaves no trace, and a write without ``_rev`` keeps the revision."""
+    return source.keys() != target.keys() or any(
+        name in SETTINGS or local_revision(source[name]) == local_revision(target[name])
+        for name in source
+        if source[name] != target[name]
+    )
 
 
 def copy_changed_settings(work: MoveContext, transfers: Collection[Transfer]) -> None:

@@ -5,8 +5,11 @@ from contextlib import suppress
 from functools import partial
 from itertools import product
 
+from couchdiscover.asking import Answers
+from couchdiscover.copies.file_settings import DEFAULT_PURGE_LIMIT
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.context import MoveContext
@@ -22,9 +25,6 @@ from couchdiscover.move.results import warn_of_purges
 from couchdiscover.move.steps import DropCopy
 from couchdiscover.net.workers import batches
 from couchdiscover.progress import Progress, Work, report_batches
-
-PURGE_LIMIT = 1000
-"""The purges that a new copy remembers: CouchDB's default for ``_purged_infos_limit``."""
 
 TELLING_SECONDS = 0.2
 """Seconds in which all nodes have told each other of a change."""
@@ -77,7 +77,7 @@ def drop_copies(work: MoveContext, steps: Sequence[DropCopy]) -> Iterator[DropCo
         transfers = {step.move.transfer for step in batch}
         assume_last_copy(work, transfers, dropped=transfers)
         notes = {
-            move.file: NewCopy(move.source, move.target, True, PURGE_LIMIT, drops=True)
+            move.file: NewCopy(move.source, move.target, True, drops=True)
             for move in (step.move for step in batch)
         }
         databases = sorted({file.database for file in notes})
@@ -107,6 +107,10 @@ def finish_moves(work: MoveContext, databases: Sequence[str]) -> None:
 
 
 def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
+    # CouchDB applies the limit, but may not confirm it while a map has a placeholder. So the run
+    # sets it now, in case it is killed after the edit, and again afterwards if necessary.
+    limits = _read_purge_limits(work, notes)
+    confirmed = _set_purge_limits(work, limits).values
     complete_named_copies(work, notes)
     sources = {
         note.source for note in notes.values() if note.removes_source
@@ -124,10 +128,35 @@ def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer
     work.journal.note_finished(databases, work.clock.now())
     work.clock.sleep(TELLING_SECONDS)
     put_move_notes()
-    for transfer, note in notes.items():
+    for transfer in notes:
         work.journal.copied_values.pop(transfer, None)
-        if note.purge_limit != PURGE_LIMIT:
-            work.first_node.set_purge_limit(transfer.file.database, note.purge_limit)
+    _set_purge_limits(work, {name: limits[name] for name in limits.keys() - confirmed}).complete()
+
+
+def _read_purge_limits(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> dict[str, int]:
+    """Returns the ``_purged_infos_limit`` that new copies need, by database, unless it is the
+    default. The source is asked again, because a client could have changed it since the fill.
+
+    A node answers from any of its copies (src/fabric/src/fabric_util.erl, ``get_db``). So if each
+    source also has a new copy of the database, the note's value counts.
+    """
+    new = {transfer: note for transfer, note in notes.items() if not note.drops}
+    targets = {(target.file.database, target.node) for _, target in new}
+    sources = {(source.file.database, source.node) for source, _ in new}
+    source_of = dict(sorted(sources - targets))
+    noted = {transfer.file.database: note.purge_limit for transfer, note in new.items()}
+    present = work.readers.ask(source_of, source_of.__getitem__, NodeReader.purge_limit).complete()
+    limits = {**noted, **present}
+    return {name: limit for name, limit in limits.items() if limit != DEFAULT_PURGE_LIMIT}
+
+
+def _set_purge_limits(work: MoveContext, limits: Mapping[str, int]) -> Answers[str, None]:
+    work.renew_lease()
+    return work.readers.ask(
+        limits,
+        lambda _: work.observation.first_node.name,
+        lambda reader, database: NodeWriter(reader).set_purge_limit(database, limits[database]),
+    )
 
 
 def _read_named_copies(work: MoveContext, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
