@@ -2,8 +2,9 @@
 
 1. Is there a reason to verify the copy? A run remembers that as the copy's ``Watch``, which only
    ``next_watch`` changes. Other copies keep no pod out.
-2. Does it have everything now? ``judge`` answers that anew after each observation. The pod waits
-   while a copy is ``CopyState.INCOMPLETE`` (``bootstrap/copies.py``).
+2. Does it have everything now? ``judge`` answers that again after each observation. The pod waits
+   while a copy is ``CopyState.INCOMPLETE`` (``bootstrap/copies.py``). A closed node also waits
+   while a copy is ``NOT_CHECKED`` because its source is unavailable.
 
 tests/copies/test_states.py has a table for each question.
 """
@@ -79,7 +80,7 @@ def next_watch(watch: Watch, event: Event) -> Watch:
 
 
 class Source(Struct, frozen=True, kw_only=True):
-    """A copy on another node that shares hashes with the copy that is judged."""
+    """A copy on another node whose range overlaps the range of the judged copy."""
 
     node: str
     range: str
@@ -95,8 +96,9 @@ class Source(Struct, frozen=True, kw_only=True):
 
     @property
     def is_awaited(self) -> bool:
-        """Whether the judged copy must still get changes from this one. A source that is down is
-        not waited for: the pod must be able to become Ready while its peers are down."""
+        """Whether the judged copy must still get changes from this source. If a source was ahead
+        and stops answering, the pod waits ``GRACE_SECONDS`` for it. Other unavailable sources keep
+        no pod out: a pod must be able to become Ready while its peers are down."""
         if not self.is_reachable:
             return self.was_ahead and not self.is_verified and self.has_just_answered
         # Clients also write to a new volume, but not before it has the file.
@@ -119,7 +121,7 @@ class Facts(Struct, frozen=True, kw_only=True):
 
 def judge(facts: Facts) -> CopyState:
     """Judges a copy that is compared. It is incomplete for one of three reasons: its last read has
-    failed, it lacks settings, or it could lack documents of a source that answers."""
+    failed, it lacks settings, or it could lack documents of an awaited source."""
     if facts.is_unreadable:
         return CopyState.UNREADABLE
     if facts.is_failing or facts.lacks_settings or any(one.is_awaited for one in facts.sources):

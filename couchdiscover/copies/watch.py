@@ -329,8 +329,8 @@ class CopyWatch(Struct):
     def _compare_settings(
         self, readers: Readers, copies: Sequence[Copy], *, is_many: bool
     ) -> _Turn:
-        """Verifies the settings of refilled copies. Among many, it stays behind CouchDB's refill
-        for as long as that advances."""
+        """Verifies the settings of refilled copies. If many copies are incomplete and CouchDB's
+        refill advances, it skips the copies that CouchDB has not begun to refill."""
         observation, turn = readers.observation, _Turn()
         evidence, not_sources = self._evidence(readers), self._not_sources
         may_skip = is_many and observation.policy.wait_for_copies and not self._stalls.is_stalled

@@ -1,7 +1,6 @@
-"""Everything in a move that depends on undocumented behaviour of CouchDB. Pure.
+"""The placeholders and constants of a move that depend on undocumented behaviour of CouchDB. Pure.
 
-This was tested with CouchDB 3.3.1, 3.5.1 and 3.5.2. For a newer release, run the tests marked
-``moves`` on its real nodes.
+docs/moves-design.md lists all such behaviour, and the releases that were tested.
 """
 
 import zlib

@@ -87,7 +87,7 @@ class Journal(Struct):
     never_named: set[Copy] = field(default_factory=set)
     """Those of them that had no file before, and that this run has not tried to name."""
     sources: dict[Copy, str] = field(default_factory=dict)
-    """The copies from which it did, with the UUIDs of their files."""
+    """The sources of these fills, with the UUIDs of their files."""
     copied: dict[Transfer, Digest] = field(default_factory=dict)
     """The ``TransferState`` of each transfer when its target got everything."""
     copied_values: dict[Transfer, dict[str, Digest]] = field(default_factory=dict)

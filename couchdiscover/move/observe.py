@@ -70,7 +70,8 @@ def warn_of_lost_work(readers: Readers, pods: Collection[str]) -> list[str]:
 
 
 def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Departure]:
-    """Returns this for the nodes with these names. Without a note, it assumes the worst."""
+    """Returns the ``Departure`` of each named node. A node without a note counts as recently
+    changed and not restarted."""
 
     def read(reader: NodeReader) -> Departure:
         note = reader.move_note()

@@ -37,7 +37,8 @@ node's data."""
 
 CANDIDATES = 500
 """Placements that are pursued, for all ranges together. A few ranges are placed as well as
-possible. Among thousands, the small ranges make up for the unevenness of the large ones."""
+possible. Among thousands, the small ranges make up for the unevenness of the large ones. With
+only one candidate, up to 37 % more bytes moved in 80 cases."""
 
 
 class Rules(Struct, frozen=True):

@@ -125,7 +125,7 @@ class Observer(Struct):
             answer_of = self._ask_pods(blank, previous, depth, {first: candidates.pop(first)})
             if isinstance(node := answer_of[first.name], Node):
                 candidates |= self._possible_credentials(first, node, peers)
-            elif blank.own_pod is not None:  # the pod cannot start without its node anyway
+            elif blank.own_pod is not None:  # the pod cannot become Ready without its node
                 later = UnavailableNode(f"to be asked once {first.name} answers")
                 answer_of |= {pod.name: later for pod in peers}
                 candidates = {pod: candidates[pod] for pod in candidates if pod not in peers}

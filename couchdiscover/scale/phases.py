@@ -20,7 +20,7 @@ class Phase(Enum):
     DRAINING = auto()
     """It moves their data, and verifies that."""
     DRAINED = auto()
-    """It asks again, and the verified drain counts as a reason."""
+    """It judges the pods again. Pods whose drain is verified may go."""
 
 
 class ScaleDown(Struct, frozen=True):

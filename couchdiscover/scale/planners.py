@@ -62,7 +62,8 @@ class _Resize(Planner[ScaleStep]):
         return f"Scaling {statefulset} from {self._change.old} to {self._change.new} replicas."
 
     def _end_if_scaled(self, observation: Observation) -> Done[Never] | Refuse | None:
-        """A try counts also if it seemed to fail: only its answer could have been lost."""
+        """Ends the plan if the replicas have changed. A failed attempt could have succeeded, and
+        lost only its answer."""
         topology, change = observation.topology, self._change
         if plan.has_replicas(topology, change, change.old):
             return None

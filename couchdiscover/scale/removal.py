@@ -92,8 +92,8 @@ def plan_removal(
 def refuse_loss(
     observation: Observation, reasons: Mapping[str, Reason | None], *, deletes_pvcs: bool
 ) -> Refuse | None:
-    """Refuses what pods that go without a drain must not take with them: their PVCs, or the last
-    but one copy of a range."""
+    """Refuses to remove unread pods if Kubernetes would delete their PVCs, or if a range would keep
+    only one copy."""
     unread = [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]
     if unread and deletes_pvcs:
         text = (

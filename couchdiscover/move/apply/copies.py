@@ -19,11 +19,7 @@ from couchdiscover.diagnose.spread import REPLICATIONS_FOLLOW_MAPS
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.file_settings import copy_settings
-from couchdiscover.move.apply.fills import (
-    Fill,
-    fill,
-    fill_again,
-)
+from couchdiscover.move.apply.fills import Fill, fill, fill_again
 from couchdiscover.move.apply.finish import complete_named_copies
 from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now, read_designs
 from couchdiscover.move.apply.maps import edit_maps

@@ -44,7 +44,7 @@ def resume_traffic(writer: NodeWriter) -> None:
 
 
 def _try_to_resume(work: MoveContext, name: str) -> None:
-    """It has time of its own, because the run's deadline could be the reason."""
+    """Tries to return the pod to the Service, with a new deadline: the run could have timed out."""
     pool = work.readers.pool.with_deadline(Deadline(0, work.clock))
     with suppress(CouchFailure):  # then the next observation shows the mark
         resume_traffic(NodeWriter(Readers(work.observation, pool).of_node(name)))
