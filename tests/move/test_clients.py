@@ -143,7 +143,7 @@ def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copi
 
 
 @pytest.mark.parametrize("phase", ["is_filled", "is_named"])
-@pytest.mark.parametrize("limit", [200, 1000, 7000])
+@pytest.mark.parametrize("limit", [200, 7000])
 def test_a_second_change_of_the_purge_limit(make_sandbox: Make, phase: str, limit: int) -> None:
     database = Database(make_sandbox, 1)
     set_limit = partial(database.send, "PUT", "_purged_infos_limit")

@@ -151,6 +151,7 @@ def change_limit(database: Database) -> Expected:
 
 def change_purge_limit(database: Database) -> Expected:
     database.send("PUT", "/_purged_infos_limit", 5000)
+    database.send("PUT", "/new", {})  # CouchDB saves the limit only with the next write
     return {"/_purged_infos_limit": 5000}
 
 

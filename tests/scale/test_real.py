@@ -267,10 +267,12 @@ def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> N
 
 
 def test_the_purge_limit_of_a_database_that_moves_in_part(real_sandbox: Make) -> None:
-    """The last range gets a placeholder, so CouchDB applies the limit without confirming it."""
+    """The last range gets a placeholder, so CouchDB applies the limit without confirming it.
+    The first range gets no write that saves the limit, so each restart could lose it."""
     sandbox, path = form_cluster(real_sandbox(4)), "/partial/_purged_infos_limit"
     put(sandbox, FIRST, "/partial?q=2&n=1")
     put(sandbox, FIRST, path, 5000)
+    put(sandbox, FIRST, "/partial/_design/foo", {})  # it is in the last range
     (owner,) = ask(sandbox, FIRST, "/partial/_shards")["shards"]["00000000-7fffffff"]
     (old,) = (pod for pod in sandbox.pods if sandbox.nodes[pod].name == owner)
     staying = [pod for pod in sandbox.pods if pod != old]
@@ -279,4 +281,8 @@ def test_the_purge_limit_of_a_database_that_moves_in_part(real_sandbox: Make) ->
     process.kill()
     process.wait()
     run_to_end(sandbox, "drain", f"--pod={old}")
+    for pod in staying:
+        sandbox.stop(pod)
+        sandbox.start(pod)
+    form_cluster(sandbox)
     assert [ask(sandbox, pod, path) for pod in staying] == [5000] * 3

@@ -111,6 +111,9 @@ def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer
     # sets it now, in case it is killed after the edit, and again afterwards if necessary.
     limits = _read_purge_limits(work, notes)
     confirmed = _set_purge_limits(work, limits).values
+    for copy in {target for _, target in notes if target.file.database in limits}:
+        work.renew_lease()
+        work.writer(copy.node).touch(copy.file)  # only the next write saves the limit
     complete_named_copies(work, notes)
     sources = {
         note.source for note in notes.values() if note.removes_source
@@ -137,8 +140,9 @@ def _read_purge_limits(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> 
     """Returns the ``_purged_infos_limit`` that new copies need, by database, unless it is the
     default. The source is asked again, because a client could have changed it since the fill.
 
-    A node answers from any of its copies (src/fabric/src/fabric_util.erl, ``get_db``). So if each
-    source also has a new copy of the database, the note's value counts.
+    The note's value counts if the source has the default: its restart can lose the limit
+    (``findings/couchdb-forgets-the-purge-limit.sh``). It also counts if each source has a new copy
+    of the database, because a node answers from any of its copies (``fabric_util:get_db``).
     """
     new = {transfer: note for transfer, note in notes.items() if not note.drops}
     targets = {(target.file.database, target.node) for _, target in new}
@@ -146,8 +150,8 @@ def _read_purge_limits(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> 
     source_of = dict(sorted(sources - targets))
     noted = {transfer.file.database: note.purge_limit for transfer, note in new.items()}
     present = work.readers.ask(source_of, source_of.__getitem__, NodeReader.purge_limit).complete()
-    limits = {**noted, **present}
-    return {name: limit for name, limit in limits.items() if limit != DEFAULT_PURGE_LIMIT}
+    limits = [*noted.items(), *present.items()]
+    return {name: limit for name, limit in limits if limit != DEFAULT_PURGE_LIMIT}
 
 
 def _set_purge_limits(work: MoveContext, limits: Mapping[str, int]) -> Answers[str, None]:
