@@ -57,7 +57,12 @@ def assert_replications_run(sandbox: Sandbox) -> None:
         put(sandbox, FIRST, f"/inbox/{job}", document.json() if document.ok else {})
     wanted = {f"/outbox/{job}": revision(f"/inbox/{job}") for job in JOBS}
     assert all(wanted.values())
-    wait_until(lambda: all(revision(path) == wanted[path] for path in wanted), seconds=180)
+    try:
+        wait_until(lambda: all(revision(path) == wanted[path] for path in wanted), seconds=180)
+    except AssertionError as error:
+        for path in ("/_scheduler/docs", "/_scheduler/jobs"):
+            error.add_note(send_request(sandbox, FIRST, path).text)
+        raise
 
 
 @contextmanager
