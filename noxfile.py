@@ -23,6 +23,14 @@ DEPENDENCY_TESTS = [
 ]
 """The tests that use the dependencies most."""
 
+SLOW_PARTS = {
+    "simulated": ["-m", "slow and not real"],
+    "real": ["-m", "slow and real and not moves", "-n", "4"],
+    "moves": ["-m", "slow and real and moves", "-n", "4"],
+}
+"""Arguments for pytest. The parts run one after another, because busy real nodes take the
+processors from simulated ones. Tests on real nodes mostly wait, so they get more workers."""
+
 CANNOT_START = 77
 """The exit code of tests/e2e/cluster on a machine that cannot run a cluster."""
 
@@ -62,11 +70,12 @@ def tests(session: nox.Session) -> None:
 
 
 @nox.session(tags=["release"])
-def slow(session: nox.Session) -> None:
+@nox.parametrize("part", [nox.param(part, id=part) for part in SLOW_PARTS])
+def slow(session: nox.Session, part: str) -> None:
     """Runs the slow tests with three times as many random cases, or COUCHDISCOVER_DRAWS times."""
     install_project(session)
     draws = os.environ.get("COUCHDISCOVER_DRAWS", "3")  # 10 needs about three hours on two cores
-    session.run("pytest", "-m", "slow", *session.posargs, env={"COUCHDISCOVER_DRAWS": draws})
+    session.run("pytest", *SLOW_PARTS[part], *session.posargs, env={"COUCHDISCOVER_DRAWS": draws})
 
 
 @nox.session(tags=["release"])
