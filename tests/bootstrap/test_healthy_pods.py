@@ -52,6 +52,7 @@ def test_a_damaged_file_is_named(
     monkeypatch.setattr(comparison, "REVISIONS", 10)
     sandbox = form_cluster(make_sandbox(3))
     database = create_database_on(sandbox, {sandbox.nodes[p].name for p in ("couchdb-1", POD)})
+    sandbox.network.skip(60)  # otherwise the pod could also miss the design document of `_users`
     sandbox.stop(POD)
     write(sandbox, database, range(missed))
     sandbox.pause_replication(POD)

@@ -68,7 +68,7 @@ class Database:
 
     def send(self, method: str, path: str, body: object = None) -> requests.Response:
         """Repeats a request until it is acknowledged. A repeated one can find its own effect."""
-        allowed = {200, 201, 202}
+        allowed, refusals = {200, 201, 202}, list[str]()
         for number in range(300):
             try:
                 pod = f"couchdb-{number % 3}"
@@ -78,10 +78,11 @@ class Database:
             else:
                 if answer.status_code in allowed:
                     return answer
+                refusals.append(answer.text)
                 if answer.status_code >= 500:
                     allowed |= {404, 409, 412}
             time.sleep(0.5)
-        raise AssertionError(f"{method} /{self.name}{path}: {answer.text}")
+        raise AssertionError(f"{method} /{self.name}{path}: {[*dict.fromkeys(refusals)]}")
 
 
 # --- actions: each returns what must be true in the end ---
@@ -175,7 +176,19 @@ def delete_database(database: Database) -> Expected:
 def replace_database(database: Database) -> Expected:
     database.send("DELETE", "")
     time.sleep(1.1)  # the time in seconds is a part of the file names
-    database.send("PUT", "?q=1&n=1")
+
+    def create() -> bool:
+        """If one node reports a conflict, CouchDB answers 412 although the other nodes have created
+        the database (src/fabric/src/fabric_db_create.erl). So this asks whether it is empty."""
+        sandbox, path = database.sandbox, f"/{database.name}"
+        with suppress(requests.RequestException):  # the node is down
+            send_request(sandbox, "couchdb-0", f"{path}?q=1&n=1", "PUT")
+            if send_request(sandbox, "couchdb-0", path).json().get("doc_count") == 0:
+                return True
+        time.sleep(0.5)
+        return False
+
+    wait_until(create, 150)
     database.send("PUT", "/new", {})
     return {"/new": {"_id": "new"}, "/d0": 404, "/d1": 404}
 
