@@ -41,10 +41,10 @@ spec:
       {{- end }}
       {{- /* Not two constraints: the scheduler would ignore both on Kubernetes nodes without a zone. */}}
       {{- $zones := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector }}
-      {{- $machines := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+      {{- $apart := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
       {{- $affinity := deepCopy (.Values.affinity | default dict) }}
       {{- if not $affinity.podAntiAffinity }}
-      {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $machines)) }}
+      {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $apart)) }}
       {{- end }}
       topologySpreadConstraints:
         {{- .Values.topologySpreadConstraints | default (list $zones) | toYaml | nindent 8 }}
