@@ -32,7 +32,7 @@ _NOT_SIMULATED = (
     "storage, NetworkPolicies, RBAC, admission control, scheduling, resource limits, DNS caches, "
     "restarts, probes other than httpGet readiness probes, ServiceAccounts, pulling images"
 )
-_LOGIN = ("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS", "COUCHDB_USER", "COUCHDB_PASSWORD")
+_CREDENTIALS = ("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS", "COUCHDB_USER", "COUCHDB_PASSWORD")
 _MISLEADING = re.compile(
     "COUCHDB_|POD_|KUBERNETES_|COUCHDISCOVER_(STATEFULSET|NAMESPACE|SCOPE|CONTEXT)|"
     "(?i:https?|all|no)_proxy"
@@ -294,8 +294,8 @@ class Rehearsal:
         if self.invocation is not None:
             fields = self._fields(self.sandbox.pods[0])
             variables = self.invocation.variables(self.sandbox.manifests, fields)
-        login = {name: variables[name] for name in _LOGIN if name in variables}
-        return self._command(["check", *self._target()], login)
+        credentials = {name: variables[name] for name in _CREDENTIALS if name in variables}
+        return self._command(["check", *self._target()], credentials)
 
     def _command(self, arguments: Sequence[str], variables: Mapping[str, str]) -> int:
         """Runs couchdiscover in a separate process, which prints to our output."""

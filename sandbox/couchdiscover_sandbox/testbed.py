@@ -324,9 +324,9 @@ class Sandbox:
     def ask(self, pod: str, method: str, path: str, body: object = None) -> Any:
         """Sends a request as an administrator, and returns the JSON body of the answer."""
         target = self.existing[pod]
-        login = ":".join(next(iter(self._options(pod, target)["ini"]["admins"].items())))
+        credentials = ":".join(next(iter(self._options(pod, target)["ini"]["admins"].items())))
         headers = {
-            "authorization": f"Basic {base64.b64encode(login.encode()).decode()}",
+            "authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}",
             "content-type": "application/json",
         }
         data = b"" if body is None else json.dumps(body).encode()

@@ -158,10 +158,10 @@ def test_manifests_of_the_field(name: str) -> None:
     assert "not-to-be-seen" not in ended.out + ended.err
 
 
-LOGIN = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not-to-be-seen"}
+CREDENTIALS = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not-to-be-seen"}
 COOKIE, POD = {"COUCHDB_ERLANG_COOKIE": "c"}, {"POD_NAME": ""}
 NAME = {"NODENAME": "$(POD_NAME).db.default.svc.cluster.local"}
-USUAL = LOGIN | COOKIE | POD | NAME
+USUAL = CREDENTIALS | COOKIE | POD | NAME
 SEEDS = [f"couchdb@db-{n}.db.default.svc.cluster.local" for n in range(2)]
 
 
@@ -193,7 +193,7 @@ def mounted(path: str) -> dict[str, object]:
         (USUAL, mounted("/opt/couchdb/etc/local.d"), "", 4, "subPath"),
         (USUAL, {"image": "example.com/own/couchdb", **secure(runAsUser=1000)}, "", 0, ""),
         # variables, in the order of their definition
-        (LOGIN | COOKIE | NAME | POD, {}, "", 6, "Define the variable above"),
+        (CREDENTIALS | COOKIE | NAME | POD, {}, "", 6, "Define the variable above"),
         ({**USUAL, "COUCHDB_PASSWORD": "$(NODENAME)"}, {}, "", 2, "looks like a placeholder"),
         (POD | USUAL | {"COUCHDB_PASSWORD": "$(POD_NAME)"}, {}, "", 2, "depends on metadata.name"),
         ({"WORD": "w", **USUAL, "COUCHDB_PASSWORD": "$(WORD)-$$(WORD)"}, {}, "", 0, ""),
@@ -203,10 +203,10 @@ def mounted(path: str) -> dict[str, object]:
         (USUAL, {}, f"[cluster]\nseedlist = {', '.join(SEEDS)}", 6, "`[cluster] seedlist`"),
         # Erlang's flags
         ({**USUAL, "ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 0, "given twice"),
-        (LOGIN | POD | NAME | {"ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 4, "twice"),
-        (LOGIN | POD | NAME | {"ERL_FLAGS": "-setcookie a#b"}, {}, "", 0, ""),
-        (LOGIN | POD | NAME, {}, "-setcookie #b", 4, "Erlang cookie"),
-        (LOGIN | POD | NAME, {}, "-setcookie '#b'", 0, ""),
+        (CREDENTIALS | POD | NAME | {"ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 4, "twice"),
+        (CREDENTIALS | POD | NAME | {"ERL_FLAGS": "-setcookie a#b"}, {}, "", 0, ""),
+        (CREDENTIALS | POD | NAME, {}, "-setcookie #b", 4, "Erlang cookie"),
+        (CREDENTIALS | POD | NAME, {}, "-setcookie '#b'", 0, ""),
     ],
 )
 def test_settings_of_the_container(

@@ -13,7 +13,7 @@ from couchdiscover_sandbox.objects import Container, PodSpec
 
 HOSTS = ("couchdb-0.couchdb.db.svc.cluster.local", "couchdb-0")
 FULL = f"couchdb@{HOSTS[0]}"
-LOGIN = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "x"}
+CREDENTIALS = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "x"}
 ETC = "/opt/couchdb/etc"
 
 OBJECTS = """
@@ -132,7 +132,7 @@ def test_mounted_files() -> None:
 def start(
     environment: dict[str, str], files: dict[str, str] | None = None, **fields: Any
 ) -> Startup:
-    return read_startup(container(**fields), {**LOGIN, **environment}, files or {}, [], HOSTS)
+    return read_startup(container(**fields), {**CREDENTIALS, **environment}, files or {}, [], HOSTS)
 
 
 @pytest.mark.parametrize(

@@ -191,21 +191,23 @@ def repeat(replay: Replay, exchange: dict[str, Any], password: str) -> Response 
     action = body.get("action") if isinstance(body, dict) else None
     if action == "add_node" and exchange["response"]["status"] == 201:
         name = f"{body.get('name', 'couchdb')}@{body['host']}"
-        node.handle(request("PUT", f"/_node/_local/_nodes/{name}", {}, login=f"admin:{password}"))
+        node.handle(
+            request("PUT", f"/_node/_local/_nodes/{name}", {}, credentials=f"admin:{password}")
+        )
     resource, _, query = path.partition("?")
     if SKIPPED.fullmatch(f"{sent['method']} {resource}") or action in SKIPPED_ACTIONS:
         return None
-    logins = {"none": None, "good": f"admin:{password}", "bad": "admin:wrong"}
-    login = logins.get(sent["auth"], "nobody:wrong")
+    accounts = {"none": None, "good": f"admin:{password}", "bad": "admin:wrong"}
+    credentials = accounts.get(sent["auth"], "nobody:wrong")
     if "rev=" in query or "_rev" in (body or ()):
         # All recorded revisions were the current ones.
-        document = call(node, "GET", resource, login=logins["good"]).content
+        document = call(node, "GET", resource, credentials=accounts["good"]).content
         revision = json.loads(document)["_rev"]
         if query:
             path, body = f"{resource}?rev={revision}", None
         else:
             path, body = resource, {"_rev": revision}
-    return call(node, sent["method"], path, body, login=login)
+    return call(node, sent["method"], path, body, credentials=credentials)
 
 
 def differences(

@@ -26,14 +26,14 @@ def main() -> None:
     """Executes the orders from standard input."""
     sessions: dict[str, requests.Session] = {}
     names: dict[str, str] = {}
-    login = ("", "")
+    credentials = ("", "")
 
     def send(method: str, url: str, body: object = None) -> requests.Response:
         host = urlsplit(url).netloc
         if host not in sessions:
             sessions[host] = requests.Session()
             sessions[host].trust_env = False
-            sessions[host].auth = login
+            sessions[host].auth = credentials
         return sessions[host].request(method, url, json=body, timeout=30)
 
     def know(nodes: list[str]) -> None:
@@ -43,7 +43,7 @@ def main() -> None:
 
     for line in sys.stdin:
         order = json.loads(line)
-        login = (order["user"], order["password"])
+        credentials = (order["user"], order["password"])
         for method, url, body in order.get("replay", ()):
             send(method, url, body)
         know(order.get("know", []))

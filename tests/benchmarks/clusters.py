@@ -122,8 +122,8 @@ def _start_last(sandbox: Sandbox) -> float:
 
 
 def _order(order: dict[str, object], sandbox: Sandbox) -> bytes:
-    login = {"user": sandbox.deployment.user, "password": sandbox.deployment.password}
-    return json.dumps({**order, **login}).encode() + b"\n"
+    credentials = {"user": sandbox.deployment.user, "password": sandbox.deployment.password}
+    return json.dumps({**order, **credentials}).encode() + b"\n"
 
 
 def _send_order(

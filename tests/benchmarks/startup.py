@@ -63,9 +63,9 @@ def complete_cluster(runs: int, nodes: int = 3) -> list[Row]:
             "http://{}:{}{}".format(*addresses[request.pod], request.request.target)
             for request in sandbox.requests()[count:]
         ]
-        login = {"user": sandbox.deployment.user, "password": sandbox.deployment.password}
-        order = json.dumps({"replay": [["GET", url, None] for url in urls], **login})
-        user = shlex.quote(f"{login['user']}:{login['password']}")
+        credentials = {"user": sandbox.deployment.user, "password": sandbox.deployment.password}
+        order = json.dumps({"replay": [["GET", url, None] for url in urls], **credentials})
+        user = shlex.quote(f"{credentials['user']}:{credentials['password']}")
         curl = "; ".join(f"curl -s -o /dev/null -u {user} {shlex.quote(url)}" for url in urls)
         results = in_turns(
             {

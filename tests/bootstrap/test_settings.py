@@ -53,12 +53,12 @@ def warns(ended: Result, text: str) -> bool:
 
 def accepting(sandbox: Sandbox, user: str, password: str) -> list[str]:
     """Returns the pods that accept this administrator."""
-    login = HTTPBasicAuth(user.encode(), password.encode())
+    credentials = HTTPBasicAuth(user.encode(), password.encode())
 
     def accepts(pod: str) -> bool:
         host, port = sandbox.address(pod)
         url, proxies = f"http://{host}:{port}/_membership", {"no_proxy": host}
-        return requests.get(url, auth=login, timeout=MAX_SECONDS, proxies=proxies).ok
+        return requests.get(url, auth=credentials, timeout=MAX_SECONDS, proxies=proxies).ok
 
     return list(filter(accepts, sandbox.pods))
 

@@ -133,9 +133,9 @@ def test_a_new_volume_does_not_start_without_the_kubernetes_api(make_sandbox: Ma
     sandbox.network.skip(60)
     intercept(sandbox, lambda pod, _: down if pod == API else None)
     for pod, code in ("couchdb-0", 0), ("couchdb-1", 4):
-        login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
+        credentials = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
         port = str(sandbox.address(pod)[1])
-        ended = run(sandbox, "--timeout=3s", pod=pod, COUCHDISCOVER_PORT=port, **login)
+        ended = run(sandbox, "--timeout=3s", pod=pod, COUCHDISCOVER_PORT=port, **credentials)
         ended.expect(code)
 
 

@@ -120,9 +120,9 @@ def test_a_session_is_extended_by_the_cookies_in_later_answers(api: Api) -> None
 @pytest.mark.slow
 def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) -> None:
     sandbox = real_sandbox(1, ini={"chttpd_auth": {"timeout": "10"}})
-    login = Credentials(sandbox.deployment.user, sandbox.deployment.password)
+    credentials = Credentials(sandbox.deployment.user, sandbox.deployment.password)
     server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
-    access = wire.CouchAccess(login, request_timeout=30)
+    access = wire.CouchAccess(credentials, request_timeout=30)
     connection = Connection(server, access, Deadline(0, Clock()))
     connection.open_session()
     for _ in range(13):

@@ -486,8 +486,8 @@ def test_own_credentials_are_set(
     refused = run(sandbox, "--timeout=6s")
     refused.expect(code)
     assert f"{advice} couchdiscover itself" in refused.err
-    login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
-    assert run(sandbox, pod=None, **login).code == 0
+    credentials = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
+    assert run(sandbox, pod=None, **credentials).code == 0
     assert_readable(sandbox, FIRST)
 
 

@@ -219,18 +219,18 @@ def test_a_marker_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> Non
 
 def test_without_the_kubernetes_api(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3, version=OLD))
-    login = {
+    credentials = {
         "COUCHDB_USER": sandbox.deployment.user,
         "COUCHDB_PASSWORD": sandbox.deployment.password,
     }
     intercept(sandbox, fail_requests(API, path="/", status=503))
     sandbox.upgrade(LAST, NEW)
-    ended = run(sandbox, *QUICK, pod=LAST, **login)
+    ended = run(sandbox, *QUICK, pod=LAST, **credentials)
     ended.expect(0)
     assert marked(sandbox) == [LAST], ended.err
-    assert run(sandbox, *QUICK, pod=LAST, **login).written == set()
+    assert run(sandbox, *QUICK, pod=LAST, **credentials).written == set()
     sandbox.upgrade(LAST, OLD)
-    assert_refused(run(sandbox, *QUICK, pod=LAST, **login))
+    assert_refused(run(sandbox, *QUICK, pod=LAST, **credentials))
 
 
 def test_a_node_that_hides_its_version_in_the_headers(make_sandbox: Make) -> None:

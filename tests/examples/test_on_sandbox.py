@@ -12,12 +12,12 @@ from tests.support.processes import PASSWORD, Result
 from tests.support.runs import fork_server, form_cluster, run
 from tests.support.sandbox import Sandbox
 
-LOGIN = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
+CREDENTIALS = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
 
 
-def login(sandbox: Sandbox) -> dict[str, str]:
+def credentials(sandbox: Sandbox) -> dict[str, str]:
     """Returns the variables that the examples set with ``secretKeyRef``."""
-    return LOGIN | {"COUCHDB_PASSWORD": sandbox.deployment.password}
+    return CREDENTIALS | {"COUCHDB_PASSWORD": sandbox.deployment.password}
 
 
 def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
@@ -29,7 +29,7 @@ def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
         for container in (containers(document.pod) if document.pod else ())
         if "/couchdiscover:" in container["image"]
     )
-    ended = run(sandbox, *arguments, pod=pod, **login(sandbox), COUCHDISCOVER_STATEFULSET="")
+    ended = run(sandbox, *arguments, pod=pod, **credentials(sandbox), COUCHDISCOVER_STATEFULSET="")
     assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
     return ended
 
@@ -70,7 +70,11 @@ def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
     secrets = {"COUCHDB_SECRET": "a secret of the test", "COUCHDB_ERLANG_COOKIE": "a-cookie"}
     uuid = {"uuid.ini": f"[couchdb]\nuuid = {'0123456789abcdef' * 2}\n"}
     objects: list[dict[str, object]] = [
-        {"kind": "Secret", "metadata": {"name": "couchdb-admin"}, "stringData": LOGIN | secrets},
+        {
+            "kind": "Secret",
+            "metadata": {"name": "couchdb-admin"},
+            "stringData": CREDENTIALS | secrets,
+        },
         {"kind": "ConfigMap", "metadata": {"name": "couchdb-uuid"}, "data": uuid},
     ]
     file = tmp_path / "credentials.yaml"
@@ -89,7 +93,7 @@ def is_ready(sandbox: Sandbox, pod: str, folder: Path) -> bool:
     host, port = sandbox.address(pod)
     script = script.replace("localhost/5984", f"{host}/{port}")
     script = script.replace("/tmp/joined", str(folder / pod))
-    variables = {**login(sandbox), "NODENAME": sandbox.nodes[pod].name.partition("@")[2]}
+    variables = {**credentials(sandbox), "NODENAME": sandbox.nodes[pod].name.partition("@")[2]}
     return subprocess.run([*shell, script], env=variables, check=False).returncode == 0
 
 

@@ -39,11 +39,11 @@ def create(sandbox: Sandbox, database: str, query: str) -> None:
 def start_replications(sandbox: Sandbox) -> None:
     """Each job replicates one document, which has its name, from ``inbox`` to ``outbox``."""
     host, port = sandbox.address(FIRST)
-    login = {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
+    credentials = {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
     ends = {}
     for end, database in {"source": "inbox", "target": "outbox"}.items():
         put(sandbox, FIRST, f"/{database}?q=1")
-        ends[end] = {"url": f"http://{host}:{port}/{database}", "auth": {"basic": login}}
+        ends[end] = {"url": f"http://{host}:{port}/{database}", "auth": {"basic": credentials}}
     for job in JOBS:
         put(sandbox, FIRST, f"/_replicator/{job}", {**ends, "continuous": True, "doc_ids": [job]})
 
@@ -210,11 +210,11 @@ def test_three_nodes_become_one(real_sandbox: Make) -> None:
     for pod in sandbox.pods:
         put(sandbox, pod, "/_node/_local/_config/cluster/n", "1")
     address = "http://{}:{}".format(*sandbox.address(FIRST))
-    login = {
+    credentials = {
         "basic": {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
     }
     for name in map(str, range(8)):  # CouchDB chooses the node by the source and the target
-        end = {"url": f"{address}/orders", "auth": login, "headers": {"X-Number": name}}
+        end = {"url": f"{address}/orders", "auth": credentials, "headers": {"X-Number": name}}
         job = {"source": end, "target": end, "continuous": True, "doc_ids": [name]}
         ask(sandbox, FIRST, "/_replicate", "POST", job)
     wait_until(lambda: len(ask(sandbox, FIRST, "/_scheduler/jobs")["jobs"]) == 8)

@@ -15,12 +15,12 @@ NODES, CONFIG, MAPS = (f"/_node/_local/{name}" for name in ("_nodes", "_config",
 def send(sandbox: Sandbox, method: str, path: str, body: object = None) -> None:
     """Sends a write to couchdb-1 that looks like one of couchdiscover."""
     host, port = sandbox.address("couchdb-1")
-    login: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
+    credentials: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
     headers = {"User-Agent": "couchdiscover/0"}
     url = f"http://{host}:{port}{path}"
     direct = {"no_proxy": host}
     requests.request(
-        method, url, json=body, auth=login, headers=headers, timeout=30, proxies=direct
+        method, url, json=body, auth=credentials, headers=headers, timeout=30, proxies=direct
     )
 
 

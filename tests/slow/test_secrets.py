@@ -20,8 +20,8 @@ TOKEN = "marked.api-token_of/the+proof"
 def encoded_secrets(sandbox: Sandbox) -> Iterator[str]:
     """Yields all secrets, in each encoding that requests use."""
     deployment = sandbox.deployment
-    login = f"{deployment.user}:{deployment.password}"
-    secrets = {TOKEN, deployment.password, deployment.cookie or TOKEN, login}
+    credentials = f"{deployment.user}:{deployment.password}"
+    secrets = {TOKEN, deployment.password, deployment.cookie or TOKEN, credentials}
     for pod in sandbox.pods:
         node = sandbox.node(pod)
         secrets |= {node.config.secret or TOKEN, *node.config.admins.values()}

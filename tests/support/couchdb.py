@@ -38,14 +38,14 @@ def request(
     target: str,
     body: Any = None,
     *,
-    login: str | None = "admin:secret",
+    credentials: str | None = "admin:secret",
     headers: dict[str, str] | None = None,
 ) -> Request:
     all_headers = {"accept": "application/json", **(headers or {})}
     if body is not None:
         all_headers["content-type"] = "application/json"
-    if login is not None:
-        all_headers["authorization"] = "Basic " + base64.b64encode(login.encode()).decode()
+    if credentials is not None:
+        all_headers["authorization"] = "Basic " + base64.b64encode(credentials.encode()).decode()
     data = b"" if body is None else json.dumps(body).encode()
     return Request.of(method, target, all_headers, data)
 

@@ -27,10 +27,10 @@ IMAGES = {
 
 REQUEST = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
-login=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
+encoded=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
 printf '%s %s HTTP/1.0\r\nHost: localhost\r\nAccept: application/json\r\n' "$2" "$1" >&3
 printf 'Content-Type: application/json\r\nContent-Length: %s\r\n' "${#3}" >&3
-printf 'Authorization: Basic %s\r\nConnection: close\r\n\r\n%s' "$login" "$3" >&3
+printf 'Authorization: Basic %s\r\nConnection: close\r\n\r\n%s' "$encoded" "$3" >&3
 cat <&3
 """
 """An HTTP request for bash, since CouchDB's container has no HTTP client. No command line contains
@@ -38,10 +38,10 @@ the password."""
 
 LOG_IN = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
-login=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
+encoded=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
 body="name=$COUCHDB_USER&password=$COUCHDB_PASSWORD"
 printf 'POST /_session HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n' >&3
-printf 'Authorization: Basic %s\r\nContent-Length: %s\r\n\r\n%s' "$login" "${#body}" "$body" >&3
+printf 'Authorization: Basic %s\r\nContent-Length: %s\r\n\r\n%s' "$encoded" "${#body}" "$body" >&3
 cat <&3
 """
 """Prints the answer to the administrator's login, with its cookie."""

@@ -44,8 +44,8 @@ def fill_volume(sandbox: Sandbox, pod: str, is_full: Callable[[], bool]) -> Guar
 def send_slowly(sandbox: Sandbox, pod: str, path: str, seconds: float) -> int:
     """Sends an attachment in ten pieces. Returns the status of the answer."""
     credentials = f"{sandbox.deployment.user}:{sandbox.deployment.password}"
-    login = base64.b64encode(credentials.encode()).decode()
-    head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic {login}\r\n"
+    encoded = base64.b64encode(credentials.encode()).decode()
+    head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic {encoded}\r\n"
     head += "Content-Type: text/plain\r\nContent-Length: 10\r\nConnection: close\r\n\r\n"
     with socket.create_connection(sandbox.address(pod), timeout=60) as connection:
         connection.sendall(head.encode())

@@ -52,11 +52,16 @@ def send_request(
     in one cluster.
     """
     host, port = sandbox.address(pod)
-    login: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
+    credentials: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
     url = f"http://{host}:{port}{path}"
     while True:
         answer = requests.request(
-            method, url, json=body, auth=login, timeout=MAX_SECONDS, proxies={"no_proxy": host}
+            method,
+            url,
+            json=body,
+            auth=credentials,
+            timeout=MAX_SECONDS,
+            proxies={"no_proxy": host},
         )
         if method != "GET" or answer.status_code != 409:
             return answer

@@ -25,7 +25,7 @@ _PUBLIC = ("_up", "_session", "_utils")
 """The first part of paths that need no administrator. ``/`` needs none either."""
 
 
-def credentials(request: Request) -> tuple[str, str] | None:
+def read_credentials(request: Request) -> tuple[str, str] | None:
     """Returns name and password from the Authorization header, None if there are none."""
     scheme, _, value = request.headers.get("authorization", "").partition(" ")
     if scheme.lower() != "basic":
@@ -61,24 +61,24 @@ class Accounts:
 
         CouchDB hashes a password when it is first used, and for each request for a node's files.
         """
-        login = credentials(request)
-        if login is None or self._node.is_old:
+        credentials = read_credentials(request)
+        if credentials is None or self._node.is_old:
             return 0.0
-        stored = self._node.config.admins.get(login[0], "")
-        count = int((login[1], stored) not in self._verified)
-        self._verified.add((login[1], stored))
+        stored = self._node.config.admins.get(credentials[0], "")
+        count = int((credentials[1], stored) not in self._verified)
+        self._verified.add((credentials[1], stored))
         match path:
             case ["_node", _, file, *_] if file in ("_nodes", "_dbs") or "shards/" in file:
                 count += 1
         return count * HASHING
 
     def authorize(self, request: Request, path: list[str]) -> str | None:
-        """Returns the administrator who sends a request, None without a login. Raises RefusalError
-        if the login is wrong, or missing for this path."""
+        """Returns the administrator who sends a request, None without credentials. Raises
+        RefusalError if they are wrong, or missing for this path."""
         user = self._from_cookie(request) if "cookie" in self._handlers else None
-        login = credentials(request) if "default" in self._handlers else None
-        if user is None and login is not None:
-            user = self._log_in(*login)
+        credentials = read_credentials(request) if "default" in self._handlers else None
+        if user is None and credentials is not None:
+            user = self._log_in(*credentials)
         config = self._node.config
         if user is not None or not config.admins:
             return user
