@@ -9,7 +9,7 @@ import pytest
 from couchdiscover import credentials
 from couchdiscover.credentials import main
 from couchdiscover.net.runtime import Runtime
-from couchdiscover_sandbox.http import Answer, Handler, Request, Wire
+from couchdiscover_sandbox.http import Answer, Handler, Request, Response, Wire
 from tests.support.examples import container, documents, find
 from tests.support.jobs import play_module
 from tests.support.nodes import Make
@@ -143,6 +143,24 @@ def test_the_users_secret_is_awaited_and_never_changed(
     assert create(sandbox, **own, USER_KEY="", PASSWORD_KEY="") == 0
     assert stored(sandbox)[0].keys() == {"COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE"}
     assert create(sandbox) == 2  # the pods would need two more keys there
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "reason"), [(404, 2, "Secret mine does not exist"), (403, 5, "Forbidden")]
+)
+def test_a_request_that_the_deadline_cuts_short_does_not_hide_the_reason(
+    make_sandbox: Make,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    status: int,
+    code: int,
+    reason: str,
+) -> None:
+    sandbox, answers = make_sandbox(0), iter([Response(status, {})])
+    sandbox.api.intercept = lambda _request, _handle: next(answers, Wire((5.0,)))
+    monkeypatch.setattr(credentials, "SECRET_SECONDS", 1.0)
+    assert create(sandbox, EXISTING_SECRET="mine", EXISTING_KEYS="password") == code
+    assert reason in capsys.readouterr().err.splitlines()[-1]
 
 
 def test_a_release_of_the_official_chart(

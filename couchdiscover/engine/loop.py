@@ -142,18 +142,23 @@ def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
         return _ask_twice(session, question)
     session.watchdog.start(session.settings.timeout)
     waiter = _Waiter(session)
+    reason: NotReadyYet | None = None
     while True:
         session.stop_if_interrupted()
         try:
             return question()
         except NotReadyYet as missing:
-            wait = Wait(reason=str(missing), pause=missing.retry_after)
-            if not waiter.is_over(wait):
-                waiter.wait(wait)
-            elif isinstance(missing, DeniedForNow):
-                raise missing.denial from None
-            else:
-                raise TimedOut(f"Timed out: {missing}") from None
+            # The last request gets hardly any time, so its failure says nothing about the API.
+            is_cut_short = isinstance(missing, ApiUnavailable) and session.deadline.cuts_short
+            if reason is None or not is_cut_short:
+                reason = missing
+        wait = _wait_for(reason)
+        if not waiter.is_over(wait):
+            waiter.wait(wait)
+        elif isinstance(reason, DeniedForNow):
+            raise reason.denial
+        else:
+            raise TimedOut(f"Timed out: {reason}")
 
 
 def _ask_twice(session: Session, question: Callable[[], Answer]) -> Answer:
