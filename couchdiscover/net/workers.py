@@ -1,6 +1,7 @@
 """Calls a function for many nodes at the same time, with a time limit."""
 
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, wait
@@ -12,6 +13,10 @@ Result = TypeVar("Result")
 
 LIMIT = 32
 """The highest number of threads."""
+
+SIGNAL_SECONDS = 0.2
+"""How often the waiting thread wakes up. Only then does Python handle a signal that has reached
+another thread."""
 
 
 class ForEach(Protocol):
@@ -49,10 +54,19 @@ def for_each(
     for _ in range(min(LIMIT, len(items))):
         threading.Thread(target=worker, daemon=True).start()
     try:
-        wait(futures, seconds, FIRST_EXCEPTION)
+        _wait(futures, seconds)
     finally:
         waiting.clear()  # no thread begins with another item
     return [future.result() if future.done() else None for future in futures]
+
+
+def _wait(futures: Sequence[Future[Result]], seconds: float) -> None:
+    """Waits until all futures are done, one has failed, or the time is over."""
+    end, pending = time.monotonic() + seconds, set(futures)
+    while pending and (left := end - time.monotonic()) > 0:
+        done, pending = wait(pending, min(left, SIGNAL_SECONDS), FIRST_EXCEPTION)
+        if any(future.exception() is not None for future in done):
+            return
 
 
 def batches(items: Iterable[Item], size: int) -> Iterator[list[Item]]:

@@ -1,6 +1,7 @@
 """Requests and threads end in time, whatever the server does."""
 
 import gzip
+import signal
 import socket
 import ssl
 import threading
@@ -112,6 +113,26 @@ def test_calls_run_at_the_same_time() -> None:
     assert for_each(range(LIMIT), lambda n: n + 0 * together.wait(), 60) == [*range(LIMIT)]
     with pytest.raises(ZeroDivisionError):
         for_each([1, 0], lambda n: 1 // n, 60)
+
+
+def test_a_signal_that_reaches_a_worker_ends_the_wait() -> None:
+    """The kernel can choose any thread, but only the main thread runs Python's handlers."""
+    end, has_returned = threading.Event(), threading.Event()
+
+    def work(_item: int) -> None:
+        time.sleep(0.05)  # the main thread begins to wait
+        signal.raise_signal(signal.SIGUSR2)
+        end.wait(10)
+        has_returned.set()
+
+    before = signal.signal(signal.SIGUSR2, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            for_each([0], work, 60)
+        assert not has_returned.is_set()
+    finally:
+        end.set()
+        signal.signal(signal.SIGUSR2, before)
 
 
 def test_blocked_calls_are_abandoned() -> None:
