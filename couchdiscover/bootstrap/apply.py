@@ -194,9 +194,7 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
         case run_steps.CopyFileSettings():
             _copy_file_settings(writer, step, readers, watch)
         case run_steps.CloseNode():
-            # The mark comes first: without it, no run would end the maintenance mode.
-            _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
-            _set_in_memory(writer, "couchdb", "maintenance_mode", "true")
+            _close(writer)
         case run_steps.OpenNode():
             _open(writer, step, readers.pool.runtime.clock)
         case run_steps.NoteBehind():
@@ -325,6 +323,14 @@ def _set_in_memory(writer: NodeWriter, section: str, key: str, value: str) -> No
     writer.set_config(section, key, value, persist=False, is_secret=False)
 
 
+def _close(writer: NodeWriter) -> None:
+    """Without the mark, no run would end the maintenance mode. So the mark comes first, in case of
+    a kill, and also last, in case a Job has opened the node in between."""
+    _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
+    _set_in_memory(writer, "couchdb", "maintenance_mode", "true")
+    _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
+
+
 def _open(writer: NodeWriter, step: run_steps.OpenNode, clock: Clock) -> None:
     """A closed node gets writes only with CouchDB's next push, up to 8 s late. Pushes right before
     and after the opening shorten the time in which a view can lack them."""
@@ -338,6 +344,8 @@ def _open(writer: NodeWriter, step: run_steps.OpenNode, clock: Clock) -> None:
     if config.maintenance == "true":
         _set_in_memory(writer, "couchdb", "maintenance_mode", "false")
     _set_in_memory(writer, *REFILL, RefillMark.OPENED)
+    if config_of(writer.config()).maintenance == "true":  # the pod's run has just closed the node
+        _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
     for database in step.busy:
         writer.sync_shards(database)
 

@@ -5,13 +5,15 @@ mode ends, or what clients wrote meanwhile is missing afterwards.
 """
 
 import itertools
+import threading
 import time
 
 import pytest
 
 from couchdiscover.copies import watch
 from couchdiscover_sandbox.couchdb.volume import File
-from couchdiscover_sandbox.http import Request
+from couchdiscover_sandbox.http import Answer, Request
+from couchdiscover_sandbox.testbed import Proceed
 from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
 from tests.support.guard import Guard, run_and_kill
 from tests.support.nodes import (
@@ -25,6 +27,7 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
+from tests.support.processes import MAX_SECONDS
 from tests.support.refills import VIEWED, clone_databases, create_viewed, using_views
 from tests.support.runs import call_after_requests, form_cluster, run, start
 from tests.support.sandbox import Sandbox
@@ -134,6 +137,40 @@ def test_the_maintenance_mode_of_an_operator_stays(make_sandbox: Make, mode: str
     assert run(sandbox, pod=POD).code == 0
     assert run(sandbox).reason == "maintenance_mode"
     assert sandbox.node(POD).maintenance == mode
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("last_writer", ["pod", "Job"])
+def test_a_job_opens_the_node_while_the_pod_closes_it(make_sandbox: Make, last_writer: str) -> None:
+    """The Job finds the mark without the mode. The mode must not stay without the mark."""
+    sandbox = lose_volume(with_orders(make_sandbox))
+    is_marked, may_close, has_closed, has_opened = (threading.Event() for _ in range(4))
+
+    def order_writes(_pod: str, request: Request, proceed: Proceed) -> Answer:
+        if request.path.endswith(MODE) and request.body == b'"true"':
+            is_marked.set()
+            may_close.wait(MAX_SECONDS)
+        elif request.body == b'"opened"' and not may_close.is_set():
+            if last_writer == "Job":
+                may_close.set()
+                has_closed.wait(MAX_SECONDS)
+            answer = proceed()
+            has_opened.set()
+            return answer
+        elif request.method == "GET" and is_closed(sandbox):  # the pod's writes are over
+            has_closed.set()
+            has_opened.wait(MAX_SECONDS)
+        return proceed()
+
+    sandbox.intercept = order_writes
+    pod = start(sandbox, "--timeout=30s", pod=POD)
+    assert is_marked.wait(MAX_SECONDS)
+    sandbox.resume_replication(POD)
+    start(sandbox, "--timeout=30s").wait().expect(0)
+    may_close.set()
+    pod.wait().expect(0)
+    assert has_closed.is_set()
+    assert not is_closed(sandbox)
 
 
 @pytest.mark.slow
@@ -272,7 +309,7 @@ def test_a_local_document_that_only_the_opened_node_has_got_stays(make_sandbox: 
         sandbox.ask(POD, "PUT", f"/{database}/_local/cursor", {})
         sandbox.start("couchdb-1")
 
-    call_after_requests(sandbox, "/couchdiscover/refill", write_while_the_peer_is_away, 1)
+    call_after_requests(sandbox, "/couchdiscover/refill", write_while_the_peer_is_away, 2)
     assert run(sandbox, pod=POD).code == 0
     assert "cursor" in local_documents(sandbox, database)[-1]
 

@@ -32,7 +32,8 @@ def run_concurrently(sandbox: Sandbox, chance: random.Random, runs: int) -> list
         if chance.random() < 0.3:
             process.kill()
             process = start(sandbox, "run", "--timeout=30s", pod=pod)
-        processes.append(process)
+        # A pod can close its node after a Job has ended, so Jobs are judged last.
+        processes.insert(0 if pod else len(processes), process)
     return [process.wait() for process in processes]
 
 

@@ -162,7 +162,9 @@ class Guard:
     def _check_maintenance(self, node: Node, request: Request) -> str:
         """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
         is_leaving = node.config.get("couchdiscover", "leaving") == "true"
-        if node.config.get("couchdiscover", "refill") != "closed" and not is_leaving:
+        # A Job can change the mark while a pod closes its node. The pod then repeats the mark.
+        marks = ("closed", "opened") if request.json() == "true" else ("closed",)
+        if node.config.get("couchdiscover", "refill") not in marks and not is_leaving:
             return "the mode is not marked as couchdiscover's"
         if request.headers.get("x-couch-persist") != "false":
             return "the mode would outlast a restart"
