@@ -17,7 +17,7 @@ from tests.support.nodes import (
     finish_setup,
     put,
 )
-from tests.support.processes import Result
+from tests.support.processes import Result, Running
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 
@@ -25,7 +25,7 @@ from tests.support.sandbox import Sandbox
 def run_concurrently(sandbox: Sandbox, chance: random.Random, runs: int) -> list[Result]:
     """Runs the command twice from outside and, if ``runs`` is larger, also in pods."""
     pods = [None, None, *sandbox.pods][:runs]
-    processes = []
+    processes = list[Running]()
     for pod in chance.sample(pods, runs):
         process = start(sandbox, "run", "--timeout=30s", pod=pod)
         time.sleep(chance.uniform(0, 0.3))
