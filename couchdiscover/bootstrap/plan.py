@@ -361,7 +361,7 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
         yield Stage([run_steps.SetSessionSecret(coordinator.pod)])
         observation = _with_secret(observation, coordinator)
     differences = compare_settings(observation)
-    # Pods that have started before could not tell that their UUID was lost.
+    # Pods that became Ready earlier could not tell that their UUID was lost.
     yield Stage(
         [
             run_steps.RestoreUuid(node.pod, kept_uuid(observation), UUID in node.config.identity)
@@ -370,7 +370,7 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
         ]
     )
     repairs_all = observation.own_pod is None or observation.memory.has_finished_cluster
-    # A pod whose peers refused its credentials has started without a secret.
+    # A pod whose peers refused its credentials has become Ready without a secret.
     secretless = {node.pod for node in observation.nodes if SECRET not in node.config.identity}
     yield Stage(
         [

@@ -233,7 +233,7 @@ def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProbl
         and node.has_databases
         and problem.key in HARMLESS_ALONE
     ):
-        return replace(problem, effect=Effect.START_UNCHANGED)
+        return replace(problem, effect=Effect.READY_UNCHANGED)
     return problem
 
 

@@ -27,12 +27,12 @@ class CopyState(Enum):
     """What is known about a copy that could be incomplete. ``copies/states.py`` decides it."""
 
     COMPLETE = auto()
-    """It has everything that the other copies had when they were first read
-    (``file_settings.py``)."""
+    """It has everything that the available, readable copies had when they were first read
+    (``file_settings.py``), or it is the only copy."""
     INCOMPLETE = auto()
     """It could lack documents or settings that an available node has."""
     NOT_CHECKED = auto()
-    """The nodes with the other copies are unavailable."""
+    """The other copies are on unavailable nodes, or cannot be read."""
     UNREADABLE = auto()
     """Its node keeps answering with an error."""
     LOST = auto()

@@ -84,7 +84,7 @@ class Comparison(Struct):
         return self._verified.targets_like(transfer)
 
     def seen_behind_like(self, transfer: Transfer) -> FileSet:
-        """Does the same for the transfers that a reading has shown to be behind."""
+        """Like ``verified_like``, for the transfers that a reading has shown to be behind."""
         return self._seen_behind.targets_like(transfer)
 
     def begin_again(self, node: str) -> None:
@@ -163,7 +163,7 @@ class Comparison(Struct):
         readings: Readings,
         pages: int | None,
     ) -> Seqs:
-        """Does the same with copies that were just read, and at most so many ``pages``."""
+        """Like ``compare``, with copies that were just read, and at most so many ``pages``."""
         behind, self.failed = self.judge(transfers, readings), {}
         left = {
             transfer: max(seq, self._compared_seq(transfer, readings))

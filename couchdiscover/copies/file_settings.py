@@ -217,7 +217,8 @@ def _confirm_local_documents(
             ranges = tuple(source.file.range for source in sources[copy])
             copies = count_copies(ranges, copy.file.range) if copy.node in once_closed else 0
             outdated = {n for n in own if copies > 1 or (copies and _hash(copy, own[n]) in seen)}
-            after = _newest_local_documents(copy.file, {one: again[one] for one in sources[copy]})
+            by_source = {source: again[source] for source in sources[copy]}
+            after = _newest_local_documents(copy.file, by_source)
             documents = _wanted_local_documents(own, outdated, refill.wanted.local_documents, after)
             wanted = replace(refill.wanted, local_documents=documents)
             confirmed[copy] = replace(refill, wanted=wanted)

@@ -118,7 +118,7 @@ class Outages(Struct):
 
     @property
     def unreadable(self) -> dict[Copy, str]:
-        """``Copies.unreadable``."""
+        """The unreadable files, each with CouchDB's reason, or "" if its answer broke off."""
         return {copy: error for copy, error in self._errors.items() if self.is_unreadable(copy)}
 
 

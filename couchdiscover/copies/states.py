@@ -6,7 +6,7 @@
    while a copy is ``CopyState.INCOMPLETE`` (``bootstrap/copies.py``). A closed node also waits
    while a copy is ``NOT_CHECKED`` because its source is unavailable.
 
-tests/copies/test_states.py has a table for each question.
+``watch.py`` notes the events. tests/copies/test_states.py has a table for each question.
 """
 
 from collections.abc import Iterable
@@ -28,7 +28,7 @@ class Watch(Enum):
     DOCUMENTS_AND_SETTINGS = auto()
     """CouchDB refills it, and brings neither permissions, nor limits, nor local documents."""
     REFILLED = auto()
-    """The same copy once it has these settings. Its documents are still verified."""
+    """It was refilled, and has these settings now. Its documents are still verified."""
     POSTPONED = auto()
     """``adopt`` must verify its documents, but too many other copies are being compared."""
     ADOPTED = auto()
@@ -42,7 +42,8 @@ class Event(Enum):
     """The search has found it behind or could not read it, an earlier run has left a note on it, a
     shard map has just begun to name it, or ``adopt`` begins to compare it."""
     IS_NEW = auto()
-    """Its volume was lost, or its file is missing."""
+    """Its volume was lost, or its file is missing. Only the first is still evident once CouchDB has
+    created the file."""
     HAS_SETTINGS = auto()
     """Its settings were found equal to those of its sources."""
     MISSED_WRITES = auto()
@@ -86,13 +87,14 @@ class Source(Struct, frozen=True, kw_only=True):
     range: str
     is_reachable: bool
     has_just_answered: bool
+    """Whether its node has answered within the last ``outages.GRACE_SECONDS``."""
     has_lost_volume: bool
     has_file: bool
     is_unreadable: bool
     is_verified: bool
-    """Whether the judged copy has everything that this one had."""
+    """Whether the judged copy has everything that this source had."""
     was_ahead: bool
-    """Whether a reading has shown that the judged copy could lack changes of this one."""
+    """Whether a reading has shown that the judged copy could lack changes of this source."""
 
     @property
     def is_awaited(self) -> bool:
@@ -101,7 +103,7 @@ class Source(Struct, frozen=True, kw_only=True):
         no pod out: a pod must be able to become Ready while its peers are down."""
         if not self.is_reachable:
             return self.was_ahead and not self.is_verified and self.has_just_answered
-        # Clients also write to a new volume, but not before it has the file.
+        # A source on a lost volume counts once it has the file, because clients then write to it.
         could_have_more = not self.has_lost_volume or self.has_file
         return could_have_more and not self.is_verified and not self.is_unreadable
 
@@ -124,15 +126,18 @@ def judge(facts: Facts) -> CopyState:
     failed, it lacks settings, or it could lack documents of an awaited source."""
     if facts.is_unreadable:
         return CopyState.UNREADABLE
-    if facts.is_failing or facts.lacks_settings or any(one.is_awaited for one in facts.sources):
+    awaits_source = any(source.is_awaited for source in facts.sources)
+    if facts.is_failing or facts.lacks_settings or awaits_source:
         return CopyState.INCOMPLETE
     return judge_caught_up(facts)
 
 
 def judge_caught_up(facts: Facts) -> CopyState:
-    """Judges a copy that has everything that its available sources have."""
+    """Judges a copy that has everything that its available sources have. One such source is enough:
+    of three copies, any two together have each write that CouchDB has answered with 201."""
     kept = on_kept_volumes(facts.sources)
-    if cover((one for one in kept if one.is_reachable and not one.is_unreadable), facts.range):
+    readable = (source for source in kept if source.is_reachable and not source.is_unreadable)
+    if cover(readable, facts.range):
         return CopyState.COMPLETE
     if cover(kept, facts.range):
         return CopyState.NOT_CHECKED

@@ -78,7 +78,7 @@ class CopyWatch(Struct):
 
     report: Report
     seen_documents: set[int] = field(default_factory=set)
-    """For ``read_refills``."""
+    """Hashes of the local documents that the sources of closed copies have had."""
     _list: WatchList = field(default_factory=WatchList)
     _search: Search = field(default_factory=Search)
     _comparison: Comparison = field(default_factory=Comparison)
@@ -87,7 +87,7 @@ class CopyWatch(Struct):
     _witnesses: Witnesses = field(default_factory=Witnesses)
     _unnamed: UnnamedFiles = UnnamedFiles()
     _adopting: CopySet = field(default_factory=CopySet)
-    """The copies of ``expect_equal``."""
+    """The copies that ``adopt`` must verify."""
     _refilled_before: dict[str, CopySet] = field(default_factory=dict)
     """For each unavailable node, the copies that had their settings when it was first missed."""
     _busy: CopySet = field(default_factory=CopySet)
@@ -359,7 +359,7 @@ class CopyWatch(Struct):
         return turn
 
     def _advance_adoption(self, readers: Readers) -> None:
-        """Replaces the copies of ``expect_equal`` that are verified by postponed ones."""
+        """Stops comparing the adopted copies that are verified, and begins with postponed ones."""
         if not self._adopting:
             return
         maps, states = readers.observation.maps, self._judge(readers).copies

@@ -10,7 +10,7 @@ from couchdiscover.couch.shards import Copy
 
 
 class WatchList:
-    """It has one set for each ``Watch``, because a lost volume can have 200,000 copies."""
+    """Keeps one set for each ``Watch``, because a lost volume can have 200,000 copies."""
 
     def __init__(self) -> None:
         self._copies = {watch: CopySet() for watch in Watch}
@@ -34,7 +34,7 @@ class WatchList:
                 self._copies[after].add(copy)
 
     def note_many(self, event: Event, copies: CopySet) -> None:
-        """Does the same for whole sets at once."""
+        """Applies an event to a whole set of copies at once."""
         groups = {watch: copies & present for watch, present in self._copies.items()}
         groups[Watch.NOTHING] = copies - self._with(self._copies)
         for before, group in groups.items():

@@ -60,7 +60,7 @@ def unavailable(kind: Unavailability) -> Finder:
 
 def credentials_refused(observation: Observation) -> Subjects:
     """Pods whose refusal is final. With them come other pods whose last try is still to come, but
-    not this run's own pod: its start depends on that try."""
+    not this run's own pod: that try decides whether it becomes Ready."""
     final = unavailable(Unavailability.DENIED)(observation).keys()
     refusing = {pod for pod, node in observation.unavailable.items() if node.refusal}
     others = {pod for pod in refusing if pod != observation.own_pod}

@@ -42,7 +42,7 @@ class Effect(Enum):
     """The command ends at once, with exit code 5."""
     UNSAFE = auto()
     """The command ends at once, with exit code 6."""
-    START_UNCHANGED = auto()
+    READY_UNCHANGED = auto()
     """The pod becomes Ready with a warning, and nothing is written."""
     ERROR = auto()
     """The command does everything else first, and then ends with this error."""
@@ -53,7 +53,7 @@ class Effect(Enum):
     @property
     def stops(self) -> bool:
         """Whether nothing may be written while the problem exists."""
-        return self in (Effect.INVALID_CONFIG, Effect.DENIED, Effect.UNSAFE, Effect.START_UNCHANGED)
+        return self in (Effect.INVALID_CONFIG, Effect.DENIED, Effect.UNSAFE, Effect.READY_UNCHANGED)
 
 
 ERRORS: Mapping[Effect, type[CouchdiscoverError]] = {
@@ -85,7 +85,7 @@ def _everywhere(effect: Effect) -> Effects:
 BLOCKS = _everywhere(Effect.UNSAFE)
 """No command writes anything: going on could lose or hide data."""
 BLOCKS_EXCEPT_ADOPT = replace(BLOCKS, adopt=Effect.NOTHING)
-BLOCKS_EXCEPT_PODS = replace(BLOCKS_EXCEPT_ADOPT, pod=Effect.START_UNCHANGED)
+BLOCKS_EXCEPT_PODS = replace(BLOCKS_EXCEPT_ADOPT, pod=Effect.READY_UNCHANGED)
 """Pods become Ready, and ``adopt`` fixes the problem."""
 FAILS = Effects(run=Effect.ERROR, pod=Effect.WARNING, check=Effect.ERROR, wait=Effect.ERROR)
 """A person must fix the problem. Pods become Ready with a warning."""

@@ -152,7 +152,7 @@ class Lease(Lock):
             self._was_confirmed = True
 
     def confirm_if_due(self) -> None:
-        """Does the same between the requests of a step, unless it was just done."""
+        """Confirms the lease between the requests of a step, unless it was just renewed."""
         if not self._is_held or self._clock.now() - self._renewed_at >= KEEP_SECONDS:
             self.confirm()
 

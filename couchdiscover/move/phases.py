@@ -30,8 +30,8 @@ REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
 
 RESTART_SECONDS = 40.0
-"""Seconds of that wait after which drained sources restart, so that they are back when it ends. No
-acknowledged write depends on a request that the restart ends: the source has not confirmed it."""
+"""Seconds of that wait after which drained sources restart, so that they are back when it ends. The
+source has not confirmed a write that its restart cuts off, so no quorum has counted the source."""
 
 SERVICE_SECONDS = 3.0
 """Seconds in which all Kubernetes nodes stop sending new connections to a pod that is not Ready."""
@@ -41,7 +41,7 @@ class Phase(IntEnum):
     """The phases of a move, in their order."""
 
     FILLING = auto()
-    """CouchDB fills a file on the target. No shard map names it, so no client uses it. If this is
+    """A file on the target is filled. No shard map names it, so no client uses it. If this is
     interrupted, the note is removed from the map, and the move is planned again."""
     WAITING_FOR_REQUESTS = auto()
     """The map names both copies. Requests that began before write to the old copies only."""
@@ -50,7 +50,8 @@ class Phase(IntEnum):
     move waits for the rest of ``REQUEST_SECONDS``."""
     FINISHING = auto()
     """When the new copy has everything, the old one leaves the map, and the move is done. Its file
-    stays: CouchDB itself brings late writes from there to the new copy."""
+    stays, and CouchDB pushes late writes from there to the new copy. A drain also verifies this,
+    and copies what is missing (``Mover._verify``)."""
 
 
 class BegunMove(Struct, frozen=True):

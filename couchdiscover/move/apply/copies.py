@@ -147,7 +147,9 @@ def _fill(
     sizes = {step.move.transfer: step.move.size for step in steps}
     with work.watching({copy.node: copy.file for copy in targets}), work.filling(sizes):
         filled = fill(work, transfers)
-    indexes.views.note_written_once(one.target for one in new if one not in work.pushed)
+    indexes.views.note_written_once(
+        transfer.target for transfer in new if transfer not in work.pushed
+    )
     return steps, filled
 
 

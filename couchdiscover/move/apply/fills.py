@@ -59,7 +59,8 @@ def fill_again(work: MoveContext, earlier: Fill, transfers: Collection[Transfer]
     changed = {
         transfer: state for transfer, state in states.items() if state != earlier.states[transfer]
     }
-    purge_outdated(work, {one: earlier.states[one].source.update_seq for one in changed})
+    seqs = {transfer: earlier.states[transfer].source.update_seq for transfer in changed}
+    purge_outdated(work, seqs)
     _bring_documents(work, changed, earlier.states, earlier.purge_limits)
     return states
 

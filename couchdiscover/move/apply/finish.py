@@ -61,7 +61,9 @@ def copy_before_restart(work: MoveContext, name: str) -> None:
         }
         assume_last_copy(work, moving | later, _dropped(notes) | later)
         copy_changed_settings(work, find_changed(work.readers, journal, moving | later))
-        journal.before_restart |= {one.source: journal.copied_values[one] for one in later}
+        journal.before_restart |= {
+            transfer.source: journal.copied_values[transfer] for transfer in later
+        }
 
 
 def _dropped(notes: Mapping[Transfer, NewCopy]) -> set[Transfer]:
@@ -125,7 +127,9 @@ def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer
         ).complete()
 
     redirect_placeholders(work, databases)
-    put_move_notes()  # if the edit is interrupted, an older note would allow deleting the old files
+    # Each source stores when a copy last left it. If the edit is interrupted, an older time would
+    # let the next run take the old files for unused.
+    put_move_notes()
     dead, cordoned = work.observation.dead_names, work.observation.cordoned
     edit_maps(work, databases, partial(without_old_copies, dead_names=dead, cordoned=cordoned))
     work.journal.note_finished(databases, work.clock.now())

@@ -58,12 +58,13 @@ def push_to_named(work: MoveContext, states: Mapping[Transfer, TransferState]) -
 def begin_checkpoints(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
     """Has the other copies of large ranges replicate to the new ones, and does not wait. Without
     these checkpoints, the last verification would have to compare all revisions."""
-    if large := [one for one, state in states.items() if state.source.update_seq > REVISIONS]:
+    large = [transfer for transfer, state in states.items() if state.source.update_seq > REVISIONS]
+    if large:
         _sync(work, large, 0)
 
 
 def push_to_unnamed(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
-    """Does the same for files that no shard map names. CouchDB never starts these pushes."""
+    """Waits for pushes to files that no shard map names. CouchDB never starts these by itself."""
     if states:
         work.wait(_Push(work, states, _redirect, last_seqs=dict.fromkeys(states, 0)).poll)
 
