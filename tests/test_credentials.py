@@ -79,7 +79,7 @@ def test_a_lost_secret_is_not_replaced(
     assert (create(sandbox), stored(sandbox)[0]) == (0, secret["data"])
 
 
-def test_unread_claims_are_not_taken_for_none(make_sandbox: Make) -> None:
+def test_unread_pvcs_are_not_taken_for_none(make_sandbox: Make) -> None:
     sandbox = make_sandbox(0)
     sandbox.api.forbid("list", "persistentvolumeclaims")
     assert create(sandbox) == 5
@@ -106,14 +106,14 @@ def test_a_secret_that_helm_would_delete(make_sandbox: Make) -> None:
         annotations["helm.sh/resource-policy"] = "keep"
 
 
-@pytest.mark.parametrize(("claimed_at", "code"), [("11:59", 0), ("11:00", 6)])
-def test_the_example_notices_a_lost_secret(make_sandbox: Make, claimed_at: str, code: int) -> None:
+@pytest.mark.parametrize(("created_at", "code"), [("11:59", 0), ("11:00", 6)])
+def test_the_example_notices_a_lost_secret(make_sandbox: Make, created_at: str, code: int) -> None:
     """One ``kubectl apply`` also creates the pods, whose PVCs can be bound before the Job runs."""
     sandbox = make_sandbox(0, statefulset="other")
     job = {"name": "couchdb-credentials", "creationTimestamp": "2026-01-01T12:00:00Z"}
-    claim = {"name": "data-couchdb-0", "creationTimestamp": f"2026-01-01T{claimed_at}:00Z"}
+    pvc = {"name": "data-couchdb-0", "creationTimestamp": f"2026-01-01T{created_at}:00Z"}
     sandbox.api.put({**EXAMPLE[JOB], "metadata": job})
-    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": claim})
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": pvc})
     ended, log = play_module(sandbox, EXAMPLE, JOB)
     assert ended == code, log
     assert ("Secret couchdb-admin is missing" in log) is bool(code)

@@ -34,17 +34,17 @@ _IN_EACH_NAMESPACE = ("ConfigMap", "kube-root-ca.crt")
 
 
 def find_faults(
-    manifests: Manifests, namespace: str, pod: PodSpec, claims: Collection[str] = ()
+    manifests: Manifests, namespace: str, pod: PodSpec, pvcs: Collection[str] = ()
 ) -> list[str]:
-    """Returns a message for each reason, without a value of any Secret. ``claims`` are the names of
+    """Returns a message for each reason, without a value of any Secret. ``pvcs`` are the names of
     the StatefulSet's volumeClaimTemplates."""
     faults = [*_name_faults("container", (c.name for c in pod.all_containers))]
     faults += _name_faults("volume", (volume.name for volume in pod.volumes))
-    volumes = {volume.name: volume for volume in pod.volumes if volume.name not in claims}
+    volumes = {volume.name: volume for volume in pod.volumes if volume.name not in pvcs}
     for container in pod.all_containers:
         own = [
             *_field_faults(container),
-            *_mount_faults(container, {*volumes, *claims}),
+            *_mount_faults(container, {*volumes, *pvcs}),
             *_user_faults(container, pod),
         ]
         faults += [f"Container {container.name} cannot start: {fault}" for fault in own]

@@ -188,7 +188,7 @@ class Metadata(Part):
     labels: dict[str, str] = {}
 
 
-class Claim(Part):
+class PvcTemplate(Part):
     """An entry of ``volumeClaimTemplates``."""
 
     metadata: Metadata = field(default_factory=Metadata)
@@ -222,7 +222,7 @@ class StatefulSetSpec(Part):
     service_name: str = ""
     pod_management_policy: str = "OrderedReady"
     ordinals: Ordinals = field(default_factory=Ordinals)
-    volume_claim_templates: list[Claim] = []
+    volume_claim_templates: list[PvcTemplate] = []
 
 
 class ServicePort(Part):

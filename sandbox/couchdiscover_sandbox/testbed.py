@@ -568,8 +568,8 @@ class Sandbox:
         if self._real is not None:
             pod.address = self._real.hosts[self._host(name)]
         spec = self.spec
-        claims = [claim.metadata.name for claim in spec.volume_claim_templates]
-        faults = find_faults(self.manifests, self.deployment.namespace, spec.template.spec, claims)
+        pvcs = [pvc.metadata.name for pvc in spec.volume_claim_templates]
+        faults = find_faults(self.manifests, self.deployment.namespace, spec.template.spec, pvcs)
         try:
             options = self._options(name, pod)
         except NotStartedError as error:

@@ -50,7 +50,7 @@ def test_empty_pods_wait_for_a_peer_that_has_an_address(make_sandbox: Make, pod:
 
 
 @pytest.mark.parametrize("has_address", [False, True])
-def test_the_option_lets_the_first_pod_start(make_sandbox: Make, has_address: bool) -> None:
+def test_the_option_lets_the_first_pod_become_ready(make_sandbox: Make, has_address: bool) -> None:
     sandbox = make_sandbox(2)
     make_statefulset_old(sandbox)
     (sandbox.stop if has_address else sandbox.delete)("couchdb-1")
@@ -60,7 +60,7 @@ def test_the_option_lets_the_first_pod_start(make_sandbox: Make, has_address: bo
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_empty_pods_start_if_all_of_them_answer(make_sandbox: Make, size: int) -> None:
+def test_empty_pods_become_ready_if_all_of_them_answer(make_sandbox: Make, size: int) -> None:
     sandbox = start_in_order(make_sandbox(size))
     make_statefulset_old(sandbox)
     sandbox.network.skip(60)  # former members have had time to connect
@@ -102,7 +102,7 @@ def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["0", "3s"])
-def test_at_the_timeout_the_pods_start_without_the_missing_one(
+def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(
     make_sandbox: Make, timeout: str
 ) -> None:
     sandbox = make_sandbox(3)

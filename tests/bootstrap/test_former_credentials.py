@@ -1,4 +1,4 @@
-"""A rollout with a new password. It could let an outdated pod start, undo the change of the
+"""A rollout with a new password. It could let an outdated pod become Ready, undo the change of the
 password, or lock the account."""
 
 from pathlib import Path

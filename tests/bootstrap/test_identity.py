@@ -53,7 +53,7 @@ def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox: Make)
     assert {ask(sandbox, pod, SECRET) for pod in sandbox.pods} == {"secret-of-couchdb-2"}
 
 
-def test_a_node_that_joins_has_no_vote(make_sandbox: Make) -> None:
+def test_the_settings_of_a_node_that_joins_do_not_count(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(1))
     sandbox.scale(4)
     differ(sandbox, "abbb")

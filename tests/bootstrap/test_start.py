@@ -215,14 +215,14 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_may_this_pod_start(case: str) -> None:
+def test_may_this_pod_become_ready(case: str) -> None:
     seen, in_time, at_timeout = CASES[case]
     assert short(confirmed(seen, None)) == in_time
     assert short(confirmed(seen, TIMED_OUT)) == at_timeout
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_start_at_the_timeout_marks_no_volume(case: str) -> None:
+def test_a_pod_that_becomes_ready_at_the_timeout_marks_no_volume(case: str) -> None:
     """A marker says that the volume was verified."""
     seen, *_ = CASES[case]
     verdict = confirmed(seen, TIMED_OUT)

@@ -40,7 +40,7 @@ def behind(make: Make) -> Sandbox:
 # --- a pod that was away ---
 
 
-def test_a_restarted_pod_starts_when_it_has_caught_up(newest_or_real: Make) -> None:
+def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(newest_or_real: Make) -> None:
     sandbox = form_cluster(newest_or_real(3))
     put(sandbox, "couchdb-0", "/orders")
     sandbox.stop("couchdb-2")
@@ -104,7 +104,7 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool)
     assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
 
-def test_a_hook_starts_with_a_warning(make_sandbox: Make) -> None:
+def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox: Make) -> None:
     ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2")
     ended.expect(0)
     assert "sync_shards" in ended.step_kinds
@@ -172,7 +172,7 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
     assert run(sandbox, "check").problems == {"copies_too_few": "warning"}  # of "n2"
 
 
-def test_a_refilled_copy_has_no_vote(make_sandbox: Make) -> None:
+def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox: Make) -> None:
     """Two of three volumes are lost together, so most copies have the default."""
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")

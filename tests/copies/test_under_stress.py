@@ -52,6 +52,22 @@ def test_an_unreadable_only_copy_is_not_verified(make_sandbox: Make) -> None:
     assert [run(sandbox, command).code for command in ("check", "run")] == [3, 3]
 
 
+def test_a_closed_node_does_not_wait_for_an_unreadable_source(make_sandbox: Make) -> None:
+    """One damaged file must not keep all databases of the node closed."""
+    sandbox = form_cluster(make_sandbox(2))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    sandbox.pause_replication("couchdb-1", 2)
+    sandbox.lose_volume("couchdb-1")
+    sandbox.network.skip(5)
+    break_files(sandbox, "orders", "couchdb-0")
+    ended = run(sandbox, pod="couchdb-1")
+    ended.expect(0, "Not checked: 2 shard copies without another copy to compare")
+    assert "cannot read shard files: couchdb-0" in str(ended.json["warnings"])
+    assert "close_node" in ended.step_kinds, ended.err
+    assert ask(sandbox, "couchdb-1", MAINTENANCE) == "false"
+
+
 def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox: Make) -> None:
     sandbox, syncs = form_cluster(make_sandbox(2)), list[str]()
     put(sandbox, "couchdb-0", "/orders")
@@ -126,7 +142,7 @@ def test_the_other_copies_are_in_another_statefulset(make_sandbox: Make) -> None
         assert ended.json["not_checked"] == []
 
 
-def test_a_new_volume_does_not_start_without_the_kubernetes_api(make_sandbox: Make) -> None:
+def test_a_pod_with_a_new_volume_stays_out_without_the_kubernetes_api(make_sandbox: Make) -> None:
     """Its node becomes a member within seconds, long before it has the documents."""
     sandbox, down = form_cluster(make_sandbox(2)), Response(503, {"kind": "Status"})
     sandbox.lose_volume("couchdb-1")
@@ -139,7 +155,7 @@ def test_a_new_volume_does_not_start_without_the_kubernetes_api(make_sandbox: Ma
         ended.expect(code)
 
 
-def test_all_ranges_vote_on_the_permissions(make_sandbox: Make) -> None:
+def test_all_ranges_decide_on_the_permissions(make_sandbox: Make) -> None:
     """With two copies a range has one source, and couchdb-0 has missed a revocation."""
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?n=2&q=3")

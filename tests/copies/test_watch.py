@@ -1,4 +1,4 @@
-"""With many databases, one copy is judged for all that are group, and goals are forgotten."""
+"""With many databases, one verdict counts for a group of copies, and goals are forgotten."""
 
 from collections.abc import Callable
 

@@ -903,7 +903,7 @@ def scaled_down(make: Make) -> Sandbox:
 
 
 @pytest.mark.parametrize("option", ["", "--reuse-claims"])
-def test_a_scale_up_onto_an_old_claim(make_sandbox: Make, option: str) -> None:
+def test_a_scale_up_onto_an_old_pvc(make_sandbox: Make, option: str) -> None:
     sandbox = scaled_down(make_sandbox)
     advised(sandbox, "scale --replicas=4", 6, option or "were drained, delete the PVCs")
     if not option:
@@ -912,7 +912,7 @@ def test_a_scale_up_onto_an_old_claim(make_sandbox: Make, option: str) -> None:
     assert_healthy(sandbox)
 
 
-def test_claims_cannot_be_listed(make_sandbox: Make) -> None:
+def test_pvcs_cannot_be_listed(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox)
     sandbox.api.forbid("list", "persistentvolumeclaims")
     advised(sandbox, "scale --replicas=4", 5, "If no old PVCs exist, use --reuse-claims")
@@ -988,7 +988,7 @@ def test_a_statefulset_is_created_again(make_sandbox: Make) -> None:
     assert_healthy(sandbox, single)
 
 
-def test_a_start_with_fewer_pods_than_claims(make_sandbox: Make) -> None:
+def test_a_start_with_fewer_pods_than_pvcs(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox, 4)
     single = add_single_copy(sandbox, "couchdb-3")
     sandbox.scale_with_claims(0)

@@ -179,8 +179,8 @@ def test_volumes_in_another_namespace(namespace: Namespace, other_namespace: Nam
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
     assert namespace.ask("couchdb-0", "/orders", "PUT")["ok"]
     namespace.scale(0)
-    for claim in namespace.get("persistentvolumeclaims")["items"]:
-        name, spec = claim["metadata"]["name"], claim["spec"]
+    for pvc in namespace.get("persistentvolumeclaims")["items"]:
+        name, spec = pvc["metadata"]["name"], pvc["spec"]
         volume = f"persistentvolume/{spec['volumeName']}"
         keep = {"spec": {"persistentVolumeReclaimPolicy": "Retain"}}
         namespace.kubectl("patch", volume, f"--patch={json.dumps(keep)}")

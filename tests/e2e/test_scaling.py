@@ -25,8 +25,8 @@ def test_up_down_and_up_with_helm(namespace: Namespace, release: Release) -> Non
             release.resize(size)
             namespace.assert_data_on(FIRST, size)
             if size == 3:
-                claims = [f"database-storage-db-couchdb-{ordinal}" for ordinal in (3, 4)]
-                namespace.kubectl("delete", "pvc", *claims)
+                pvcs = [f"database-storage-db-couchdb-{ordinal}" for ordinal in (3, 4)]
+                namespace.kubectl("delete", "pvc", *pvcs)
 
 
 def test_up_down_and_up_from_outside(namespace: Namespace) -> None:
@@ -90,7 +90,7 @@ def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Re
     namespace.assert_data_on(FIRST, 3)
 
 
-def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> None:
+def test_a_rollback_and_the_pvcs(namespace: Namespace, release: Release) -> None:
     """One scale-down with data, and what happens to the PVCs."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
     assert installed.returncode == 0, installed.stdout
@@ -107,13 +107,13 @@ def test_a_rollback_and_the_claims(namespace: Namespace, release: Release) -> No
         rolled_back = release.helm("rollback", "db", "1", "--timeout=20m")
         assert rolled_back.returncode == 0, rolled_back.stdout
     assert len(namespace.ask("db-couchdb-0", "/_membership")["cluster_nodes"]) == 3
-    claim = "database-storage-db-couchdb-3"
+    pvc = "database-storage-db-couchdb-3"
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
-    assert f"delete these unused PVCs: {claim}." in log
+    assert f"delete these unused PVCs: {pvc}." in log
 
-    onto_old_claim = release.upgrade("--set=couchdb.clusterSize=4")
-    assert_failed(onto_old_claim, f"old volumes: {claim}")
+    onto_old_pvc = release.upgrade("--set=couchdb.clusterSize=4")
+    assert_failed(onto_old_pvc, f"old volumes: {pvc}")
 
     namespace.kubectl("scale", "statefulset/db-couchdb", "--replicas=0")
     namespace.wait_for_no_pods("app=couchdb")

@@ -78,7 +78,7 @@ def test_argo_cd_notices_values_that_only_hooks_use() -> None:
     assert render(CLUSTER_CHART)[name] != render(CLUSTER_CHART, "databases={orders}")[name]
 
 
-def test_nothing_deletes_a_claim() -> None:
+def test_nothing_deletes_a_pvc() -> None:
     """PVCs get the labels of the selector, and Argo CD can track objects by the instance."""
     spec = render(CLUSTER_CHART)[STATEFULSET]["spec"]
     assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}

@@ -125,7 +125,7 @@ def scaled_down(make: Make) -> Sandbox:
     return sandbox
 
 
-def test_a_scale_up_onto_an_old_claim(make_sandbox: Make) -> None:
+def test_a_scale_up_onto_an_old_pvc(make_sandbox: Make) -> None:
     sandbox = scaled_down(make_sandbox)
     refused = run(sandbox, *BEFORE, "--replicas=5")
     refused.expect(6, "old volumes: data-couchdb-3.")
@@ -134,7 +134,7 @@ def test_a_scale_up_onto_an_old_claim(make_sandbox: Make) -> None:
     assert run(sandbox, *BEFORE, "--replicas=5").code == 0
 
 
-def test_claims_that_may_return(make_sandbox: Make) -> None:
+def test_pvcs_that_may_return(make_sandbox: Make) -> None:
     sandbox = scaled_down(make_sandbox)
     sandbox.edit_statefulset("metadata", annotations={SAFE_PROBE: "true"})
     assert run(sandbox, *BEFORE, "--replicas=4").code == 0

@@ -88,7 +88,7 @@ def silent_with_address(sandbox: Sandbox) -> None:
     sandbox.scale(4, running=False)
 
 
-def claims_forbidden(sandbox: Sandbox) -> None:
+def pvcs_forbidden(sandbox: Sandbox) -> None:
     without_claim(sandbox)
     sandbox.api.forbid("list", "persistentvolumeclaims")
 
@@ -135,7 +135,7 @@ def test_pods_that_need_no_drain(
         (waiting_for_a_snapshot, 4),
         (waiting_for_a_volume, 4),
         (silent_with_address, 4),
-        (claims_forbidden, 4),
+        (pvcs_forbidden, 4),
         (data_not_on_the_claim, 4),
     ],
 )
@@ -319,7 +319,7 @@ def test_an_old_file_of_a_database_that_was_created_again(
     assert run(sandbox, *BEFORE).code == code
 
 
-def test_no_pod_goes_unread_if_its_claim_goes_with_it(make_sandbox: Make) -> None:
+def test_no_pod_goes_unread_if_its_pvc_goes_with_it(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3)
     with_own_database(sandbox)
     sandbox.edit_statefulset("spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})

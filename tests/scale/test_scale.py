@@ -151,7 +151,7 @@ def test_a_missing_permission_is_found_before_the_drain(make_sandbox: Make) -> N
     assert "patch statefulsets/scale" in ended.last_line
 
 
-def test_claims_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
+def test_pvcs_that_cannot_be_listed_are_unknown(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.api.forbid("list", "persistentvolumeclaims")
     run(sandbox, "scale", "--replicas=4").expect(5)
@@ -169,7 +169,7 @@ def test_a_start_after_a_stop(make_sandbox: Make) -> None:
     assert_data_on(sandbox, 3)
 
 
-def test_a_claim_is_named_only_by_the_run_that_has_read_its_volume(make_sandbox: Make) -> None:
+def test_a_pvc_is_named_only_by_the_run_that_has_read_its_volume(make_sandbox: Make) -> None:
     """A cordoned member could be one whose drain has failed, or one that was removed unread."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
@@ -181,7 +181,7 @@ def test_a_claim_is_named_only_by_the_run_that_has_read_its_volume(make_sandbox:
     assert "delete" not in ended.last_line
 
 
-def test_a_claim_that_is_being_deleted(make_sandbox: Make) -> None:
+def test_a_pvc_that_is_being_deleted(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     metadata = {"name": "data-couchdb-3", "ownerReferences": [{"kind": "Pod", "name": "couchdb-3"}]}
     sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})

@@ -1,7 +1,7 @@
 """The check behind all tests: what would a client get after exit code 0?
 
 ``runs.py`` applies it to each command on simulated nodes. Through each node that the command has
-let start or has called verified:
+let become Ready or has called verified:
 
 * each database from before the command can be opened, and no deleted one;
 * the node's copies have each document from before the command, and on a new volume also the local
@@ -94,7 +94,7 @@ class Claims:
 
     pods: Sequence[str]
     are_verified: bool
-    """False if a pod has only been let start."""
+    """False if a pod was only allowed to become Ready."""
     unavailable: Sequence[str]
     excused: Promise
     unchecked_copies: int

@@ -56,8 +56,8 @@ def add_pending_pods(sandbox: Sandbox, size: int) -> None:
 
 def put_claim(sandbox: Sandbox, pod: str, phase: str = "Bound", **spec: object) -> None:
     """Creates or replaces the PVC of a pod."""
-    claim = {"metadata": {"name": f"data-{pod}"}, "spec": spec, "status": {"phase": phase}}
-    sandbox.api.put({"kind": "PersistentVolumeClaim", **claim})
+    pvc = {"metadata": {"name": f"data-{pod}"}, "spec": spec, "status": {"phase": phase}}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", **pvc})
 
 
 def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:

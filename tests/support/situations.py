@@ -766,12 +766,12 @@ def nodes_named_after_ip_addresses(make: Make) -> Iterator[Sandbox]:
 def data_in_an_empty_dir(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
-    (claim,) = statefulset["spec"].pop("volumeClaimTemplates")
-    volume = {"name": claim["metadata"]["name"], "emptyDir": {}}
+    (pvc,) = statefulset["spec"].pop("volumeClaimTemplates")
+    volume = {"name": pvc["metadata"]["name"], "emptyDir": {}}
     statefulset["spec"]["template"]["spec"]["volumes"] = [volume]
     sandbox.api.put(statefulset)
     yield sandbox
-    statefulset["spec"]["volumeClaimTemplates"] = [claim]
+    statefulset["spec"]["volumeClaimTemplates"] = [pvc]
     sandbox.api.put(statefulset)
     move_to_new_volumes(sandbox)
 
@@ -787,12 +787,12 @@ def data_beside_the_volume(make: Make) -> Iterator[Sandbox]:
 def one_folder_on_a_file_server(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
-    (claim,) = statefulset["spec"].pop("volumeClaimTemplates")
-    volume = {"name": claim["metadata"]["name"], "nfs": {"server": "files", "path": "/"}}
+    (pvc,) = statefulset["spec"].pop("volumeClaimTemplates")
+    volume = {"name": pvc["metadata"]["name"], "nfs": {"server": "files", "path": "/"}}
     statefulset["spec"]["template"]["spec"]["volumes"] = [volume]
     sandbox.api.put(statefulset)
     yield sandbox
-    statefulset["spec"]["volumeClaimTemplates"] = [claim]
+    statefulset["spec"]["volumeClaimTemplates"] = [pvc]
     sandbox.api.put(statefulset)
     move_to_new_volumes(sandbox)
 
