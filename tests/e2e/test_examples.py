@@ -27,12 +27,13 @@ NAMED = {"apiVersion": "any", "metadata": {"name": "any"}}
 def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
     namespace.apply("job", job_statefulset_patch(order))  # pods and Job wait for the credentials
     first = namespace.wait_for_job("couchdiscover")
-    assert (first.succeeded, first.codes) == (True, [0])
+    first.expect(0)
     namespace.wait_for_rollout()
     namespace.assert_ready(3)
 
     again = namespace.run_job(job_statefulset_patch(order))
-    assert (again.succeeded, again.steps) == (True, [])
+    assert again.succeeded, again.message
+    assert again.steps == []
 
     larger = namespace.run_job(job_statefulset_patch(order, 4))
     assert larger.succeeded
@@ -53,7 +54,7 @@ def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
     namespace.scale(3)
     once = patch("Job", ("replace", "/spec/backoffLimit", 0), name="couchdiscover")
     smaller = namespace.run_job(job_statefulset_patch(order), once)
-    assert (smaller.succeeded, smaller.codes) == (False, [3])
+    smaller.expect(3)
     assert "couchdb-3" in smaller.message
 
     namespace.remove_member("couchdb-3")
@@ -104,7 +105,7 @@ def test_a_wrong_password_fails_the_job_at_once(namespace: Namespace) -> None:
     container = "/spec/template/spec/containers/0"
     variable = patch("Job", ("replace", f"{container}/env/1", wrong), name="couchdiscover")
     run = namespace.run_job(statefulset_patch("Parallel"), variable)
-    assert (run.succeeded, run.codes) == (False, [5])
+    run.expect(5)
     assert "password" in run.message
 
 
@@ -152,7 +153,7 @@ def test_an_application_waits_and_the_smoke_test_passes(namespace: Namespace) ->
     namespace.wait_for_rollout("deployment/app")
     namespace.assert_ready(3)
     run = namespace.run_job(example="ci", name="couchdiscover-check")
-    assert (run.succeeded, run.codes) == (True, [0])
+    run.expect(0)
 
 
 def test_the_cron_job_repairs_the_cluster(namespace: Namespace) -> None:
@@ -199,7 +200,8 @@ def test_volumes_in_another_namespace(namespace: Namespace, other_namespace: Nam
     ]
     other_namespace.apply("restore", json_output("couchdiscover"), *unused)
     adopted = other_namespace.wait_for_job("couchdiscover")
-    assert (adopted.succeeded, adopted.codes[-1]) == (True, 0), adopted.message
+    assert adopted.succeeded, adopted.message
+    assert adopted.codes[-1] == 0
     other_namespace.wait_for_rollout()
     assert other_namespace.ask("couchdb-0", "/orders")["db_name"] == "orders"
 

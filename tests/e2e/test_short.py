@@ -25,13 +25,13 @@ def assert_one_cluster(namespace: Namespace, size: int) -> None:
 def test_the_job(namespace: Namespace) -> None:
     """As in the README: one ``kubectl apply`` creates credentials, pods and the Job."""
     first = namespace.run_job(statefulset_patch("Parallel"))
-    assert (first.succeeded, first.codes) == (True, [0]), first.message
+    first.expect(0)
     namespace.wait_for_rollout()
     assert_one_cluster(namespace, 3)
 
     namespace.kubectl("scale", "statefulset/couchdb", "--replicas=4")
     larger = namespace.run_job_again()
-    assert (larger.succeeded, larger.codes) == (True, [0]), larger.message
+    larger.expect(0)
     assert "add_node couchdb-3" in larger.steps
     namespace.wait_for_rollout()
     assert_one_cluster(namespace, 4)

@@ -137,6 +137,15 @@ class JobResult:
         steps = [f"{step['step']} {step['target']}" for step in self.result["steps"]]
         return [step for step in steps if not step.startswith("sync_shards")]  # copies can lag
 
+    def expect(self, code: int) -> None:
+        """Asserts that the Job has ended after one pod with this exit code. A failure prints the
+        pod's last line."""
+        __tracebackhide__ = True
+        assert self.codes == [code], f"exit codes {self.codes} instead of {code}: {self.message}"
+        assert self.succeeded is (code == 0), (
+            f"the Job's status is wrong for {code}: {self.message}"
+        )
+
 
 @dataclass
 class Namespace:
