@@ -223,7 +223,7 @@ def read_only(path: Path) -> Iterator[None]:
         return
     chattr = shutil.which("chattr")
     if chattr is None or subprocess.run([chattr, "+i", path], check=False).returncode:
-        pytest.skip("root cannot protect a file here")
+        pytest.skip("needs a read-only file, but root ignores permissions and `chattr +i` fails")
     try:
         yield
     finally:

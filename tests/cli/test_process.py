@@ -127,7 +127,7 @@ def test_as_the_first_process_of_a_container(make_sandbox: Make) -> None:
     """Signals have no default handler for PID 1."""
     namespace = ["unshare", "--fork", "--pid", "--mount-proc"]
     if not shutil.which("unshare") or subprocess.run([*namespace, "true"], check=False).returncode:
-        pytest.skip("needs unshare and the right to use it (root): no PID namespace here")
+        pytest.skip("needs a PID namespace, but `unshare` is missing or not permitted")
     sandbox = make_sandbox(1)
     arrived = block(sandbox, "/")
     process = subprocess.Popen([*namespace, *COMMAND], env={**os.environ, **sandbox.environment()})

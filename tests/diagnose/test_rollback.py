@@ -80,7 +80,9 @@ def two_releases() -> tuple[Path, Path]:
     old = [home for home in homes if is_older(version_of(home), "3.4")]
     new = [home for home in homes if not is_older(version_of(home), "3.5")]
     if not old or not new:
-        pytest.skip("COUCHDB_HOME does not name both CouchDB 3.3 and 3.5")
+        pytest.skip(
+            "needs CouchDB 3.3 and 3.5. Set COUCHDB_HOME to both folders, separated by a colon"
+        )
     return old[0], new[0]
 
 
@@ -269,7 +271,7 @@ def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) ->
     """Needs only CouchDB 3.3, because the marker is only a name."""
     sandbox = form_cluster(real_sandbox(1))
     if not is_older(ask(sandbox, "couchdb-0", "/")["version"], "3.4"):
-        pytest.skip("needs CouchDB 3.3")
+        pytest.skip("needs CouchDB 3.3, because newer releases can read the files of 3.5")
     put(sandbox, "couchdb-0", MARKER)
     assert_refused(run(sandbox, pod="couchdb-0"))
     ask(sandbox, "couchdb-0", MARKER, "DELETE")

@@ -43,7 +43,7 @@ def cached_names(images: dict[str, str], tmp_path: Path) -> Iterator[None]:
         dns.kubectl("get", "configmap", "coredns", "--ignore-not-found", "--output=json") or "{}"
     )
     if not config_map:
-        pytest.skip(f"no ConfigMap coredns in {DNS}")
+        pytest.skip(f"needs CoreDNS to set its cache, but {DNS} has no ConfigMap coredns")
     original = config_map["data"]["Corefile"]
 
     def configure(corefile: str) -> None:

@@ -146,7 +146,7 @@ def test_an_upgrade_from_the_first_chart(
 ) -> None:
     script = f"git -C {ROOT} archive {FIRST_CHART} charts | tar -x"
     if subprocess.run(script, shell=True, cwd=tmp_path, check=False).returncode:
-        pytest.skip(f"this clone lacks commit {FIRST_CHART}")
+        pytest.skip(f"needs the old chart of commit {FIRST_CHART}. Run `git fetch --unshallow`")
     values = [*cluster.values, "databases={notes}"]
     if secret == "mine":
         namespace.create_secret(secret, *KEYS)
