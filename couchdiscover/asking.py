@@ -63,6 +63,10 @@ class Readers(Struct, frozen=True):
         """The names of the nodes that can be asked."""
         return self.observation.names.union(self.relays)
 
+    def now(self) -> float:
+        """Returns the time on the program's clock, in seconds."""
+        return self.pool.runtime.clock.now()
+
     def with_relays(self) -> "Readers":
         """Adds the connected members outside the StatefulSet that accept the credentials. The node
         that has the file checks the credentials, not the one that passes the request on."""

@@ -22,6 +22,7 @@ class Work(Enum):
     # every command
     SHARD_MAPS = "Receiving shard maps"
     SEARCHING = "Searching for incomplete copies"
+    CATCHING_UP = "Catching up"
     REFILLING = "Refilling"
     RECEIVING = "Receiving changes"
     VERIFYING = "Verifying"

@@ -198,7 +198,7 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
         case run_steps.OpenNode():
             _open(writer, step, readers.pool.runtime.clock)
         case run_steps.NoteBehind():
-            writer.put_behind_note(step.databases)
+            writer.put_behind_note(step.note)
         case run_steps.MarkVolume():
             time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             writer.put_marker(replace(step.marker, at=time))

@@ -11,6 +11,7 @@ from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import Node, RefillMark
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import BehindNote
 from couchdiscover.couch.file_sets import CopySet, FileSet, FrozenFileSet
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.engine.verdicts import TRY_AGAIN, Stage, Wait
@@ -23,8 +24,11 @@ MANY_MAPS = 500
 LONG_PAUSE = 2.0
 """Seconds between two observations while CouchDB has much to do. Each takes time from it."""
 
+COUCHDB_PAUSE = 1.0
+"""Seconds between two observations while CouchDB synchronizes a node, or builds its indexes."""
+
 NOTED_DATABASES = 1000
-"""The most databases in a node's note. If there is a note, the next run reads all copies anyway."""
+"""The most databases in a node's note. With a note, the next run goes beyond its sample anyway."""
 
 BUSY_DATABASES = 200
 """The most databases that are synchronized right before a node is opened."""
@@ -49,7 +53,8 @@ def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
     """Waits until the nodes of this run have the shard maps of the other members."""
     missing = observation.missing_maps
     nodes = [node for node in observation.target_nodes if node.pod in missing]
-    stage = _wait_for(observation, nodes, "all shard maps", sum(missing.values()) > MANY_MAPS)
+    pause = LONG_PAUSE if sum(missing.values()) > MANY_MAPS else None
+    stage = _wait_for(observation, nodes, "all shard maps", pause)
     return Stage(steps) if (steps := copy_stalled_maps(observation)) else stage
 
 
@@ -84,8 +89,11 @@ def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Sta
         unread = copies.tally.unread
         reason = f"Not all shard copies are read yet ({unread:,} left)."
         yield Stage(wait=Wait(reason=reason, progress=Progress(Work.SEARCHING, unread)))
+    if behind := [node for node in observation.nodes if copies.left_to_couchdb.on(node.name)]:
+        yield _wait_for(observation, behind, "the writes that it has missed", COUCHDB_PAUSE)
     if policy.wait_for_copies:
-        yield _wait_for(observation, nodes, "complete shard copies", copies.awaits_couchdb)
+        pause = LONG_PAUSE if copies.awaits_couchdb else None
+        yield _wait_for(observation, nodes, "complete shard copies", pause)
 
 
 def _databases_to_refill(observation: Observation) -> tuple[str, ...]:
@@ -94,6 +102,7 @@ def _databases_to_refill(observation: Observation) -> tuple[str, ...]:
     if copies.is_recent and observation.policy.wait_for_copies:
         return ()
     behind = copies.incomplete if copies.to_refill is None else CopySet(copies.to_refill)
+    behind = behind - copies.left_to_couchdb
     files = FileSet().union(
         *(
             behind.on(node.name) & copies.incomplete.on(node.name)
@@ -105,7 +114,7 @@ def _databases_to_refill(observation: Observation) -> tuple[str, ...]:
 
 
 def _wait_for(
-    observation: Observation, nodes: list[Node], what: str, takes_long: bool
+    observation: Observation, nodes: list[Node], what: str, pause: float | None
 ) -> Stage[BootstrapStep]:
     def task(node: Node) -> str:
         """Without a connection, a node gets nothing."""
@@ -116,23 +125,26 @@ def _wait_for(
 
     is_closed = any(node.is_closed for node in nodes)
     advice = f"The node stays closed to clients. {TRY_AGAIN}" if is_closed else TRY_AGAIN
-    pause = LONG_PAUSE if takes_long else None
     wait = Wait({node.pod: task(node) for node in nodes}, pause=pause, advice=advice)
     return Stage(wait=wait if nodes else None)
 
 
 def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
-    """Opens the nodes that a run has closed, once their copies are complete. Then they are compared
-    again, because they have missed what clients wrote meanwhile."""
+    """Opens the nodes that a run has closed, once their copies are complete and indexed. Then they
+    are compared again, because they have missed what clients wrote meanwhile."""
     steps = list[BootstrapStep]()
     for node in observation.target_nodes:
         is_incomplete = observation.copies.incomplete.on(node.name)
         if node.config.refill is not RefillMark.CLOSED or is_incomplete:
             continue
+        if node.name in observation.indexing.awaited:
+            return _wait_for(observation, [node], "its indexes built", COUCHDB_PAUSE)
         if not (absent := _absent_sources(observation, node)):
             busy = observation.copies.busy.on(node.name) | observation.new_files
             files = busy & observation.named_on(node.name)
-            steps.append(run_steps.OpenNode(node.pod, tuple(files.databases[:BUSY_DATABASES])))
+            databases = tuple(files.databases[:BUSY_DATABASES])
+            warning = observation.indexing.warnings.get(node.name, "")
+            steps.append(run_steps.OpenNode(node.pod, databases, warning))
         elif observation.policy.wait_for_copies:
             reason = (
                 f"{node.pod} stays closed to clients, because the other copies of some ranges are "
@@ -148,11 +160,14 @@ def _absent_sources(observation: Observation, node: Node) -> list[str]:
     if observation.unavailable and observation.cluster_of(node).nodes == (node,):
         return [*observation.unavailable]  # it could lack all shard maps
     unchecked = observation.copies.files_on(node.name, CopyState.NOT_CHECKED)
+    return _absent_owners(observation, node, unchecked)
+
+
+def _absent_owners(observation: Observation, node: Node, files: FileSet) -> list[str]:
+    """Returns the unavailable pods and members that have any of a node's files."""
     absent = node.members - observation.names - observation.others.keys()
     return [
-        observation.pods.get(name, name)
-        for name in absent
-        if unchecked & observation.named_on(name)
+        observation.pods.get(name, name) for name in absent if files & observation.named_on(name)
     ]
 
 
@@ -164,6 +179,24 @@ def _how_to_start(observation: Observation, absent: list[str]) -> str:
     return "Start these nodes. With OrderedReady, create the StatefulSet again with Parallel."
 
 
+def refill_warnings(observation: Observation) -> Iterator[str]:
+    """Says what a refill had to skip. No later run makes up for it: clients use the copies then."""
+    for node in observation.target_nodes:
+        if databases := observation.copies.lack_purge_limit.on(node.name).databases:
+            yield (
+                f"`_purged_infos_limit` was not copied to {node.pod}, because a node was down or "
+                f"in maintenance mode: {join_names(databases, shown=2)}. When all nodes are back, "
+                "send the limit to `PUT /DATABASE/_purged_infos_limit`."
+            )
+        absent = _absent_owners(observation, node, observation.named_on(node.name))
+        if absent and node.name in lost_volumes(observation):
+            yield (
+                f"{node.pod} was refilled without unavailable nodes: {join_names(absent, shown=2)}."
+                " It lacks local documents and database settings that only these nodes have. Start "
+                "them before you stop another node."
+            )
+
+
 def note_behind(observation: Observation) -> list[run_steps.NoteBehind]:
     """Notes the incomplete copies on their volumes, so that they stay incomplete for the next run.
     A lost volume needs no note: each run verifies all its copies."""
@@ -172,8 +205,10 @@ def note_behind(observation: Observation) -> list[run_steps.NoteBehind]:
         if copies.incomplete.on(node.name) and node.name not in lost_volumes(observation):
             files = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
             databases = tuple(files.databases[:NOTED_DATABASES])
-            if not {*node.noted_behind}.issuperset(databases):
-                steps.append(run_steps.NoteBehind(node.pod, databases))
+            before = node.behind
+            note = BehindNote(databases, before.asks_for_pushes or copies.reads_all)
+            if {*databases} - {*before.databases} or note.asks_for_pushes > before.asks_for_pushes:
+                steps.append(run_steps.NoteBehind(node.pod, note))
     return steps
 
 
@@ -183,5 +218,5 @@ def delete_notes(observation: Observation) -> list[run_steps.NoteBehind]:
     return [
         run_steps.NoteBehind(node.pod)
         for node in observation.target_nodes
-        if node.noted_behind and not observation.copies.files_on(node.name, *unverified)
+        if node.behind.databases and not observation.copies.files_on(node.name, *unverified)
     ]

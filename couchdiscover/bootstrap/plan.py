@@ -12,8 +12,10 @@ from msgspec.structs import replace
 from couchdiscover.bootstrap import steps as run_steps
 from couchdiscover.bootstrap.copies import (
     complete_copies,
+    copy_stalled_maps,
     delete_notes,
     open_nodes,
+    refill_warnings,
     wait_for_shard_maps,
 )
 from couchdiscover.bootstrap.steps import BootstrapStep
@@ -75,9 +77,8 @@ def success(
     observation: Observation, message: str, problems: Sequence[FoundProblem]
 ) -> Done[BootstrapStep]:
     """Ends a run that has verified its nodes, and marks their volumes."""
-    done: Done[BootstrapStep] = Done(
-        message, warnings_of(problems), verified=verified_nodes(observation)
-    )
+    warnings = [*warnings_of(problems), *refill_warnings(observation)]
+    done: Done[BootstrapStep] = Done(message, warnings, verified=verified_nodes(observation))
     if observation.policy.dry_run:
         return replace(done, message=NO_CHANGES)
     nodes = (
@@ -109,6 +110,7 @@ def remaining_stages(
         yield wait_for_connections(observation)
     yield set_zones(observation, coordinator)
     if any(node.finished for node in observation.joined_nodes):
+        yield Stage(copy_stalled_maps(observation))
         yield wait_for_system_databases(observation)
         yield create_databases(observation, coordinator)
         yield enable_peruser(observation)
@@ -419,18 +421,19 @@ def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[run_st
     """Notes on the volumes of these nodes that they belong to them, unless this is known.
 
     A lost volume is reported until its successor gets a marker. So none is written while copies are
-    not verified, while a loss of data is not accepted, or while a member is absent that could
-    remember the former volume.
+    not verified, or while a loss of data is not accepted. A volume that is not known to be lost
+    gets none while a member is absent, which could remember a former volume.
     """
     uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
     copies = observation.copies
     is_unaccepted = copies.lost and not observation.policy.accept_data_loss
     steps = []
     for node in nodes:
-        if is_unaccepted and node.name in lost_volumes(observation):
+        is_lost = node.name in lost_volumes(observation)
+        if is_unaccepted and is_lost:
             continue
         unverified = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
-        is_verified = node.finished and node.members <= uuids.keys() and not unverified
+        is_verified = node.finished and (is_lost or node.members <= uuids.keys()) and not unverified
         if node.marker is None and not is_verified:
             continue
         marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))

@@ -247,6 +247,7 @@ def _after_timeout(
     if node is None:
         return wait
     is_incomplete = observation.copies.files_on(node.name, CopyState.INCOMPLETE)
+    is_incomplete = is_incomplete or observation.copies.left_to_couchdb.on(node.name)
     lacks_data = is_incomplete or node.is_closed or node.pod in observation.missing_maps
     if lacks_data and observation.policy.wait_for_copies:
         return wait

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import UUID
 from couchdiscover.cluster.observation import Memory, StalledMaps
+from couchdiscover.couch.answers import BehindNote
 from couchdiscover.couch.file_sets import FrozenFileSet
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.steps import Description, Step, Verb
@@ -287,6 +288,11 @@ class OpenNode(SetupStep, frozen=True):
     symptom = "been opened to clients"
 
     busy: tuple[str, ...] = ()
+    index_warning: str = ""
+
+    @property
+    def warning(self) -> str:
+        return self.index_warning
 
 
 class NoteBehind(SetupStep, frozen=True):
@@ -297,7 +303,7 @@ class NoteBehind(SetupStep, frozen=True):
     words = Verb.UPDATE, "the note on the incomplete shard copies of {0.pod}"
     symptom = "got a note on its incomplete shard copies"
 
-    databases: tuple[str, ...] = ()
+    note: BehindNote = BehindNote()
 
 
 class MarkVolume(SetupStep, frozen=True, eq=False):

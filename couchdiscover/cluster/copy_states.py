@@ -66,6 +66,17 @@ class Tally(Struct, frozen=True):
     """The search has not come to them."""
     unmatched: int = 0
     """No other copy of their ranges could be read."""
+    synchronized: int = 0
+    """Those of the unread copies that CouchDB's own synchronization has passed."""
+
+
+class Indexing(Struct, frozen=True):
+    """The indexes of refilled nodes in maintenance mode (``copies/refill_indexes.py``)."""
+
+    awaited: frozenset[str] = frozenset()
+    """The names of the nodes that could still lack an index."""
+    warnings: Mapping[str, str] = {}
+    """By node name, why the run does not wait for all indexes."""
 
 
 class Equalizing(Struct, frozen=True):
@@ -103,11 +114,19 @@ class Copies(Struct, frozen=True, dict=True):
     """Copies that lacked the latest changes after a push. On a closed node, they keep lagging."""
     awaits_couchdb: bool = False
     """Whether CouchDB has not begun to fill many copies, so that another reading can wait."""
+    indexed: CopySet = field(default_factory=CopySet)
+    """Refilled copies whose sources have indexes."""
+    lack_purge_limit: CopySet = field(default_factory=CopySet)
+    """Refilled copies whose limit of purges cannot be set now."""
     unequal_security: frozenset[str] = frozenset()
     """Databases whose copies have different security objects."""
     tally: Tally = Tally()
     is_searching: bool = False
     """Whether the search for copies that are behind goes on in the next observation."""
+    reads_all: bool = False
+    """Whether the search reads all copies, and leaves none to CouchDB."""
+    left_to_couchdb: CopySet = field(default_factory=CopySet)
+    """Copies for which the run awaits CouchDB's own synchronization, and asks for no push."""
     could_lag: bool = False
     """Whether the search has found copies that were behind, and had no time for all other ones."""
     is_recent: bool = False

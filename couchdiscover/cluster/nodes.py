@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from msgspec import Struct
 
-from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.answers import BehindNote, SetupState
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import NodeNames, Trace, VolumeMarker
@@ -126,7 +126,7 @@ class Node(Struct, frozen=True, eq=False):
     has_checksum_marker: bool = False
     """Whether its volume says that CouchDB 3.3 cannot read it."""
     traces: tuple[Trace, ...] = ()
-    noted_behind: tuple[str, ...] = ()
+    behind: BehindNote = BehindNote()
     """Databases whose copies an earlier run has found behind, and has not seen complete."""
     blank: frozenset[str] = frozenset()
     """System databases without documents that only this node has."""

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from couchdiscover.cluster.copy_states import Copies
+from couchdiscover.cluster.copy_states import Copies, Indexing
 from couchdiscover.cluster.nodes import LOCAL_HOSTS, Node, UnavailableNode, host_of, is_address
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
@@ -102,6 +102,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     duplicates: Mapping[str, tuple[str, ...]] = {}
     """By pod, the empty system databases of its node that the cluster has, too."""
     copies: Copies = Copies()
+    indexing: Indexing = Indexing()
 
     # --- what earlier observations of this run have shown ---
     earlier_findings: tuple[str, ...] = ()

@@ -1,6 +1,6 @@
 """Verifies that targets have the documents of their sources."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 from types import MappingProxyType
 from typing import NamedTuple
@@ -48,6 +48,23 @@ def read_copy(reader: NodeReader, file: ShardFile, *, with_checkpoints: bool = T
         if failure.reason != "no_db_file":
             raise
         return Reading()
+
+
+def find_lacking(readers: Readers, changes: Mapping[Transfer, range]) -> dict[Transfer, bool]:
+    """Returns whether each target lacks one of a few changes of a source with the same range: those
+    after the sequence ``start``, up to ``stop``. A transfer is left out if it was not read."""
+    pages = readers.ask(
+        changes,
+        lambda transfer: transfer.source.node,
+        lambda reader, transfer: reader.file_revisions(
+            transfer.file, changes[transfer].start, len(changes[transfer])
+        ),
+    ).values
+    return readers.ask(
+        pages,
+        lambda transfer: transfer.target.node,
+        lambda reader, transfer: bool(reader.file_lacks(transfer.file, pages[transfer].revisions)),
+    ).values
 
 
 class Comparison(Struct):

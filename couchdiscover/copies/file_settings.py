@@ -20,6 +20,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import Document, local_revision
 from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile, count_copies, has_hash
+from couchdiscover.diagnose.volumes import lost_volumes
 
 ADMINS_ONLY = {"members": {"roles": ["_admin"]}, "admins": {"roles": ["_admin"]}}
 """The security object with the least access: CouchDB's default since 3.0."""
@@ -49,6 +50,10 @@ class Refill(Struct, frozen=True):
     """The limit of purges to set, None if it is right."""
     hides_purge_limit: bool = False
     """Whether that limit could be wrong, but cannot be read during the node's maintenance mode."""
+    skips_purge_limit: bool = False
+    """Whether that limit is wrong, but cannot be set while another node is away."""
+    has_indexes: bool = False
+    """Whether a source has documents, and an index of them."""
 
     @property
     def is_done(self) -> bool:
@@ -62,6 +67,7 @@ class _Read(Struct, frozen=True):
     reading: Reading
     settings: FileSettings
     purge_limit: int | None
+    has_indexes: bool
 
 
 def read_refills(
@@ -137,6 +143,7 @@ def _read(in_maintenance: Collection[str], reader: NodeReader, copy: Copy) -> _R
         Reading(info, local.checkpoints),
         FileSettings(reader.file_security(file), reader.revs_limit(file), local.clients),
         None if copy.node in in_maintenance else reader.purge_limit(file.database),
+        has_indexes=bool(local.indexes and info.documents),
     )
 
 
@@ -169,6 +176,10 @@ def _refill(
         is_disputed,
         purge_limit=limit if can_set_purge_limit and limit != own.purge_limit else None,
         hides_purge_limit=own.purge_limit is None and limit != DEFAULT_PURGE_LIMIT,
+        skips_purge_limit=not can_set_purge_limit
+        and limit > 0
+        and own.purge_limit not in (None, limit),
+        has_indexes=any(found.has_indexes for found in by_source.values()),
     )
 
 
@@ -197,7 +208,7 @@ def _confirm_local_documents(
     time, so only a difference that lasts counts. Leaves a copy out if a source is not read.
 
     A closed copy misses deletions, and writes that keep the revision. So its document is outdated
-    if it came from a source, or if two sources override it in each read of a client.
+    if no source has it any more, and either it came from a source, or two sources override it.
     """
     differing = [
         copy
@@ -209,6 +220,7 @@ def _confirm_local_documents(
         lambda reader, file: reader.local_documents(file).clients,
     ).values
     once_closed = {node.name for node in readers.observation.nodes if node.config.refill}
+    once_closed &= lost_volumes(readers.observation).keys()
     confirmed = {**refills}
     for copy in differing:
         refill = confirmed.pop(copy)
@@ -218,6 +230,7 @@ def _confirm_local_documents(
             copies = count_copies(ranges, copy.file.range) if copy.node in once_closed else 0
             outdated = {n for n in own if copies > 1 or (copies and _hash(copy, own[n]) in seen)}
             by_source = {source: again[source] for source in sources[copy]}
+            outdated -= {n for n in own if any(d.get(n) == own[n] for d in by_source.values())}
             after = _newest_local_documents(copy.file, by_source)
             documents = _wanted_local_documents(own, outdated, refill.wanted.local_documents, after)
             wanted = replace(refill.wanted, local_documents=documents)

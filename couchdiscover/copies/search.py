@@ -1,4 +1,8 @@
-"""Searches for shard copies that could be incomplete. With many databases, it reads only some."""
+"""Searches for shard copies that could be incomplete. With many databases, it reads only some.
+
+It begins with a random sample. If a node is behind, CouchDB is usually synchronizing it already,
+and reading all copies would only slow that down. ``Scope`` has the states of a search.
+"""
 
 import math
 import random
@@ -9,13 +13,27 @@ from itertools import chain, islice
 from msgspec import Struct, field
 
 from couchdiscover.asking import Readers
-from couchdiscover.cluster.copy_states import Reading, Readings, knows_later_state, replicated_seq
+from couchdiscover.cluster.copy_states import (
+    Reading,
+    Readings,
+    Seqs,
+    knows_later_state,
+    replicated_seq,
+)
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.comparison import Comparison, read_copy, read_counts
-from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.copies.comparison import (
+    REVISIONS,
+    Comparison,
+    find_lacking,
+    read_copy,
+    read_counts,
+)
+from couchdiscover.copies.initial_sync import InitialSync
+from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
+from couchdiscover.progress import Progress, Work
 
 SAMPLE = 160
 """The shard ranges in a sample: so many with two copies, and so many other ones."""
@@ -39,10 +57,23 @@ class Depth(Enum):
     """A sample of the copies on volumes without a marker."""
     COPIES_BEHIND = auto()
     """A sample of the copies on the nodes of this run, with their security objects. If a copy is
-    behind, all their copies, for at most ``--timeout``."""
+    behind, the search goes on (``Scope``)."""
     SAMPLE_AND_OLD_FILES = auto()
     """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
     drains and shard splits."""
+
+
+class Scope(Enum):
+    """How much a search reads. The states follow each other, and each can lead to the last."""
+
+    SAMPLE = auto()
+    INITIAL_SYNC = auto()
+    """A node is behind. The search reads the ranges with two copies, and those of which
+    ``initial_sync.py`` will prove nothing. It waits for CouchDB to synchronize all others."""
+    SECOND_SAMPLE = auto()
+    """CouchDB seems to be done. A fresh sample must find nothing."""
+    CAUGHT_UP = auto()
+    EVERYTHING = auto()
 
 
 class Findings(Struct, frozen=True):
@@ -63,97 +94,197 @@ class Findings(Struct, frozen=True):
 
 
 class Search(Struct):
-    """Reads shard ranges of the nodes ``names`` once: a random sample, and with ``reads_all`` the
-    rest, too. Times are on the program's clock.
+    """Reads shard ranges of the nodes ``names``, each once. Times are on the program's clock.
 
     Ranges with two copies come first: if the next pod stops, an outdated copy is the only one.
     """
 
     names: NodeNames = frozenset()
-    reads_all: bool = False
-    has_found_lag: bool = False
-    """Whether a copy was found behind, on a volume that was not lost."""
+    scope: Scope = Scope.SAMPLE
+    lagging: set[str] = field(default_factory=set)
+    """The nodes with a copy that was found behind, on a volume that was not lost."""
     older: set[str] = field(default_factory=set)
     """Databases with a copy that is older than its peers remember."""
+    files_read: FileSet = field(default_factory=FileSet)
+    """The ranges whose copies the search has compared, on all available nodes."""
     _available: NodeNames = frozenset()
     _began_at: float = 0.0
-    _first_began_at: float = math.inf
-    _read: FileSet = field(default_factory=FileSet)
+    _sync: InitialSync = field(default_factory=lambda: InitialSync(0.0))
+    _second_sample: FileSet = field(default_factory=FileSet)
+
+    @property
+    def reads_all(self) -> bool:
+        """Whether the search leaves nothing to CouchDB."""
+        return self.scope is Scope.EVERYTHING
+
+    @property
+    def follows_couchdb(self) -> bool:
+        """Whether the search waits for CouchDB's own synchronization."""
+        return self.scope in (Scope.INITIAL_SYNC, Scope.SECOND_SAMPLE)
+
+    @property
+    def progress(self) -> list[Progress]:
+        """A synchronization that advances is progress."""
+        return [Progress(Work.CATCHING_UP, -self._sync.advanced_at)] if self.follows_couchdb else []
 
     def begin(self, names: NodeNames, readers: Readers, *, reads_all: bool = False) -> None:
         """Forgets what was read, and searches the copies of these nodes from now on."""
-        self.names, self._available, self.reads_all = names, readers.names, reads_all
-        self._began_at, self._read = readers.pool.runtime.clock.now(), FileSet()
+        self.names, self._available = names, readers.names
+        self.scope = Scope.EVERYTHING if reads_all else Scope.SAMPLE
+        self._began_at, self.files_read = readers.now(), FileSet()
+        self._sync, self._second_sample = InitialSync(self._began_at), FileSet()
 
     def prepare(self, readers: Readers, depth: Depth) -> float:
         """Begins again if more nodes answer. Returns the time at which the search gives up."""
         policy, names = readers.observation.policy, _nodes_to_search(readers.observation, depth)
         if names - self.names or (names and readers.names - self._available):
             self.begin(names, readers, reads_all=policy.all_copies)
-            self._first_began_at = min(self._first_began_at, self._began_at)
-        self.extend(depth)
-        if policy.all_copies or depth is not Depth.COPIES_BEHIND:
+        self.extend(readers, depth)
+        if policy.all_copies or depth is not Depth.COPIES_BEHIND or _may_search_long(readers):
             return math.inf
         seconds = min(SEARCH_SECONDS, policy.timeout / 4 or SEARCH_SECONDS)
-        end = self._began_at + max(SHORTEST_SEARCH, seconds)
-        return max(end, self._first_began_at + policy.timeout) if _may_search_long(readers) else end
+        return self._began_at + max(SHORTEST_SEARCH, seconds)
 
-    def note_lag(self, observation: Observation, copies: Iterable[Copy]) -> None:
-        """Notes copies that are behind. A lost volume needs no search: all its copies are new."""
-        names = self.names - lost_volumes(observation).keys()
-        self.has_found_lag |= any(copy.node in names for copy in copies)
+    def note_lag(self, observation: Observation, names: Iterable[str]) -> None:
+        """Notes nodes that are behind. A lost volume needs no search: all its copies are new."""
+        new = {*names} - self.lagging - lost_volumes(observation).keys()
+        new &= {node.name for node in observation.target_nodes}
+        self.lagging |= new
+        if new and self.scope in (Scope.SECOND_SAMPLE, Scope.CAUGHT_UP):
+            self.scope = Scope.EVERYTHING
 
-    def extend(self, depth: Depth) -> None:
-        """Goes beyond the sample if that has shown that the node has missed writes."""
-        self.reads_all |= depth is Depth.COPIES_BEHIND and self.has_found_lag
+    def find_behind(self, readers: Readers, findings: Findings, depth: Depth) -> list[Transfer]:
+        """Returns the transfers whose targets could have missed writes, and extends the search.
 
-    @property
-    def files_read(self) -> FileSet:
-        """The ranges whose copies the search has compared, on all available nodes."""
-        return self._read
+        Checkpoints lag after each write, and for good after a purge. So revisions decide.
+        """
+        observation, comparison, readings = readers.observation, Comparison(), findings.readings
+        seqs = comparison.compare_readings(readers, findings.behind, readings, pages=1)
+        behind = _without_new_writes(readers, seqs, readings)
+        lagging = [transfer for transfer in behind if transfer not in comparison.failed]
+        copies = [*(transfer.target for transfer in lagging), *findings.empty]
+        self.note_lag(observation, (copy.node for copy in copies))
+        self.extend(readers, depth)
+        if self.scope is Scope.SECOND_SAMPLE and (behind or findings.empty or findings.unread):
+            self.scope = Scope.EVERYTHING
+        if self.scope is Scope.INITIAL_SYNC:
+            left = self.left_to_couchdb(observation)
+            self._sync.expect(readers, (push for push in lagging if push.target in left), readings)
+        return behind
 
-    def has_more(self, observation: Observation) -> bool:
+    def extend(self, readers: Readers, depth: Depth) -> None:
+        """Goes beyond the sample if that has shown that a node has missed writes."""
+        if depth is not Depth.COPIES_BEHIND or not self.lagging:
+            return
+        if self.scope is Scope.SAMPLE:
+            # Two samples would read everything anyway.
+            is_small = len(self._groups(readers.observation)[1]) <= 2 * SAMPLE
+            self.scope = Scope.EVERYTHING if is_small else Scope.INITIAL_SYNC
+        if self.follows_couchdb and not _can_follow_couchdb(readers):
+            self.scope = Scope.EVERYTHING
+
+    def follow_couchdb(self, readers: Readers) -> None:
+        """Reads how far CouchDB's own synchronization has come, and changes the scope."""
+        if not self.follows_couchdb:
+            return
+        targets = self.lagging & readers.names
+        is_over = self._sync.poll(readers, targets)
+        unread = self.left_to_couchdb(readers.observation).files - self.files_read
+        if not unread or (not is_over and self._sync.has_stalled(readers, targets)):
+            self.scope = Scope.EVERYTHING
+        elif not is_over or self.has_more(readers):
+            return
+        elif self.scope is Scope.INITIAL_SYNC:
+            self.scope = Scope.SECOND_SAMPLE
+            self._second_sample = FileSet(islice(_shuffled(unread), SAMPLE))
+            self._sync.forget_backlogs()
+        else:
+            self.scope = Scope.CAUGHT_UP
+
+    def left_to_couchdb(self, observation: Observation) -> CopySet:
+        """Returns the copies for which the run must ask for no push now. A push concerns a whole
+        database, so those with a range of two copies are left out."""
+        copies = CopySet()
+        if self.follows_couchdb:
+            pairs, others = self._groups(observation)
+            for name in self.lagging:
+                files = others & observation.named_on(name)
+                copies.add_files(name, files.without_databases_of(pairs))
+        return copies
+
+    def has_more(self, readers: Readers) -> bool:
         """Whether ranges are left that it should read."""
-        return any(self._room(group, self.reads_all) for group in self._groups(observation))
+        return any(chain(self._in_sample(readers.observation), self._beyond_sample(readers)))
 
     def advance(self, readers: Readers, until: float) -> Iterator[Findings]:
         """Reads more ranges, until the program's clock shows this time or none is left."""
         observation = readers.observation
-        for files in self._batches(observation):
-            is_sampled = not any(self._room(group, False) for group in self._groups(observation))
-            only_lag = is_sampled and not observation.policy.all_copies and len(self.names) == 1
-            wanted = _without_caught_up(readers, min(self.names), files) if only_lag else files
-            findings = _read_ranges(readers, self.names, wanted)
-            self.older.update(findings.older)
-            yield findings
-            self._read.update(files)
-            if readers.pool.runtime.clock.now() >= until:
-                return
+        only_lag = not observation.policy.all_copies and len(self.names) == 1
+        parts = (True, self._in_sample(observation)), (False, self._beyond_sample(readers))
+        for is_sample, part in parts:
+            for files in batches(part, RANGES_AT_ONCE):
+                wanted = files
+                if only_lag and not is_sample:
+                    wanted = _without_caught_up(readers, min(self.names), files)
+                findings = _read_ranges(readers, self.names, wanted)
+                self.older.update(findings.older)
+                yield findings
+                self.files_read.update(files)
+                if readers.now() >= until:
+                    return
 
-    def _batches(self, observation: Observation) -> Iterator[list[ShardFile]]:
-        yield from batches(self._files_left(observation, whole=False), RANGES_AT_ONCE)
-        if self.reads_all:  # the sample could have been the reason
-            yield from batches(self._files_left(observation, whole=True), RANGES_AT_ONCE)
-
-    def _files_left(self, observation: Observation, *, whole: bool) -> Iterator[ShardFile]:
+    def _in_sample(self, observation: Observation) -> Iterator[ShardFile]:
         for group in self._groups(observation):
-            if room := self._room(group, whole):
-                left = group - self._read
-                databases = left.databases
-                random.shuffle(databases)
-                yield from islice(chain.from_iterable(map(left.of_database, databases)), room)
+            room = max(0, min(len(group), SAMPLE) - len(group & self.files_read))
+            yield from islice(_shuffled(group - self.files_read), room)
 
-    def _room(self, group: FileSet, whole: bool) -> int:
-        """Returns how many more ranges of a group are read."""
-        wanted = len(group) if whole else min(len(group), SAMPLE)
-        return max(0, wanted - len(group & self._read))
+    def _beyond_sample(self, readers: Readers) -> Iterator[ShardFile]:
+        if not (self.reads_all or self.follows_couchdb):
+            return
+        pairs, others = (group - self.files_read for group in self._groups(readers.observation))
+        yield from _shuffled(pairs)
+        if self.reads_all:
+            yield from _shuffled(others)
+            return
+        targets = self.lagging & readers.names
+        own = others & FileSet().union(*map(readers.observation.named_on, targets))
+        yield from own & self._second_sample
+        yield from self._sync.files_beyond(readers, targets, own - self._second_sample)
 
     def _groups(self, observation: Observation) -> tuple[FileSet, FileSet]:
+        """Returns the ranges with two copies, and the other ones."""
         # On a lost volume, all copies are verified anyway.
         names = (self.names & observation.names) - lost_volumes(observation).keys()
         files = FileSet().union(*map(observation.named_on, names)) - observation.new_files
         pairs = files & observation.maps.files_where(lambda names: len(names) == 2)
         return pairs, files - pairs
+
+
+def _shuffled(files: FileSet) -> Iterator[ShardFile]:
+    databases = files.databases
+    random.shuffle(databases)
+    yield from chain.from_iterable(map(files.of_database, databases))
+
+
+def _can_follow_couchdb(readers: Readers) -> bool:
+    """Whether pushes can tell how far CouchDB has come. They cannot if any run has asked for them,
+    or if clients' writes skip a node."""
+    nodes = readers.observation.nodes
+    is_disturbed = any(node.behind.asks_for_pushes or node.is_in_maintenance for node in nodes)
+    return _may_search_long(readers) and not is_disturbed
+
+
+def _without_new_writes(readers: Readers, behind: Seqs, readings: Readings) -> list[Transfer]:
+    """Leaves out the transfers whose targets now have all that their sources had in the readings.
+    They lacked only a write that was on its way."""
+    changes = {
+        transfer: range(seq, info.update_seq)
+        for transfer, seq in behind.items()
+        if transfer.source.file == transfer.target.file and (info := readings[transfer.source].info)
+        if info.update_seq - seq < REVISIONS
+    }
+    lacks = find_lacking(readers, changes)
+    return [transfer for transfer in behind if lacks.get(transfer, True)]
 
 
 def _without_caught_up(readers: Readers, name: str, files: Sequence[ShardFile]) -> list[ShardFile]:

@@ -48,6 +48,8 @@ class Event(Enum):
     """Its settings were found equal to those of its sources."""
     MISSED_WRITES = auto()
     """Its node or a source was away, so what was verified meanwhile could be outdated."""
+    IS_IN_USE = auto()
+    """Another run has verified its new volume, so it is an ordinary copy."""
     MUST_WAIT = auto()
     """``adopt`` has changed its shard map, and has no room to compare it now."""
     IS_EQUAL = auto()
@@ -59,8 +61,8 @@ COMPARED = (Watch.DOCUMENTS, Watch.DOCUMENTS_AND_SETTINGS, Watch.REFILLED)
 
 
 def next_watch(watch: Watch, event: Event) -> Watch:
-    """Returns what must be verified after an event. A refilled copy stays one for the whole run,
-    because its settings must never serve as the source of another copy."""
+    """Returns what must be verified after an event. A refilled copy stays one until its volume is
+    verified, because its settings must not serve as the source of another copy."""
     is_refilled = watch in (Watch.DOCUMENTS_AND_SETTINGS, Watch.REFILLED)
     match event:
         case Event.COULD_BE_BEHIND if not is_refilled:
@@ -71,6 +73,8 @@ def next_watch(watch: Watch, event: Event) -> Watch:
             return Watch.REFILLED
         case Event.MISSED_WRITES if is_refilled:
             return Watch.DOCUMENTS_AND_SETTINGS
+        case Event.IS_IN_USE if is_refilled:
+            return Watch.DOCUMENTS
         case Event.MISSED_WRITES if watch is Watch.ADOPTED:
             return Watch.POSTPONED
         case Event.MUST_WAIT if watch not in COMPARED:

@@ -31,6 +31,7 @@ from couchdiscover.copies.refills import Stalls, find_untouched
 from couchdiscover.copies.search import (
     Depth,
     Findings,
+    Scope,
     Search,
     finished_members,
     seconds_per_observation,
@@ -41,7 +42,7 @@ from couchdiscover.copies.watch_list import WatchList
 from couchdiscover.copies.witnesses import Witnesses
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shard_maps import ShardMaps
-from couchdiscover.couch.shards import Copy, ShardMap, Transfer, overlap
+from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, overlap
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
 from couchdiscover.progress import Progress, Report, Work
@@ -91,6 +92,10 @@ class CopyWatch(Struct):
     _refilled_before: dict[str, CopySet] = field(default_factory=dict)
     """For each unavailable node, the copies that had their settings when it was first missed."""
     _busy: CopySet = field(default_factory=CopySet)
+    _indexed: CopySet = field(default_factory=CopySet)
+    _lack_purge_limit: CopySet = field(default_factory=CopySet)
+    _lost: NodeNames = frozenset()
+    """The nodes whose volumes have counted as lost during this run."""
     _unequal_security: set[str] = field(default_factory=set)
     _last_maps: ShardMaps = field(default_factory=ShardMaps)
     _has_work: bool = False
@@ -102,6 +107,7 @@ class CopyWatch(Struct):
         readers = replace(readers.with_relays(), connections=CONNECTIONS)
         self._note_missed_writes(readers)
         self._note_returned_sources(readers)
+        self._note_verified_volumes(readers.observation)
         self._note_files(readers.observation, depth)
         if self._list.compared and not self._has_work:  # the first comparison can take long
             self._report_progress(readers)
@@ -110,16 +116,24 @@ class CopyWatch(Struct):
         # Without a deadline, a command only describes what it sees now.
         describes = is_detailed and not readers.pool.deadline.allows_waiting
         self._outages.grace = 0.0 if describes else GRACE_SECONDS
+        self._search.follow_couchdb(readers)
         copies = self._verify(readers, None if is_detailed else UNNAMED_SAMPLE)
-        self._search.extend(depth)
-        has_more = self._search.has_more(readers.observation)
+        self._search.extend(readers, depth)
+        has_more = self._search.has_more(readers)
         is_searching = has_more and not is_cut_short
-        could_lag = has_more and is_cut_short and self._search.has_found_lag
+        could_lag = has_more and is_cut_short and bool(self._search.lagging)
         counted = self._progress(readers, copies.incomplete, copies.tally, is_searching)
-        progress = [*copies.progress, *counted]
+        progress = [*copies.progress, *counted, *self._search.progress]
         if is_searching or could_lag:  # what a long search finds at its end gets a whole timeout
             progress.append(Progress(Work.SEARCHING, copies.tally.unread))
-        return replace(copies, is_searching=is_searching, could_lag=could_lag, progress=progress)
+        return replace(
+            copies,
+            is_searching=is_searching,
+            could_lag=could_lag,
+            reads_all=self._search.reads_all,
+            left_to_couchdb=self._left_to_couchdb(readers.observation),
+            progress=progress,
+        )
 
     def read_all(self, readers: Readers) -> Copies:
         """Like ``read``, but searches all copies of all nodes, and all unnamed files."""
@@ -213,6 +227,15 @@ class CopyWatch(Struct):
             since = self._list[Watch.REFILLED] - self._refilled_before.pop(name)
             self._list.note_many(Event.MISSED_WRITES, since)
 
+    def _note_verified_volumes(self, observation: Observation) -> None:
+        """Ends the refill of a volume that another run has verified. Clients write to it now."""
+        verified = {node.name for node in observation.nodes if node.marker and not node.adopting}
+        for name in self._lost & verified:
+            self._list.note_many(
+                Event.IS_IN_USE, CopySet.on_node(name, self._list.refilled.on(name))
+            )
+        self._lost = self._lost.union(lost_volumes(observation)) - verified
+
     def _note_files(self, observation: Observation, depth: Depth) -> None:
         """Notes what needs no request, and what a sample could miss."""
         members, new, behind = finished_members(observation), CopySet(), CopySet()
@@ -223,8 +246,8 @@ class CopyWatch(Struct):
         before, self._last_maps = self._last_maps, observation.maps
         for node in observation.target_nodes:
             named = observation.named_on(node.name)
-            behind.add_files(node.name, chain(*map(named.of_database, node.noted_behind)))
-            self._search.has_found_lag |= bool(node.noted_behind)
+            behind.add_files(node.name, chain(*map(named.of_database, node.behind.databases)))
+            self._search.note_lag(observation, [node.name] if node.behind.databases else [])
             if depth is Depth.COPIES_BEHIND:  # CouchDB can lose the push that fills an added copy
                 added = named - before.files_by_node.get(node.name, ())
                 behind.add_files(node.name, (added & before.files) - observation.new_files)
@@ -243,12 +266,13 @@ class CopyWatch(Struct):
             if depth is Depth.NEW_VOLUMES:
                 continue
             # After the sample, only lag matters.
-            if readers.observation.policy.all_copies or not search.reads_all:
+            if readers.observation.policy.all_copies or search.scope is Scope.SAMPLE:
                 databases, ignored = {file.database for file in findings.files}, self._list.refilled
                 self._unequal_security |= find_unequal_security(readers, databases, ignored)
-            self._note_lag(readers, findings)
-            search.extend(depth)
-            if search.reads_all:
+            behind = search.find_behind(readers, findings, depth)
+            self._comparison.judge(behind, findings.readings)  # this sets their goals
+            self._list.note(Event.COULD_BE_BEHIND, (transfer.target for transfer in behind))
+            if search.scope is not Scope.SAMPLE:
                 self._report_progress(readers)
         return clock.now() >= end
 
@@ -258,15 +282,9 @@ class CopyWatch(Struct):
         if findings.unread:
             self._outages.read_files(readers, findings.unread, {})
 
-    def _note_lag(self, readers: Readers, findings: Findings) -> None:
-        """Checkpoints lag after each write, and for good after a purge. So the last revisions are
-        compared at once, and only copies that lack some are watched."""
-        comparison = Comparison()
-        behind = comparison.compare_readings(readers, findings.behind, findings.readings, pages=1)
-        self._comparison.judge(behind, findings.readings)  # this sets their goals
-        self._list.note(Event.COULD_BE_BEHIND, (transfer.target for transfer in behind))
-        lagging = (transfer.target for transfer in behind if transfer not in comparison.failed)
-        self._search.note_lag(readers.observation, chain(lagging, findings.empty))
+    def _left_to_couchdb(self, observation: Observation) -> CopySet:
+        """Refilled copies are not among them, because they need their settings at once."""
+        return self._search.left_to_couchdb(observation) - self._list.refilled
 
     # --- comparing and judging ---
 
@@ -276,7 +294,8 @@ class CopyWatch(Struct):
         self._unnamed = read_unnamed_files(
             readers, self._comparison, self._unnamed, unnamed_sample, self.report
         )
-        turn = self._compare(readers, self._judge(readers).copies[CopyState.INCOMPLETE])
+        later = self._left_to_couchdb(observation)
+        turn = self._compare(readers, self._judge(readers).copies[CopyState.INCOMPLETE] - later)
         self._unequal_security = find_unequal_security(
             readers, self._unequal_security, watched[Watch.DOCUMENTS_AND_SETTINGS]
         )
@@ -284,7 +303,7 @@ class CopyWatch(Struct):
         states, now = self._judge(readers), readers.pool.runtime.clock.now()
         incomplete = states.copies[CopyState.INCOMPLETE]
         verified = len(watched[Watch.REFILLED]) + len(watched[Watch.ADOPTED])
-        self._stalls.note(self._comparison.received + verified, len(incomplete), now)
+        self._stalls.note(self._comparison.received + verified, len(incomplete - later), now)
         needs_all = self._stalls.is_stalled or not observation.policy.wait_for_copies
         return Copies(
             states,
@@ -298,6 +317,8 @@ class CopyWatch(Struct):
             to_refill=None if needs_all else turn.behind,
             busy=CopySet(self._busy),
             awaits_couchdb=bool(turn.untouched),
+            indexed=CopySet(self._indexed),
+            lack_purge_limit=CopySet(self._lack_purge_limit),
             unequal_security=frozenset(self._unequal_security),
             tally=self._tally(readers, states),
             is_recent=self._stalls.is_recent(now) and not watched.refilled & incomplete,
@@ -317,7 +338,7 @@ class CopyWatch(Struct):
         turn.behind.update(transfer.target for transfer in behind)
         self._busy.update(transfer.target for transfer, seq in behind.items() if seq)
         lagging = filter(comparison.was_behind, behind.keys() - comparison.failed.keys())
-        self._search.note_lag(observation, (transfer.target for transfer in lagging))
+        self._search.note_lag(observation, (transfer.target.node for transfer in lagging))
         # A file that cannot be read could be the cause of a stall.
         is_stuck = self._stalls.is_new or not self._outages.grace
         stuck = comparison.failed or (behind if is_stuck else {})
@@ -349,6 +370,9 @@ class CopyWatch(Struct):
             turn.lack_settings.update(copy for copy in refills if not refills[copy].is_done)
             for copy, refill in refills.items():
                 turn.readings.update(refill.readings)
+                self._indexed.update([copy] if refill.has_indexes else [])
+                self._lack_purge_limit.discard(copy)
+                self._lack_purge_limit.update([copy] if refill.skips_purge_limit else [])
                 if refill.is_disputed:
                     self._unequal_security.add(copy.file.database)
                 if copy.node in closed and not refill.hides_purge_limit:
@@ -428,19 +452,25 @@ class CopyWatch(Struct):
     def _tally(self, readers: Readers, states: CopyStates) -> Tally:
         """Counts the copies on the nodes that the search concerns."""
         observation, compared = readers.observation, self._list.compared
-        names, read, unread = self._search.names & observation.names, CopySet(), 0
+        names, read, unread = self._search.names & observation.names, CopySet(), dict[str, int]()
         for name in names:
             unwatched = observation.named_on(name) - observation.new_files - compared.on(name)
             found_equal = self._search.files_read | self._list[Watch.ADOPTED].on(name)
             read.add_files(name, unwatched & found_equal)
-            unread += len(unwatched) - len(read.on(name))
+            unread[name] = len(unwatched) - len(read.on(name))
         others = self._evidence(readers).judge_all(read, judge_caught_up)
 
         def count(state: CopyState) -> int:
             watched = sum(len(states.copies[state].on(name)) for name in names)
             return watched + len(others.copies[state])
 
-        return Tally(count(CopyState.COMPLETE), unread, count(CopyState.NOT_CHECKED))
+        caught_up = self._search.lagging & names if self._search.scope is Scope.CAUGHT_UP else ()
+        return Tally(
+            verified=count(CopyState.COMPLETE),
+            unread=sum(unread.values()),
+            unmatched=count(CopyState.NOT_CHECKED),
+            synchronized=sum(unread[name] for name in caught_up),
+        )
 
 
 def _transfers_to(copy: Copy, shard_map: ShardMap) -> list[Transfer]:

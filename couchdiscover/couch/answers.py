@@ -34,6 +34,10 @@ OWN_LOCAL_DOCUMENTS = (CHANGES_CHECKPOINT, "_local/purge-")
 """The prefixes of local documents that describe one file only: these checkpoints, and those of its
 indexes (src/couch/src/couch_db_split.erl)."""
 
+INDEX_CHECKPOINTS = ("_local/purge-mrview-", "_local/purge-dreyfus-", "_local/purge-nouveau-")
+"""The prefixes of the local documents that a new index leaves in its file
+(src/couch_mrview/src/couch_mrview_index.erl, ``maybe_create_local_purge_doc``)."""
+
 Document = dict[str, Any]
 """The content of a document."""
 
@@ -155,6 +159,12 @@ class System(Struct):
     """``/_node/_local/_system``. ``uptime`` is in seconds."""
 
     uptime: float
+
+
+class SyncBacklog(Struct):
+    """``/_node/_local/_system``. In spite of its name, the number counts changes."""
+
+    internal_replication_jobs: int
 
 
 class Up(Struct):
@@ -294,9 +304,11 @@ class RestartNote(Struct, frozen=True):
 
 
 class BehindNote(Struct, frozen=True):
-    """The local document that lists databases whose copies ``run`` has found behind on a node."""
+    """The local document that lists databases whose copies ``run`` has found behind on a node.
+    With ``asks_for_pushes``, that run does not leave them to CouchDB's own synchronization."""
 
     databases: tuple[str, ...] = ()
+    asks_for_pushes: bool = False
 
 
 class MissingRevisions(Struct):
@@ -330,12 +342,12 @@ def marker_of(document: Document) -> VolumeMarker | None:
     return marker if is_valid else None
 
 
-def databases_behind(document: Document) -> tuple[str, ...]:
+def behind_note_of(document: Document) -> BehindNote:
     """Parses a ``BehindNote``. Returns no database if it has another format."""
     try:
-        return convert(document, BehindNote).databases
+        return convert(document, BehindNote)
     except ValidationError:
-        return ()
+        return BehindNote()
 
 
 class SyncEntry(Struct):

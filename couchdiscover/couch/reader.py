@@ -74,19 +74,20 @@ RESTART_NOTE = "/_node/_local/_dbs/_local/couchdiscover-restart"
 
 class VolumeHistory(Struct, frozen=True):
     """The volume marker if there is one, the traces of internal replication, newest first, and the
-    databases in the ``BehindNote``."""
+    ``BehindNote``."""
 
     marker: VolumeMarker | None
     traces: tuple[Trace, ...]
-    behind: tuple[str, ...]
+    behind: answers.BehindNote
 
 
 class LocalDocuments(Struct, frozen=True):
     """The local documents of a file by id: those of ``clients``, and the ``checkpoints`` of
-    internal replication."""
+    internal replication. ``indexes`` has the ids of those that its indexes have left."""
 
     clients: dict[str, Document]
     checkpoints: dict[str, Checkpoint]
+    indexes: set[str]
 
 
 class ChangedDocuments(Struct, frozen=True):
@@ -289,9 +290,7 @@ class NodeReader:
         traces = {trace for document in documents for trace in answers.traces_of(document)}
         newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
         marker, note = by_id.get(VOLUME_MARKER, {}), by_id.get(BEHIND_NOTE, {})
-        return VolumeHistory(
-            answers.marker_of(marker), tuple(newest), answers.databases_behind(note)
-        )
+        return VolumeHistory(answers.marker_of(marker), tuple(newest), answers.behind_note_of(note))
 
     def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:
         """Returns the documents of shard maps by database, with their conflicts, without those of
@@ -381,10 +380,12 @@ class NodeReader:
 
     def local_documents(self, file: ShardFile) -> LocalDocuments:
         """Returns the local documents in a file on this node."""
-        found = LocalDocuments({}, {})
+        found = LocalDocuments({}, {}, set())
         for row in self._pages(f"{path_of(file)}/_local_docs", include_docs="true"):
             if checkpoint := answers.checkpoint_of(row.id, row.doc):
                 found.checkpoints[row.id] = checkpoint
+            elif row.id.startswith(answers.INDEX_CHECKPOINTS):
+                found.indexes.add(row.id)
             elif row.doc and not row.id.startswith(answers.OWN_LOCAL_DOCUMENTS):
                 found.clients[row.id] = row.doc
         return found
@@ -550,6 +551,10 @@ class NodeReader:
         path = "/_node/_local/_stats/couch_replicator/cluster_is_stable?flush=true"
         gauge = self._read(path, object)
         return not isinstance(gauge, dict) or gauge.get("value") != 0
+
+    def sync_backlog(self) -> int:
+        """Returns the changes that the node's unfinished pushes had left after their last batch."""
+        return self._read("/_node/_local/_system", answers.SyncBacklog).internal_replication_jobs
 
     def uptime(self) -> float:
         """Returns the seconds since the node started."""

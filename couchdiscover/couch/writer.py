@@ -110,11 +110,11 @@ class NodeWriter(NodeReader):
         document = {"format": MARKER_FORMAT, **to_builtins(marker)}
         self._write("PUT", f"/_node/_local/_dbs/{VOLUME_MARKER}", document)
 
-    def put_behind_note(self, databases: Sequence[str]) -> None:
+    def put_behind_note(self, note: BehindNote) -> None:
         """Notes on this node's volume which databases are behind. Without any, deletes the note."""
         path = f"/_node/_local/_dbs/{BEHIND_NOTE}"
-        if databases:
-            self._write("PUT", path, to_builtins(BehindNote(tuple(databases))))
+        if note.databases:
+            self._write("PUT", path, to_builtins(note))
         else:
             self.delete_local_document(path)
 

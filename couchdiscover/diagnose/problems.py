@@ -472,7 +472,7 @@ PROBLEMS = (
         ProblemKey.COPIES_UNREADABLE,
         finders.copies_unreadable(lambda *_: True),
         "CouchDB cannot read shard files: {}. Stop no other node. If its log shows damage, move "
-        "the file out of the data folder, keep it, and restart the pod.",
+        "the file out of the data folder, keep it, restart the pod, and set `_revs_limit` again.",
         FAILS,
     ),
     Problem(

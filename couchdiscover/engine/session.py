@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Memory, Observation
+from couchdiscover.copies.refill_indexes import RefillIndexes
 from couchdiscover.copies.search import Depth
 from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.failures import FailureLog
@@ -177,7 +178,9 @@ class Session:
     def observer(self) -> Observer:
         """Asks the nodes."""
         report = self.watchdog.report
-        return Observer(self._connect(), CopyWatch(report), MissingMaps(report))
+        return Observer(
+            self._connect(), CopyWatch(report), MissingMaps(report), RefillIndexes(report)
+        )
 
     def readers(self, observation: Observation) -> Readers:
         """Returns the readers of the nodes that have answered."""

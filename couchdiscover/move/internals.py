@@ -30,18 +30,6 @@ a placeholder, and CouchDB fills a file that no client uses.
 fails is repeated every 5 s until it succeeds or the node restarts (``is_job_current``). So each of
 these pushes gets a redirect. A push creates its file if the other node has none."""
 
-INDEX_SECONDS = 65.0
-"""Seconds after which CouchDB has begun to index the last changes of a copy, also of one that no
-shard map names (src/ken/src/ken_server.erl)."""
-
-FEW_CHANGES = 1000
-"""The changes that an index catches up with at once (``[ken] max_incremental_updates``)."""
-
-INDEX_CHANNELS = 80
-"""Builds of ``FEW_CHANGES`` that a node begins at once, also while it runs long ones
-(``[ken] incremental_channels``). A new index leaves a local document in its file
-(src/couch_mrview/src/couch_mrview_index.erl, ``maybe_create_local_purge_doc``)."""
-
 QUORUM_RANGE = "ca58923f-ca58923f"
 """The hash (crc32) of ``_design/foo``. CouchDB counts the copies of its range to decide how many
 answers any read or write needs (src/mem3/src/mem3.erl, ``n``)."""

@@ -22,6 +22,7 @@ from couchdiscover.cluster.nodes import (
     release_of,
 )
 from couchdiscover.cluster.observation import Observation, Unaware
+from couchdiscover.copies.refill_indexes import RefillIndexes
 from couchdiscover.copies.search import Depth
 from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
@@ -65,6 +66,7 @@ class Observer(Struct):
     pool: ReaderPool
     copies: CopyWatch
     missing_maps: MissingMaps
+    indexes: RefillIndexes
     _connector: Connector = field(default_factory=Connector)
     _new_databases: NewDatabases = field(default_factory=NewDatabases)
     _logins: dict[str, Logins] = field(default_factory=dict)
@@ -98,7 +100,10 @@ class Observer(Struct):
         observation = find_join_conflicts(Readers(observation, self.pool))
         observation = self._add_missing_maps(observation, previous)
         copies = self.copies.read(Readers(observation, self.pool), depth)
-        return replace(observation, copies=copies)
+        observation = replace(observation, copies=copies)
+        if depth is not Depth.COPIES_BEHIND:
+            return observation
+        return replace(observation, indexing=self.indexes.read(Readers(observation, self.pool)))
 
     @property
     def refused_logins(self) -> int:
@@ -286,7 +291,7 @@ class Observer(Struct):
             edits=info.update_seq,
             marker=history.marker if is_own_marker else None,
             traces=history.traces,
-            noted_behind=history.behind,
+            behind=history.behind,
             has_former_credentials=self.pool.credentials_for(pod.name)
             != self.pool.access.credentials,
             features=known.features if known else None,

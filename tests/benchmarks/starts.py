@@ -5,13 +5,14 @@ Times are by the wall clock, from the node's first answer.
 
 import random
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from couchdiscover.couch.reader import BEHIND_NOTE
 from tests.benchmarks.databases import (
     Results,
     Turns,
@@ -22,8 +23,15 @@ from tests.benchmarks.databases import (
 )
 from tests.benchmarks.measure import Row
 from tests.support.many import measure
-from tests.support.nodes import ask, put, send_request
-from tests.support.refills import clone_databases, create_viewed, files_of, using_views
+from tests.support.nodes import put
+from tests.support.refills import (
+    clone_databases,
+    create_viewed,
+    find_behind,
+    miss_documents,
+    using_views,
+    writing_to,
+)
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
@@ -31,8 +39,6 @@ POD = "couchdb-2"
 
 DOCUMENTS = 30
 """The documents in each small database."""
-
-SHARE_BEHIND = 0.05
 
 CLOSING_SECONDS = 5.0
 """Seconds after the start of ``run`` from which no answer may be wrong."""
@@ -45,7 +51,26 @@ class Start:
     seconds: float
     caught_up: float
     silence: float
+    left_behind: int
+    """The databases that lacked documents at the exit."""
     wrong_views: int = 0
+
+
+@dataclass(frozen=True)
+class Outage:
+    """What a pod misses: a document in a ``share`` of the databases, and a ``backlog`` of documents
+    in one of them. With ``has_writer``, a client writes before, during and after its start."""
+
+    share: float = 0.05
+    backlog: int = 0
+    has_writer: bool = False
+
+    def __str__(self) -> str:
+        backlog = f", one by {self.backlog:,} documents" if self.backlog else ""
+        return f"{self.share:.1%} behind{backlog}{', a client writes' if self.has_writer else ''}"
+
+
+HARD_OUTAGES = (Outage(has_writer=True), Outage(backlog=20_000), Outage(share=0.005))
 
 
 def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
@@ -66,28 +91,32 @@ def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
     with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
         start = _start(sandbox, counts, folder)
     wrong = clients.wrong_after(began + CLOSING_SECONDS)
-    return Start(start.seconds, start.caught_up, start.silence, len(wrong))
+    return replace(start, wrong_views=len(wrong))
 
 
-def catch_up(turns: Turns, databases: int, home: Path) -> list[Row]:
-    """A pod restarts, and has missed a document in some databases."""
+def catch_up(turns: Turns, databases: int, home: Path, outages: Sequence[Outage]) -> list[Row]:
+    """A pod restarts, and has missed documents in some databases."""
+    rows = list[Row]()
     with real_cluster(3, home) as sandbox:
         names = clone_databases(sandbox, databases, ranges=2, documents=DOCUMENTS)
-        results = turns.take(partial(_catch_up, sandbox, names))
-    title = f"`run` in a restarted pod, {databases:,} databases, {SHARE_BEHIND:.0%} behind"
-    return _rows(results, title, goal=None)
+        for outage in outages:
+            results = turns.take(partial(_catch_up, sandbox, names, outage))
+            title = f"`run` in a restarted pod, {databases:,} databases, {outage}"
+            rows += _rows(results, title, goal=0.5)
+    return rows
 
 
-def _catch_up(sandbox: Sandbox, names: list[str], folder: Path) -> Start:
+def _catch_up(sandbox: Sandbox, names: list[str], outage: Outage, folder: Path) -> Start:
     _wait_until_idle(sandbox)
+    behind = random.sample(names, round(outage.share * len(names)))
+    if outage.share < Outage().share:  # a sample would often find none, so an earlier run has
+        put(sandbox, POD, f"/_node/_local/_dbs/{BEHIND_NOTE}", {"databases": behind[:1]})
     sandbox.stop(POD)
-    counts = {}
-    for name in sorted(random.sample(names, round(SHARE_BEHIND * len(names)))):
-        put(sandbox, "couchdb-0", f"/{name}/{time.time_ns()}", {})
-        counts[name] = ask(sandbox, "couchdb-0", f"/{name}")["doc_count"]
+    counts = miss_documents(sandbox, behind, outage.backlog)
     _wait_until_idle(sandbox)
-    sandbox.replace(POD)
-    return _start(sandbox, counts, folder)
+    with writing_to(sandbox, sorted({*names} - {*behind}) if outage.has_writer else []):
+        sandbox.replace(POD)
+        return _start(sandbox, counts, folder)
 
 
 def _start(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
@@ -96,17 +125,15 @@ def _start(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
     with log_file() as log, _meanwhile(partial(_catching_up, sandbox, counts)) as caught_up:
         measure(sandbox, ["run"], pod=POD, folder=folder, log=log)
         seconds, silence = time.monotonic() - began, longest_silence(log)
-    return Start(seconds, caught_up.result() - began, silence)
+        left_behind = len(find_behind(sandbox, POD, counts))
+    return Start(seconds, caught_up.result() - began, silence, left_behind)
 
 
 def _catching_up(sandbox: Sandbox, counts: Mapping[str, int]) -> float:
     """Returns when the last of these databases is complete on the pod. To add little load, it asks
-    only for the last ones: CouchDB pushes in the order of the names."""
-    for name in sorted(counts, reverse=True)[:20]:
-        paths = files_of(sandbox, POD, name)
-        while counts[name] > sum(
-            send_request(sandbox, POD, path).json().get("doc_count", 0) for path in paths
-        ):
+    only for the last ones, and the largest: CouchDB pushes in the order of the names."""
+    for name in [*sorted(counts, reverse=True)[:20], max(counts, key=counts.__getitem__)]:
+        while find_behind(sandbox, POD, {name: counts[name]}):
             time.sleep(1)
     return time.monotonic()
 
@@ -133,5 +160,6 @@ def _rows(results: Results[Start], title: str, goal: float | None) -> list[Row]:
     return [
         *compare("time until exit code 0", lambda start: start.seconds, "s", ratio=goal),
         *compare("time until CouchDB has caught up", lambda start: start.caught_up, "s"),
+        *compare("databases behind at the exit", lambda start: start.left_behind, "", limit=0),
         *compare("longest silence of the log", lambda start: start.silence, "s", limit=15),
     ]

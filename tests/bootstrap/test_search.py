@@ -79,14 +79,10 @@ def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None)
 
 
 @pytest.mark.slow
-def test_the_timeout_ends_only_the_search(sandbox: Sandbox) -> None:
+def test_a_search_that_advances_outlasts_the_timeout(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=2)
-    ended = run(sandbox, "--timeout=60s", pod=POD)
-    ended.expect(0, "outside the sample")
-    assert "`couchdiscover run --all-copies`" in str(ended.json["warnings"])
-    sandbox.intercept = None
-    assert run(sandbox, "--all-copies").code == 0
+    assert run(sandbox, "--timeout=60s", pod=POD).expect(0).json["not_checked"] == []
 
 
 @pytest.mark.parametrize("pod", [POD, None])

@@ -7,6 +7,7 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, ask, intercept, put, send_request
+from tests.support.orders import with_orders
 from tests.support.refills import clone_databases, count_maps
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -149,3 +150,12 @@ def test_a_new_real_node_beside_many_databases(real_sandbox: Make) -> None:
     assert count_maps(sandbox, NEW) == count_maps(sandbox, "couchdb-0"), ended.last_line
     assert ended.code == 0
     assert send_request(sandbox, NEW, f"/{names[-1]}/d0").ok
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pod", ["couchdb-3", None])
+def test_an_empty_node_gets_stalled_shard_maps(make_sandbox: Make, pod: str | None) -> None:
+    sandbox = with_orders(make_sandbox)
+    sandbox.slow_down_maps(1e6)
+    sandbox.scale(4)
+    assert "copy_shard_maps" in run(sandbox, "--timeout=30s", pod=pod).expect(0).step_kinds

@@ -11,12 +11,13 @@ let become Ready or has called verified:
 ``moved.py`` adds the promises of a move.
 
 It looks at the simulator's volumes, and trusts nothing that the program has read. The only excuses
-are those in the command's result: a warning, or something that it has not checked.
+are those in the command's result: a warning, or something that it has not checked. Each covers
+only the pods, databases or files that it names.
 """
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Flag, auto
@@ -25,6 +26,7 @@ from weakref import WeakKeyDictionary
 from couchdiscover.diagnose.problems import PROBLEMS
 from couchdiscover_sandbox.couchdb import Node, Volume
 from couchdiscover_sandbox.couchdb.documents import Document, merge
+from couchdiscover_sandbox.couchdb.listings import SETTINGS
 from couchdiscover_sandbox.couchdb.volume import AUTH_DESIGN, File, ShardMap, has_hash
 from tests.support.moved import BeforeMove
 from tests.support.processes import Result
@@ -39,8 +41,13 @@ class Promise(Flag):
     OPEN = auto()
     """A copy of each range answers through the node."""
     DOCUMENTS = auto()
-    SETTINGS = auto()
+    SECURITY = auto()
+    PURGE_LIMIT = auto()
+    OTHER_SETTINGS = auto()
+    SETTINGS = SECURITY | PURGE_LIMIT | OTHER_SETTINGS
     """A new volume has the settings and local documents of the other copies."""
+    IN_SERVICE = auto()
+    """The node is in no maintenance mode."""
     SESSIONS = auto()
 
 
@@ -49,9 +56,9 @@ ALL = ~Promise(0)
 EXCUSED_BY_WARNING = {
     "copies_incomplete": Promise.DOCUMENTS | Promise.SETTINGS,
     "copies_unreadable": Promise.DOCUMENTS | Promise.SETTINGS,
-    "security_differs": Promise.SETTINGS,
-    "node_closed": Promise.OPEN,
-    "maintenance_mode": Promise.OPEN,
+    "security_differs": Promise.SECURITY,
+    "node_closed": Promise.OPEN | Promise.IN_SERVICE,
+    "maintenance_mode": Promise.OPEN | Promise.IN_SERVICE,
     "members_stale": Promise.OPEN,
     "shards_lost": Promise.OPEN,
     "files_unmapped": Promise.OPEN,
@@ -71,11 +78,13 @@ EXCUSED_BY_PHRASE = {
     "whether its shard copies have caught up": ALL,
     "whether it has all settings and connections": Promise.OPEN | Promise.SESSIONS,
     "to have all shard maps": Promise.MAPS,
-    "(unavailable)": Promise.OPEN,
 }
-"""The same for phrases in ``not_checked``, and in the warning about a timeout."""
+"""The same for phrases in ``not_checked``, and in the warning about a timeout. They concern the
+pod of the run."""
 
-CLOSED_PODS = re.compile(r"(?:Maintenance mode is on|lost volumes are refilled): ([^.]+)")
+SKIPPED_PURGE_LIMIT = "because a node was down or in maintenance mode: {}. When"
+
+PROMISE_OF_SETTING = {"_security": Promise.SECURITY, "_purged_infos_limit": Promise.PURGE_LIMIT}
 
 UNCHECKED_COPIES = re.compile(r"([\d,]+) shard cop\w+ (?:outside the sample|without another copy)")
 
@@ -85,7 +94,39 @@ MOVING_COMMANDS = {"scale", "drain", "rebalance"}
 MARKER, CHECKPOINTS = "couchdiscover", ("shard-sync-", "purge-")
 
 Settings = Mapping[str, object]
-"""The settings of a file that are not the default, and the local documents of clients, by name."""
+"""The settings of a file, and the local documents of clients, by name."""
+
+
+@dataclass(frozen=True)
+class Breach:
+    """What a client would not get through a pod, and the pods, node names, databases and files
+    that could be its cause."""
+
+    promise: Promise
+    text: str
+    causes: Collection[str] = ()
+
+
+@dataclass(frozen=True)
+class Excuse:
+    """What a command does not promise of some ``subjects``. None stands for all subjects."""
+
+    promises: Promise
+    subjects: Collection[str] | None
+
+    @classmethod
+    def find(cls, message: str, promises: Promise, text: str) -> Iterator["Excuse"]:
+        """Yields one for each such message in a text. The message has its subjects at ``{}``."""
+        before, _, after = message.partition("{}")
+        pattern = f"{re.escape(before)}(.*?){re.escape(after.partition('{')[0][:12])}"
+        for listed in re.findall(pattern, text):
+            names = re.findall(r"file (\S+)\.couch", listed) or re.findall(r"[^\s,;()]+", listed)
+            yield cls(promises, None if re.search(r"\d more", listed) else names)
+
+    def covers(self, breach: Breach, pod: str) -> bool:
+        """Whether the user was told of a breach on a pod."""
+        is_named = self.subjects is None or not {pod, *breach.causes}.isdisjoint(self.subjects)
+        return breach.promise in self.promises and is_named
 
 
 @dataclass(frozen=True)
@@ -96,10 +137,12 @@ class Claims:
     are_verified: bool
     """False if a pod was only allowed to become Ready."""
     unavailable: Sequence[str]
-    excused: Promise
+    excuses: Sequence[Excuse]
     unchecked_copies: int
-    closed: Sequence[str]
-    """The pods that a warning names because of their maintenance mode."""
+
+    def is_excused(self, breach: Breach, pod: str) -> bool:
+        """Whether the user was told of a breach on a pod."""
+        return any(excuse.covers(breach, pod) for excuse in self.excuses)
 
     @classmethod
     def of(cls, result: Result, all_pods: Sequence[str], own_pod: str | None) -> "Claims":
@@ -119,15 +162,14 @@ class Claims:
         pods = all_pods if are_verified else []
         if own_pod is not None and is_run and not re.match(r"\d+ nodes", verified):
             pods = [own_pod]
-        excused = Promise(0)
-        for problem in PROBLEMS:
-            if problem.text.partition("{")[0] in text:
-                excused |= EXCUSED_BY_WARNING.get(problem.key, Promise(0))
+        excuses = [Excuse(Promise.OPEN, unavailable)]
+        excuses += Excuse.find(SKIPPED_PURGE_LIMIT, Promise.PURGE_LIMIT, text)
+        for problem in (problem for problem in PROBLEMS if problem.key in EXCUSED_BY_WARNING):
+            excuses += Excuse.find(problem.text, EXCUSED_BY_WARNING[problem.key], text)
         for phrase, promises in EXCUSED_BY_PHRASE.items():
-            excused |= promises if phrase in text else Promise(0)
+            excuses += [Excuse(promises, [own_pod])] if own_pod and phrase in text else []
         copies = sum(int(number.replace(",", "")) for number in UNCHECKED_COPIES.findall(text))
-        closed = re.findall(r"[\w-]+", " ".join(CLOSED_PODS.findall(text)))
-        return cls(pods, are_verified, unavailable, excused, copies, closed)
+        return cls(pods, are_verified, unavailable, excuses, copies)
 
 
 @dataclass(frozen=True)
@@ -149,7 +191,7 @@ class _Content:
 
 def _settings_of(file: File) -> Settings:
     local = {name: body for name, body in file.local.items() if not name.startswith(CHECKPOINTS)}
-    return {**file.settings, **local}
+    return {**SETTINGS, **file.settings, **local}
 
 
 _verified = WeakKeyDictionary[Node, object]()
@@ -189,25 +231,31 @@ class Promises:
 
     def _find_broken(self, claims: Claims) -> Iterator[str]:
         nodes = {pod: node for pod, node in self._nodes.items() if pod in claims.pods}
+        for pod, node in nodes.items() if claims.are_verified else ():
+            if not claims.is_excused(Breach(Promise.SESSIONS, ""), pod):
+                _verified[node] = _identity(node)
         incomplete = list[str]()
         for pod, node in nodes.items():
-            sources = self._sources(node, claims)
-            maps = _merged_maps(sources)
-            if Promise.MAPS not in claims.excused:
-                yield from (f"{pod} {text}" for text in _find_wrong_maps(node, maps))
-            if node.maintenance == "true" and pod not in claims.closed and claims.excused != ALL:
-                yield f"{pod} is in maintenance mode"
-            if Promise.OPEN not in claims.excused:
-                yield from (f"{pod} {text}" for text in _find_closed(node, maps))
-            if Promise.DOCUMENTS not in claims.excused:
-                incomplete += (f"{pod} {text}" for text in _find_incomplete(node, maps, sources))
-            if Promise.SETTINGS not in claims.excused and not claims.unavailable:
-                yield from (f"{pod} {text}" for text in _find_unequal(node, sources))
+            for breach in self._find_breaches(node, claims):
+                if claims.is_excused(breach, pod):
+                    continue
+                if breach.promise is Promise.DOCUMENTS:
+                    incomplete.append(f"{pod} {breach.text}")
+                else:
+                    yield f"{pod} {breach.text}"
         if len(incomplete) > claims.unchecked_copies:
             yield from incomplete
-        if Promise.SESSIONS not in claims.excused:
-            _verified.update({n: _identity(n) for n in nodes.values() if claims.are_verified})
-            yield from self._find_refused_sessions(nodes, claims)
+
+    def _find_breaches(self, node: Node, claims: Claims) -> Iterator[Breach]:
+        sources = self._sources(node, claims)
+        maps = _merged_maps(sources)
+        yield from _find_wrong_maps(node, maps)
+        if node.maintenance in ("true", "nolb"):
+            yield Breach(Promise.IN_SERVICE, "is in maintenance mode")
+        yield from _find_closed(node, maps)
+        yield from _find_incomplete(node, maps, sources)
+        yield from _find_unequal(node, sources)
+        yield from self._find_refused_sessions(node, claims)
 
     def _sources(self, node: Node, claims: Claims) -> dict[str, _Content]:
         """Returns by node name what the volumes had that the command has read, and that no test has
@@ -226,15 +274,15 @@ class Promises:
             if self._before[name].volume is present[name].volume
         }
 
-    def _find_refused_sessions(self, nodes: Mapping[str, Node], claims: Claims) -> Iterator[str]:
+    def _find_refused_sessions(self, node: Node, claims: Claims) -> Iterator[Breach]:
         user = self._sandbox.deployment.user
-        for pod, node in nodes.items():
-            for other_pod, other in self._nodes.items():
-                is_peer = other is not node and other.name in node.members
-                is_verified = _verified.get(other) == _identity(other)
-                is_asked = is_peer and is_verified and other_pod not in claims.unavailable
-                if is_asked and not node.accounts.accepts_sessions_of(other.accounts, user):
-                    yield f"{pod} refuses a session from {other_pod}"
+        for pod, other in self._nodes.items():
+            is_peer = other is not node and other.name in node.members
+            is_verified = _verified.get(other) == _identity(other)
+            is_asked = is_peer and is_verified and pod not in claims.unavailable
+            if is_asked and not node.accounts.accepts_sessions_of(other.accounts, user):
+                causes = [pod, user, other.version]
+                yield Breach(Promise.SESSIONS, f"refuses a session from {pod}", causes)
 
 
 def _is_new(node: Node) -> bool:
@@ -253,27 +301,29 @@ def _merged_maps(sources: Mapping[str, _Content]) -> dict[str, Document]:
     return maps
 
 
-def _find_wrong_maps(node: Node, maps: Mapping[str, Document]) -> Iterator[str]:
+def _find_wrong_maps(node: Node, maps: Mapping[str, Document]) -> Iterator[Breach]:
     """A later revision is fine: clients and moves keep changing shard maps."""
     for name, document in maps.items():
         if not node.dbs.lacks(Document(name, (document.winner,))):
             continue
         if not document.winner.deleted:
-            yield f"lacks the shard map of {name}"
+            yield Breach(Promise.MAPS, f"lacks the shard map of {name}")
         elif node.map_of(name) is not None:
-            yield f"still has the deleted database {name}"
+            yield Breach(Promise.MAPS, f"still has the deleted database {name}")
 
 
-def _find_closed(node: Node, maps: Mapping[str, Document]) -> Iterator[str]:
+def _find_closed(node: Node, maps: Mapping[str, Document]) -> Iterator[Breach]:
     for name in maps:
-        if node.map_of(name) is not None and not node.databases.openable(name):
-            yield f"cannot open {name}"
+        if (shard_map := node.map_of(name)) is not None and not node.databases.openable(name):
+            owners = {owner for owners in shard_map.by_range.values() for owner in owners}
+            pods = (re.split("[@.]", owner)[1] for owner in owners)
+            yield Breach(Promise.OPEN, f"cannot open {name}", [name, *owners, *pods])
 
 
 def _find_incomplete(
     node: Node, maps: Mapping[str, Document], sources: Mapping[str, _Content]
-) -> Iterator[str]:
-    """Yields a line for each of a node's copies that lacks a revision which was not purged."""
+) -> Iterator[Breach]:
+    """Yields each of a node's copies that lacks a revision which was not purged."""
     for name, document in maps.items():
         before, now = ShardMap.of(document), node.map_of(name)
         if now is None or now.suffix != before.suffix:
@@ -293,12 +343,13 @@ def _find_incomplete(
                     if doc.id != AUTH_DESIGN.id or holder in now.by_range[range_]
                 ]
                 if lacking:
-                    yield f"lacks {len(lacking)} documents in {path}, such as {lacking[0]}"
+                    text = f"lacks {len(lacking)} documents in {path}, such as {lacking[0]}"
+                    yield Breach(Promise.DOCUMENTS, text, [path])
                     break
 
 
-def _find_unequal(node: Node, sources: Mapping[str, _Content]) -> Iterator[str]:
-    """Yields what a new volume lacks, although all kept copies had it before, and still have."""
+def _find_unequal(node: Node, sources: Mapping[str, _Content]) -> Iterator[Breach]:
+    """Yields the values that a new volume lacks, although all kept copies had and have them."""
     kept = {name: content for name, content in sources.items() if content.is_marked}
     if node.name in kept:
         return
@@ -311,8 +362,9 @@ def _find_unequal(node: Node, sources: Mapping[str, _Content]) -> Iterator[str]:
             own = node.volume.shards.get(path) if node.name in names else None
             for name, value in others[0].items() if own and others else ():
                 is_agreed = all(other.get(name) == value for other in others)
-                if own and is_agreed and name not in _settings_of(own):
-                    yield f"lacks {name} in {path}"
+                if own and is_agreed and _settings_of(own).get(name) != value:
+                    promise = PROMISE_OF_SETTING.get(name, Promise.OTHER_SETTINGS)
+                    yield Breach(promise, f"lacks {name} in {path}", [shard_map.name, path])
 
 
 def _purged(node: Node, shard_map: ShardMap, range_: str) -> set[str]:

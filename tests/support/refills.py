@@ -4,7 +4,7 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
@@ -60,10 +60,40 @@ def count_maps(sandbox: Sandbox, pod: str) -> int:
     return int(ask(sandbox, pod, "/_node/_local/_dbs")["doc_count"])
 
 
-def files_of(sandbox: Sandbox, pod: str, clone: str) -> list[str]:
-    """Returns the paths of a pod's copies of a database from ``clone_databases``."""
-    paths = (path for holder, path in paths_by_pod(sandbox, "model") if holder == pod)
-    return [path.replace("model", quote(clone)) for path in paths]
+def miss_documents(sandbox: Sandbox, names: Sequence[str], backlog: int = 0) -> dict[str, int]:
+    """Writes a document to each database, and about ``backlog`` more to the first one. Returns how
+    many documents each has then."""
+    first = sandbox.pods[0]
+    for _ in range(0, backlog, 1000):
+        ask(sandbox, first, f"/{names[0]}/_bulk_docs", "POST", {"docs": [{}] * 1000})
+    for name in names:
+        ask(sandbox, first, f"/{name}", "POST", {})
+    return {name: ask(sandbox, first, f"/{name}")["doc_count"] for name in names}
+
+
+def find_behind(sandbox: Sandbox, pod: str, counts: Mapping[str, int]) -> list[str]:
+    """Returns the databases from ``clone_databases`` of which a pod has fewer documents. It begins
+    with those that CouchDB completes last."""
+    paths = [path for holder, path in paths_by_pod(sandbox, "model") if holder == pod]
+
+    def count_documents(name: str) -> int:
+        answers = (send_request(sandbox, pod, path.replace("model", quote(name))) for path in paths)
+        return sum(answer.json().get("doc_count", 0) for answer in answers)
+
+    names = sorted(counts, key=lambda name: (counts[name] // 1000, name), reverse=True)
+    return [name for name in names if count_documents(name) < counts[name]]
+
+
+@contextmanager
+def writing_to(sandbox: Sandbox, names: Sequence[str]) -> Iterator[None]:
+    """Keeps writing to random ones of these databases. Every other write is for the last one."""
+
+    def write(number: int) -> None:
+        name = names[-1] if number % 2 else random.choice(names)
+        ask(sandbox, sandbox.pods[0], f"/{name}", "POST", {})
+
+    with _repeating([write] if names else [], []):
+        yield
 
 
 def create_viewed(sandbox: Sandbox, documents: int) -> None:

@@ -12,6 +12,7 @@ from itertools import chain
 
 from msgspec import Struct
 
+from couchdiscover.copies.indexes import FEW_CHANGES, read_designs
 from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NewCopy, Transfer, is_replicator
@@ -21,11 +22,11 @@ from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import Fill, fill, fill_again
 from couchdiscover.move.apply.finish import complete_named_copies
-from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now, read_designs
+from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
 from couchdiscover.move.apply.pushes import begin_checkpoints
-from couchdiscover.move.internals import FEW_CHANGES, with_new_copies
+from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.journal import Digest, Prepared
 from couchdiscover.move.observe import read_states
 from couchdiscover.move.phases import rounds_of
@@ -97,7 +98,7 @@ def _fill_batch(
     later, size = dict[Copy, Prepared](), 0
     for steps in filter(None, rounds[1:]):
         filled = _fill(work, steps, indexes)[1]
-        designs = read_designs(work, _databases_of(steps)) if filled.states else {}
+        designs = read_designs(work.readers, _databases_of(steps)) if filled.states else {}
         for (_, copy), state in filled.states.items():
             limit, own = filled.purge_limits[copy.file.database], designs[copy.file.database]
             later[copy] = Prepared(state.source, limit, digest_of(own))

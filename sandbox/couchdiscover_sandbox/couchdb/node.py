@@ -320,7 +320,8 @@ class Node(Member):
                 return Response(200, {"name": self.name})
             case ["_system"]:
                 uptime = max(0, math.floor(self.network.now() - self.started_at))
-                return Response(200, {"uptime": uptime})
+                backlog = self.network.replication.backlog(self.name)
+                return Response(200, {"uptime": uptime, "internal_replication_jobs": backlog})
             case ["_stats", "couch_replicator", "cluster_is_stable"]:  # no replications run here
                 return Response(200, {"value": 1})
             case ["_restart"]:

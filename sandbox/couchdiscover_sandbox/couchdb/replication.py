@@ -3,6 +3,7 @@
 Sources: CouchDB's src/mem3 (mem3_sync, mem3_rep, mem3_rpc), and observations of real nodes.
 """
 
+import math
 from bisect import bisect
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
@@ -62,12 +63,14 @@ class Replication:
 
     It copies ``batch`` documents at once, and ``fill_rate`` documents per second. A node that lacks
     many shard maps gets ``map_batch`` at once, the oldest first, and ``map_rate`` per second.
+    After a node has returned, each other node begins to push ``sync_rate`` databases per second.
     """
 
     def __init__(self, network: Peers) -> None:
         self._network = network
         self.fill_rate = 2300.0
         self.batch = 500
+        self.sync_rate = math.inf
         self.map_rate = 300.0
         self.map_batch = 500
         self._awaiting_maps: set[str] = set()
@@ -77,6 +80,8 @@ class Replication:
         self._received: dict[tuple[str, str], int] = {}
         self._paused: list[Job] = []
         self._queued: set[Job] = set()
+        self._pending: dict[Job, int] = {}
+        """The changes that are left of each push that needs another batch."""
         self._written: set[tuple[str, str]] = set()
 
     # -- holding
@@ -138,12 +143,23 @@ class Replication:
     def node_up(self, a: Member, b: Member) -> None:
         """Replicates between two newly connected nodes the shards that both have by their maps."""
         for source, target in ((a, b), (b, a)):
-            for shards in source.volume.maps():
+            maps = sorted(source.volume.maps(), key=lambda shards: shards.name)
+            for number, shards in enumerate(maps):
                 for hash_range, holders in shards.by_range.items():
                     for name, copy in shards.near(hash_range) if source.name in holders else ():
                         if name == target.name:
                             job = Job(source.name, shards.path(hash_range), name, copy)
-                            self._queue(job, AFTER_NODE_UP)
+                            self._queue_in_turn(job, number / self.sync_rate)
+
+    def _queue_in_turn(self, job: Job, seconds: float) -> None:
+        if seconds:
+            self._network.later(seconds, lambda: self._queue(job, AFTER_NODE_UP))
+        else:
+            self._queue(job, AFTER_NODE_UP)
+
+    def backlog(self, node: str) -> int:
+        """Returns a node's ``internal_replication_jobs``."""
+        return sum(changes for job, changes in self._pending.items() if job.source == node)
 
     def written(self, node: str, path: str) -> None:
         """Schedules replication of a file to the other copies after a write."""
@@ -184,6 +200,7 @@ class Replication:
 
     def _run(self, job: Job, *, running: bool) -> None:
         self._queued.discard(job)
+        self._pending.pop(job, None)
         source = self._network.nodes.get(job.source)
         # A running job continues even if the holder is no longer in the shard map.
         if source is None or not (running or job[2:] in self._copies(source, job.path)):
@@ -211,6 +228,8 @@ class Replication:
             self.written(target.name, job.copy)
         self._received[key] = self._received.get(key, 0) + count
         if has_more:
+            checkpoint = file.local[checkpoint_id(file.uuid, copy.uuid)]
+            self._pending[job] = file.update_seq - checkpoint["seq"]
             self._queue(job, count / self.fill_rate, running=True)
 
     # -- between two files

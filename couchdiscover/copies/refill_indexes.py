@@ -1,0 +1,160 @@
+"""Keeps a refilled node in maintenance mode until CouchDB has built its indexes.
+
+Otherwise queries with ``update=false`` or ``stale=ok`` get too few rows, through any node. The wait
+ends when ``BuiltViews`` can tell that all are built, or no build has advanced for a while.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from couchdiscover.asking import Readers
+from couchdiscover.cluster.copy_states import Indexing
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.indexes import (
+    FEW_CHANGES,
+    INDEX_CHANNELS,
+    INDEX_SECONDS,
+    RETRY_SECONDS,
+    BuiltViews,
+    Designs,
+    copy_of,
+    is_long,
+    read_designs,
+)
+from couchdiscover.couch.answers import ActiveTask, CouchFailure
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shards import Copy
+from couchdiscover.output.listing import join_names
+from couchdiscover.progress import Progress, Report, Work
+
+BUILDS = 3
+"""The builds of one index that a pod waits for. CouchDB repeats a failing build without an end."""
+
+TOO_FEW_ROWS = "Queries with `update=false` or `stale=ok` could get too few rows."
+
+
+class RefillIndexes:
+    """Watches the indexes of the nodes that only wait for the end of their maintenance mode."""
+
+    def __init__(self, report: Report) -> None:
+        self._report = report
+        self._waits = dict[str, _NodeWait]()
+
+    def read(self, readers: Readers) -> Indexing:
+        """Returns what to wait for. It sends no request if no refilled copy has an index."""
+        observation = readers.observation
+        nodes = [node for node in observation.target_nodes if _needs_indexes(observation, node)]
+        self._waits = {
+            node.name: self._waits.get(node.name) or _NodeWait(readers, node.name, self._report)
+            for node in nodes
+        }
+        awaited, warnings = set[str](), dict[str, str]()
+        for node in nodes:
+            wait = self._waits[node.name]
+            if reason := _reason_to_skip(observation, node):
+                warnings[node.name] = (
+                    f"Did not wait for the indexes of {node.pod}, because {reason}. {TOO_FEW_ROWS} "
+                    "Watch the builds in /_active_tasks."
+                )
+            elif not readers.pool.deadline.allows_waiting or not wait.is_over(readers):
+                awaited.add(node.name)
+            elif wait.unfinished:
+                warnings[node.name] = (
+                    f"CouchDB does not finish indexes on {node.pod}: "
+                    f"{join_names(wait.unfinished, shown=2)}. {TOO_FEW_ROWS} Read CouchDB's log."
+                )
+        return Indexing(frozenset(awaited), warnings)
+
+
+def _needs_indexes(observation: Observation, node: Node) -> bool:
+    copies = observation.copies
+    is_filled = not copies.incomplete.on(node.name) and node.pod not in observation.missing_maps
+    return node.is_closed and is_filled and bool(copies.indexed.on(node.name))
+
+
+def _reason_to_skip(observation: Observation, node: Node) -> str:
+    """Without a majority, writes reach too few copies. That is worse than an outdated view."""
+    if not observation.policy.wait_for_copies:
+        return "--no-wait-for-copies is set"
+    serving = {other.name for other in observation.nodes if not other.is_in_maintenance}
+    serving.update(observation.others)
+    is_needed = observation.maps.files_where(
+        lambda owners: node.name in owners and 2 * len(serving.intersection(owners)) <= len(owners)
+    )
+    return "a range has no majority of copies without this node" if is_needed else ""
+
+
+class _NodeWait:
+    """The wait for the indexes of one node, from the moment at which its copies were complete."""
+
+    def __init__(self, readers: Readers, name: str, report: Report) -> None:
+        self._name, self._report = name, report
+        self._unbuilt = CopySet.on_node(name, readers.observation.copies.indexed.on(name))
+        self._advanced_at = readers.now()
+        self._is_few = len(self._unbuilt) <= INDEX_CHANNELS
+        self._views = BuiltViews(
+            dict.fromkeys(self._unbuilt if self._is_few else (), readers.now())
+        )
+        self._designs: Designs | None = None
+        self._changes_done = dict[str, int]()
+        """By the process of each build."""
+        self._attempts = Counter[tuple[Copy, str, str]]()
+        self._running: Sequence[ActiveTask] = ()
+
+    @property
+    def unfinished(self) -> set[str]:
+        """The databases with a build that hangs, or keeps starting over."""
+        repeated = (copy for (copy, _, _), count in self._attempts.items() if count > BUILDS)
+        return {copy.file.database for copy in (*repeated, *map(copy_of, self._running))}
+
+    def is_over(self, readers: Readers) -> bool:
+        """Reads the builds, and returns whether the node need not wait any longer."""
+        asked_at = readers.now()
+        files = self._unbuilt.on(self._name) & readers.observation.named_on(self._name)
+        self._unbuilt = CopySet.on_node(self._name, files)  # a client can delete a database
+        try:
+            tasks = readers.of_node(self._name).active_tasks()
+        except CouchFailure:
+            return False
+        builds = [
+            task for task in tasks if "indexer" in task.type and copy_of(task) in self._unbuilt
+        ]
+        self._views.note_builds(builds, asked_at)
+        self._note_builds(builds, asked_at)
+        quiet = asked_at - self._advanced_at
+        # A build that has just ended could have failed.
+        if self._is_few and (quiet >= RETRY_SECONDS or not self._changes_done):
+            self._drop_built(readers)
+        self._report_progress(asked_at)
+        return quiet >= INDEX_SECONDS or not self._unbuilt
+
+    def _note_builds(self, builds: Sequence[ActiveTask], now: float) -> None:
+        self._running = [
+            task for task in builds if is_long(task) or task.total_changes > FEW_CHANGES
+        ]
+        for build in self._running:
+            index = copy_of(build), build.design_document, build.index
+            self._attempts[index] += build.pid not in self._changes_done
+            has_advanced = build.changes_done != self._changes_done.get(build.pid)
+            self._changes_done[build.pid] = build.changes_done
+            if has_advanced and self._attempts[index] <= BUILDS:
+                self._advanced_at = now
+
+    def _drop_built(self, readers: Readers) -> None:
+        try:
+            self._designs = self._designs or read_designs(readers, self._unbuilt.files.databases)
+        except CouchFailure:
+            return  # then the time decides
+        self._unbuilt = CopySet(self._views.find_unbuilt(readers, self._unbuilt, self._designs))
+
+    def _report_progress(self, now: float) -> None:
+        """This wait has its own end, so it never runs into ``--timeout``."""
+        if now < self._advanced_at + INDEX_SECONDS:
+            self._report(Progress(Work.WAITING_IN_STEP, -now))
+        if left := sum(max(0, task.total_changes - task.changes_done) for task in self._running):
+            total = left + sum(self._changes_done.values())
+            self._report(Progress(Work.BUILDING, left, total, "changes"))
+        else:
+            seconds = max(0.0, self._advanced_at + INDEX_SECONDS - now) if self._unbuilt else 0.0
+            self._report(Progress(Work.INDEXING, seconds, int(INDEX_SECONDS), "s"))

@@ -1,0 +1,102 @@
+"""A verified volume is an ordinary one: no later run may treat it as lost again."""
+
+import pytest
+
+from tests.support.copies import ANN_ONLY
+from tests.support.nodes import Make, ask, put, start_pod, stop_pods
+from tests.support.orders import FIRST, POD, SECOND, file_on, local_values, with_orders
+from tests.support.promises import Promises
+from tests.support.runs import call_after_requests, run
+from tests.support.sandbox import Sandbox
+from tests.support.situations import configure
+
+pytestmark = pytest.mark.slow
+
+
+def refill_while_a_peer_is_down(make: Make) -> Sandbox:
+    sandbox = with_orders(make)
+    stop_pods(sandbox, FIRST)
+    sandbox.lose_volume(POD)
+    run(sandbox, pod=POD).expect(0, "Verified: 1 node and 5 shard copies")
+    return sandbox
+
+
+def test_an_ordinary_restart_does_not_close_a_refilled_node(make_sandbox: Make) -> None:
+    sandbox = refill_while_a_peer_is_down(make_sandbox)
+    start_pod(sandbox, FIRST)
+    run(sandbox, pod=FIRST).expect(0)
+    sandbox.restart(POD)
+    assert "close_node" not in run(sandbox, pod=POD).step_kinds
+
+
+def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox: Make) -> None:
+    sandbox = refill_while_a_peer_is_down(make_sandbox)
+    put(sandbox, POD, "/orders/_local/cursor", {"at": 2})
+    ask(sandbox, POD, "/orders/_local/lock?rev=0-1", "DELETE")
+    start_pod(sandbox, FIRST)
+    run(sandbox, pod=FIRST).expect(0)
+    assert local_values(sandbox, POD) == local_values(sandbox, SECOND) == {"cursor": 2}
+    run(sandbox).expect(0)
+    assert local_values(sandbox, POD) == {"cursor": 2}
+
+
+def test_what_was_skipped_is_named_once(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    put(sandbox, FIRST, "/orders/_purged_infos_limit", 7)
+    stop_pods(sandbox, FIRST)
+    sandbox.lose_volume(POD)
+    warnings = str(run(sandbox, pod=POD).expect(0).json["warnings"])
+    assert "in maintenance mode: orders. When all nodes are back" in warnings
+    assert f"{POD} was refilled without unavailable nodes: {FIRST}." in warnings
+    assert "refilled" not in str(run(sandbox, pod=POD).expect(0).json["warnings"])
+    start_pod(sandbox, FIRST)
+    put(sandbox, SECOND, "/orders/_purged_infos_limit", 7)
+    assert file_on(sandbox, POD).settings["_purged_infos_limit"] == 7
+
+
+def test_a_job_that_has_waited_meanwhile_brings_nothing_back(make_sandbox: Make) -> None:
+    sandbox = refill_while_a_peer_is_down(make_sandbox)
+    local = sandbox.node(POD).volume.dbs.local
+    marker = local.pop("couchdiscover")  # the Job begins right before the pod's run ends
+
+    def go_on() -> None:
+        local["couchdiscover"] = marker
+        sandbox.ask(POD, "DELETE", "/orders/_local/lock")
+        start_pod(sandbox, FIRST)
+
+    call_after_requests(sandbox, "/_membership", go_on, 10)
+    run(sandbox).expect(0)
+    assert local_values(sandbox, POD) == {"cursor": 1}
+
+
+@pytest.mark.parametrize("fault", ["open to all", "outdated local document", "nolb"])
+def test_the_check_behind_all_tests_objects_to_a_wrong_value(
+    make_sandbox: Make, fault: str
+) -> None:
+    sandbox = with_orders(make_sandbox)
+    put(sandbox, FIRST, "/orders/_security", ANN_ONLY)
+    sandbox.lose_volume(POD)
+    promises = Promises(sandbox, ["run"], POD)
+    ended = run(sandbox, pod=POD).expect(0)
+    if fault == "open to all":
+        file_on(sandbox, POD).settings["_security"] = {}
+    elif fault == "nolb":
+        configure(sandbox, [POD], "couchdb/maintenance_mode", "nolb")
+    else:
+        local = file_on(sandbox, POD).local
+        local["cursor"] = {**local["cursor"], "at": 0}
+    with pytest.raises(AssertionError, match="Exit code 0 is not true"):
+        promises.check(ended)
+
+
+def test_a_warning_excuses_only_its_own_subject(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    put(sandbox, FIRST, "/other?q=1")
+    file_on(sandbox, FIRST, "other").settings["_security"] = ANN_ONLY
+    sandbox.lose_volume(POD)
+    promises = Promises(sandbox, ["run"], POD)
+    ended = promises.check(run(sandbox, pod=POD).expect(0))
+    assert "different permissions: other." in str(ended.json["warnings"])
+    file_on(sandbox, POD).settings["_security"] = {}
+    with pytest.raises(AssertionError, match=r"lacks _security in shards/.*/orders"):
+        promises.check(ended)
