@@ -16,6 +16,7 @@ A write also causes a push, out of turn. So a push is evidence only if all of th
 * No run has asked for the push.
 """
 
+from bisect import bisect
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import NamedTuple
@@ -94,9 +95,11 @@ class _Position(Struct):
             del self.expected[push]
 
     def count_files_to_next(self, files: FileSet) -> int:
-        """Returns how many of its files the source must push before that can show."""
+        """Returns about how many of its files the source must push before that can show."""
         following = min((push.file.database for push in self.expected), default="")
-        return sum(self.reached < file.database <= following for file in files)
+        names = files.databases
+        between = max(0, bisect(names, following) - bisect(names, self.reached))
+        return between * len(files) // len(names)
 
 
 class InitialSync:

@@ -40,18 +40,17 @@ class RefillIndexes:
     def __init__(self, report: Report) -> None:
         self._report = report
         self._waits = dict[str, _NodeWait]()
+        """By the UUID of the volume. A node that misses an observation keeps its wait."""
 
     def read(self, readers: Readers) -> Indexing:
         """Returns what to wait for. It sends no request if no refilled copy has an index."""
         observation = readers.observation
         nodes = [node for node in observation.target_nodes if _needs_indexes(observation, node)]
-        self._waits = {
-            node.name: self._waits.get(node.name) or _NodeWait(readers, node.name, self._report)
-            for node in nodes
-        }
         awaited, warnings = set[str](), dict[str, str]()
         for node in nodes:
-            wait = self._waits[node.name]
+            if node.uuid not in self._waits:
+                self._waits[node.uuid] = _NodeWait(readers, node.name, self._report)
+            wait = self._waits[node.uuid]
             if reason := _reason_to_skip(observation, node):
                 warnings[node.name] = (
                     f"Did not wait for the indexes of {node.pod}, because {reason}. {TOO_FEW_ROWS} "
@@ -77,8 +76,9 @@ def _reason_to_skip(observation: Observation, node: Node) -> str:
     """Without a majority, writes reach too few copies. That is worse than an outdated view."""
     if not observation.policy.wait_for_copies:
         return "--no-wait-for-copies is set"
-    serving = {other.name for other in observation.nodes if not other.is_in_maintenance}
-    serving.update(observation.others)
+    serving = node.connected - {
+        other.name for other in observation.nodes if other.is_in_maintenance
+    }
     is_needed = observation.maps.files_where(
         lambda owners: node.name in owners and 2 * len(serving.intersection(owners)) <= len(owners)
     )
@@ -100,6 +100,7 @@ class _NodeWait:
         self._changes_done = dict[str, int]()
         """By the process of each build."""
         self._attempts = Counter[tuple[Copy, str, str]]()
+        self._begun = CopySet()
         self._running: Sequence[ActiveTask] = ()
 
     @property
@@ -133,6 +134,10 @@ class _NodeWait:
         self._running = [
             task for task in builds if is_long(task) or task.total_changes > FEW_CHANGES
         ]
+        # Each write causes a small build. So only the first one of a copy counts.
+        if first := CopySet(map(copy_of, builds)) - self._begun:
+            self._begun.update(first)
+            self._advanced_at = now
         for build in self._running:
             index = copy_of(build), build.design_document, build.index
             self._attempts[index] += build.pid not in self._changes_done

@@ -111,6 +111,7 @@ class Search(Struct):
     _began_at: float = 0.0
     _sync: InitialSync = field(default_factory=lambda: InitialSync(0.0))
     _second_sample: FileSet = field(default_factory=FileSet)
+    _passed: CopySet = field(default_factory=CopySet)
 
     @property
     def reads_all(self) -> bool:
@@ -199,7 +200,14 @@ class Search(Struct):
             self._second_sample = FileSet(islice(_shuffled(unread), SAMPLE))
             self._sync.forget_backlogs()
         else:
-            self.scope = Scope.CAUGHT_UP
+            self._passed, self.scope = self.left_to_couchdb(readers.observation), Scope.CAUGHT_UP
+
+    def note_still_behind(self, observation: Observation, copies: Collection[Copy]) -> None:
+        """Notes copies that a comparison has found behind. If CouchDB seemed to have passed one of
+        them, the evidence was wrong."""
+        self.note_lag(observation, (copy.node for copy in copies))
+        if self.scope is Scope.CAUGHT_UP and self._passed & copies:
+            self.scope = Scope.EVERYTHING
 
     def left_to_couchdb(self, observation: Observation) -> CopySet:
         """Returns the copies for which the run must ask for no push now. A push concerns a whole

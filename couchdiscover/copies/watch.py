@@ -338,7 +338,7 @@ class CopyWatch(Struct):
         turn.behind.update(transfer.target for transfer in behind)
         self._busy.update(transfer.target for transfer, seq in behind.items() if seq)
         lagging = filter(comparison.was_behind, behind.keys() - comparison.failed.keys())
-        self._search.note_lag(observation, (transfer.target.node for transfer in lagging))
+        self._search.note_still_behind(observation, [transfer.target for transfer in lagging])
         # A file that cannot be read could be the cause of a stall.
         is_stuck = self._stalls.is_new or not self._outages.grace
         stuck = comparison.failed or (behind if is_stuck else {})
