@@ -8,9 +8,13 @@ from msgspec.structs import replace
 
 from couchdiscover.adopt.plan import AdoptionNotes
 from couchdiscover.adopt.shard_maps import find_older_copies, new_ranges
-from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, StartReplications, UpdateShardMaps
 from couchdiscover.asking import Readers
 from couchdiscover.bootstrap.apply import apply_steps
+from couchdiscover.bootstrap.apply.listeners import (
+    announce_edits,
+    wake_replicators,
+)
 from couchdiscover.bootstrap.steps import BootstrapStep, MarkChecksums, MarkVolume
 from couchdiscover.cluster.copy_states import Reading, Readings, purge_checkpoints
 from couchdiscover.cluster.observation import Observation
@@ -52,6 +56,9 @@ def apply_adoption(
             case EqualizeCopies():
                 adopter.equalize_copies(step)
                 yield Outcome(step)
+            case StartReplications():
+                adopter.start_replications(step)
+                yield Outcome(step)
             case _:
                 steps_of_run.append(step)
     if steps_of_run:
@@ -72,10 +79,10 @@ class _Adopter(Struct, frozen=True):
     notes: AdoptionNotes
 
     def mark_volumes(self) -> None:
-        """Notes on each volume whose it was, before anything else is written.
+        """Writes each volume's old node name into its marker, before anything else is written.
 
-        Once nodes are joined nothing else may tell that, nor later that copies are not proven. A
-        marker without a time says so.
+        A join can overwrite the other evidence of that name. The marker has no time yet, which
+        tells a later run that the copies are not verified.
         """
         observation = self.readers.observation
         for node in observation.nodes:
@@ -141,6 +148,7 @@ class _Adopter(Struct, frozen=True):
             if document := update_document(documents[database], ranges):
                 updates.append(document)
         if updates:
+            announce_edits(self.readers, updates)
             writer.put_maps(updates)
         self.notes.documents |= counts
         return failed
@@ -164,6 +172,18 @@ class _Adopter(Struct, frozen=True):
             writer.sync_shards(name)
             self.notes.synced.add(name)
             report(Progress(Work.SYNCHRONIZING, count - done, count))
+
+    def start_replications(self, step: StartReplications) -> None:
+        """Has each node read its copies of replicator databases."""
+        observation = self.readers.observation
+        copies = (
+            Copy(name, file)
+            for name in observation.names
+            for database in step.databases
+            for file in observation.named_on(name).of_database(database)
+        )
+        wake_replicators(self.readers, copies)
+        self.notes.started.update(step.databases)
 
     def _read_copies(self, maps: Iterable[ShardMap]) -> _ReadCopies:
         """Reads all copies of databases on the available nodes, without older files that no shard

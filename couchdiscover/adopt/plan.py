@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, UpdateShardMaps
+from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, StartReplications, UpdateShardMaps
 from couchdiscover.bootstrap import plan as run_plan
 from couchdiscover.bootstrap.copies import complete_copies
 from couchdiscover.cluster.nodes import UNHEARD, Node
@@ -47,6 +47,8 @@ class AdoptionNotes(Struct):
     """Databases whose copies CouchDB was asked to make equal."""
     held: set[str] = set()
     """Replicator databases that stay closed."""
+    started: set[str] = set()
+    """Replicator databases that the nodes were told to read."""
     marked: set[str] = set()
     """The pods whose volumes this run has marked as being adopted."""
 
@@ -159,6 +161,29 @@ def remaining_adoption(
     if (work := observation.copies.equalizing) and work.postponed:
         reason = f"Not all shard copies are compared yet ({work.postponed:,} left)."
         yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, work.postponed)))
+    yield run_plan.restart_peruser(observation)
+    yield _start_replications(observation, notes, writer)
+
+
+def _start_replications(
+    observation: Observation, notes: AdoptionNotes, writer: Node
+) -> Stage[AdoptStep]:
+    """Starts the replications in the databases that this run has made readable."""
+    adopted = {
+        name for name, documents in notes.documents.items() if documents and is_replicator(name)
+    }
+    databases = sorted((adopted - notes.started) & observation.maps.keys())
+    if not databases:
+        return Stage()
+    behind = [
+        node.pod
+        for node in observation.nodes
+        for name in databases
+        if node.maps.get(name) != writer.maps.get(name)
+    ]
+    return waiting_for(dict.fromkeys(behind, "to have the new shard maps")) or Stage(
+        [StartReplications(writer.pod, tuple(databases))]
+    )
 
 
 def _revisions(node: Node) -> dict[str, str]:

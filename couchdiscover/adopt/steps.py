@@ -32,4 +32,15 @@ class EqualizeCopies(Step, frozen=True):
         return replace(memory, synced_after_stalls=0)
 
 
-AdoptStep = UpdateShardMaps | EqualizeCopies | BootstrapStep
+class StartReplications(Step, frozen=True):
+    """Has the nodes read replicator databases, which were closed when the nodes started."""
+
+    key = "start_replications"
+    words = Verb.START, "the replications in {0.databases:names}"
+    subject_fields = ("databases",)
+    completes_work = True
+
+    databases: tuple[str, ...]
+
+
+AdoptStep = UpdateShardMaps | StartReplications | EqualizeCopies | BootstrapStep

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from couchdiscover.bootstrap import steps as run_steps
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import CopyState
-from couchdiscover.cluster.nodes import Node, RefillMark
+from couchdiscover.cluster.nodes import MaintenanceOwner, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import BehindNote
 from couchdiscover.couch.file_sets import CopySet, FileSet, FrozenFileSet
@@ -45,7 +45,7 @@ def close_node(observation: Observation) -> list[run_steps.CloseNode]:
     if not observation.policy.wait_for_copies or observation.topology.restarts_in_maintenance:
         return []
     has_maintenance = node.config.maintenance in ("true", "nolb")
-    is_refilled = node.config.refill is RefillMark.OPENED
+    is_refilled = node.config.maintenance_owner is MaintenanceOwner.ENDED_REFILL
     return [] if has_maintenance or is_refilled else [run_steps.CloseNode(node.pod)]
 
 
@@ -135,7 +135,7 @@ def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
     steps = list[BootstrapStep]()
     for node in observation.target_nodes:
         is_incomplete = observation.copies.incomplete.on(node.name)
-        if node.config.refill is not RefillMark.CLOSED or is_incomplete:
+        if node.config.maintenance_owner is not MaintenanceOwner.REFILL or is_incomplete:
             continue
         if node.name in observation.indexing.awaited:
             return _wait_for(observation, [node], "its indexes built", COUCHDB_PAUSE)

@@ -114,6 +114,7 @@ def remaining_stages(
         yield wait_for_system_databases(observation)
         yield create_databases(observation, coordinator)
         yield enable_peruser(observation)
+        yield restart_peruser(observation)
         yield from sync_settings(observation, coordinator)
         yield from complete_copies(observation, coordinator)
     else:
@@ -349,6 +350,19 @@ def enable_peruser(observation: Observation) -> SetupStage:
             if node.pod in observation.peruser and node.config.peruser == "false"
         ]
     )
+
+
+def restart_peruser(observation: Observation) -> Stage[run_steps.RestartPeruser]:
+    """Restarts ``couch_peruser`` where a run has announced an edit of the users' shard map, and the
+    edit has arrived. Otherwise some new users would never get their databases."""
+    steps, waits = list[run_steps.RestartPeruser](), dict[str, str]()
+    for node in (node for node in observation.nodes if node.config.peruser_map):
+        latest, own = observation.maps.get(node.config.users), node.maps.get(node.config.users)
+        if own is not None and own.revision != node.config.peruser_map:
+            steps.append(run_steps.RestartPeruser(node.pod))
+        elif latest is not None and latest.revision != node.config.peruser_map:
+            waits[node.pod] = f"to have the new shard map of {node.config.users}"
+    return Stage(steps) if steps else waiting_for(waits)
 
 
 def sync_settings(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:

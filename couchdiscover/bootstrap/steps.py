@@ -164,6 +164,14 @@ class EnablePeruser(SetupStep, frozen=True):
     symptom = "enabled couch_peruser again"
 
 
+class RestartPeruser(SetupStep, frozen=True):
+    """Has ``couch_peruser`` listen to the copies of the users that the node has now."""
+
+    key = "enable_peruser"
+    words = Verb.RESTART, "couch_peruser on {0.pod}", "the copies of _users have changed"
+    symptom = "restarted couch_peruser after the copies of _users had changed"
+
+
 class SyncSettings(SetupStep, frozen=True):
     """Copies shared settings from the pod ``source``. ``keys`` have the form section/key.
     ``replaced`` are those of them whose present values the user could have chosen."""
@@ -341,6 +349,7 @@ BootstrapStep = (
     | AddCopies
     | SetZone
     | EnablePeruser
+    | RestartPeruser
     | SyncSettings
     | RestoreUuid
     | CopyShardMaps

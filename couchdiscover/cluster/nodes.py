@@ -33,19 +33,33 @@ UUID = "couchdb/uuid"
 UNSAVED = ("couchdiscover", "unsaved")
 """Section and key of a note in a node's memory: why CouchDB could not write its ini file."""
 
-LEAVING = ("couchdiscover", "leaving")
-"""A setting in a node's memory. With "true", a drain has set ``maintenance_mode`` to nolb."""
+PERUSER_MAP = ("couchdiscover", "peruser_map")
+"""A setting in a node's memory: the revision of the users' shard map before a run began to edit it.
+With any other revision, ``couch_peruser`` could listen to the wrong copies."""
 
-REFILL = ("couchdiscover", "refill")
-"""Section and key of the ``RefillMark`` in a node's memory."""
+MAINTENANCE_OWNER = ("couchdiscover", "maintenance")
+"""Section and key of the ``MaintenanceOwner`` in a node's memory."""
 
 
-class RefillMark(StrEnum):
-    """What ``run`` has done to a node with a lost volume. The mark tells couchdiscover's
-    maintenance mode from an operator's. Both end when CouchDB restarts."""
+class MaintenanceOwner(StrEnum):
+    """Why couchdiscover has put a node into maintenance mode. A mode without an owner is the
+    operator's. Our mode and its owner both end when CouchDB restarts."""
 
-    CLOSED = "closed"
-    OPENED = "opened"
+    NONE = "none"
+    DRAIN = "drain"
+    REFILL = "refill"
+    ENDED_REFILL = "refilled"
+    """The mode is over, and the volume needs no second one."""
+
+    @property
+    def mode(self) -> str:
+        """The value of ``[couchdb] maintenance_mode``. With nolb, only ``/_up`` fails."""
+        return {MaintenanceOwner.DRAIN: "nolb", MaintenanceOwner.REFILL: "true"}.get(self, "false")
+
+    @property
+    def is_refill(self) -> bool:
+        """Whether the node has been in maintenance mode because of a lost volume."""
+        return self in (MaintenanceOwner.REFILL, MaintenanceOwner.ENDED_REFILL)
 
 
 class Config(Struct, frozen=True):
@@ -59,9 +73,9 @@ class Config(Struct, frozen=True):
     ``[couchdb] maintenance_mode``, and ``peruser`` that of ``[couch_peruser] enable``. ``folder``
     is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
     ``[couchdb] write_xxhash_checksums``. ``uuid`` is ``[couchdb] uuid`` if it is short and
-    printable. ``unsaved``, ``refill`` and ``is_leaving`` are the notes ``UNSAVED``, ``REFILL`` and
-    ``LEAVING``. ``common`` has fingerprints of the other settings that should be the same on all
-    nodes, by section and key.
+    printable. ``unsaved``, ``maintenance_owner`` and ``peruser_map`` are couchdiscover's own
+    settings above. ``users`` is the database to which ``couch_peruser`` listens. ``common`` has
+    fingerprints of the other settings that should be the same on all nodes, by section and key.
     """
 
     identity: Mapping[str, str]
@@ -75,8 +89,9 @@ class Config(Struct, frozen=True):
     xxhash: str = ""
     uuid: str = ""
     unsaved: str = ""
-    refill: RefillMark | None = None
-    is_leaving: bool = False
+    maintenance_owner: MaintenanceOwner = MaintenanceOwner.NONE
+    peruser_map: str = ""
+    users: str = "_users"
     common: Mapping[str, str] = {}
 
     @property
@@ -176,7 +191,12 @@ class Node(Struct, frozen=True, eq=False):
     @property
     def is_closed(self) -> bool:
         """Whether ``run`` has put it into maintenance mode, until its lost volume is refilled."""
-        return self.is_in_maintenance and self.config.refill is RefillMark.CLOSED
+        return self.is_in_maintenance and self.config.maintenance_owner is MaintenanceOwner.REFILL
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether a drain has begun to take its pod out of the Service."""
+        return self.config.maintenance_owner is MaintenanceOwner.DRAIN
 
     @property
     def has_databases(self) -> bool:

@@ -3,8 +3,8 @@
 A copy is complete if it has the documents of the other copies (``comparison.py``), their
 ``FileSettings``, and their limit of purges. CouchDB's internal replication brings only documents.
 It repairs ``_security`` only if most copies agree, and counts the new copy's default as a vote
-(src/mem3/src/mem3_sync_security.erl). A move takes the rest from the copy that it replaces. A
-refilled copy takes it from the *sources*: the copies that were not refilled themselves.
+(src/mem3/src/mem3_sync_security.erl). A refilled copy takes the rest from its *sources*: the copies
+that were not refilled themselves.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -17,9 +17,10 @@ from msgspec.structs import replace
 from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Reading, Readings
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.copies.local_documents import LocalDocuments, choose_local_documents
 from couchdiscover.couch.answers import Document, local_revision
 from couchdiscover.couch.reader import FileSettings, NodeReader
-from couchdiscover.couch.shards import Copy, ShardFile, count_copies, has_hash
+from couchdiscover.couch.shards import Copy, count_copies
 from couchdiscover.diagnose.volumes import lost_volumes
 
 ADMINS_ONLY = {"members": {"roles": ["_admin"]}, "admins": {"roles": ["_admin"]}}
@@ -30,9 +31,6 @@ DEFAULT_PURGE_LIMIT = 1000
 
 BATCH = 50
 """Copies whose settings are in memory at once. Each can have many local documents."""
-
-
-LocalDocuments = Mapping[str, Document]
 
 
 class Refill(Struct, frozen=True):
@@ -105,6 +103,7 @@ def read_refills(
     permissions |= {source: found.settings.security for source, found in by_source.items()}
     refills = {
         copy: _refill(
+            observation,
             copy,
             own,
             {source: by_source[source] for source in near[copy]},
@@ -148,6 +147,7 @@ def _read(in_maintenance: Collection[str], reader: NodeReader, copy: Copy) -> _R
 
 
 def _refill(
+    observation: Observation,
     copy: Copy,
     own: _Read,
     by_source: Mapping[Copy, _Read],
@@ -165,7 +165,7 @@ def _refill(
     wanted = FileSettings(
         ADMINS_ONLY if is_disputed else permissions[0],
         max(found.settings.revs_limit for found in by_source.values()),
-        _newest_local_documents(copy.file, local),
+        choose_local_documents(observation, copy.file, local),
     )
     limit = max(found.purge_limit or 0 for found in by_source.values())
     return Refill(
@@ -181,21 +181,6 @@ def _refill(
         and own.purge_limit not in (None, limit),
         has_indexes=any(found.has_indexes for found in by_source.values()),
     )
-
-
-def _newest_local_documents(
-    file: ShardFile, by_source: Mapping[Copy, LocalDocuments]
-) -> LocalDocuments:
-    """Returns the highest revision of each local document of a range, as CouchDB's reads choose it
-    (src/fabric/src/fabric_doc_open.erl)."""
-    newest = dict[str, Document]()
-    for source, documents in by_source.items():
-        for name, document in documents.items():
-            belongs = source.file == file or has_hash(file.range, name, partitioned=False)
-            is_newer = name not in newest or local_revision(document) > local_revision(newest[name])
-            if belongs and is_newer:
-                newest[name] = document
-    return newest
 
 
 def _confirm_local_documents(
@@ -219,7 +204,9 @@ def _confirm_local_documents(
         (source for copy in differing for source in sources[copy]),
         lambda reader, file: reader.local_documents(file).clients,
     ).values
-    once_closed = {node.name for node in readers.observation.nodes if node.config.refill}
+    once_closed = {
+        node.name for node in readers.observation.nodes if node.config.maintenance_owner.is_refill
+    }
     once_closed &= lost_volumes(readers.observation).keys()
     confirmed = {**refills}
     for copy in differing:
@@ -231,7 +218,7 @@ def _confirm_local_documents(
             outdated = {n for n in own if copies > 1 or (copies and _hash(copy, own[n]) in seen)}
             by_source = {source: again[source] for source in sources[copy]}
             outdated -= {n for n in own if any(d.get(n) == own[n] for d in by_source.values())}
-            after = _newest_local_documents(copy.file, by_source)
+            after = choose_local_documents(readers.observation, copy.file, by_source)
             documents = _wanted_local_documents(own, outdated, refill.wanted.local_documents, after)
             wanted = replace(refill.wanted, local_documents=documents)
             confirmed[copy] = replace(refill, wanted=wanted)

@@ -21,7 +21,7 @@ from couchdiscover.cluster.copy_states import (
     Readings,
     Tally,
 )
-from couchdiscover.cluster.nodes import RefillMark
+from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import Comparison
 from couchdiscover.copies.evidence import Evidence
@@ -191,7 +191,9 @@ class CopyWatch(Struct):
         observation = readers.observation
         returns = self._outages.note_nodes(observation, readers.pool.runtime.clock.now())
         opened = {
-            node.name for node in observation.nodes if node.config.refill is RefillMark.OPENED
+            node.name
+            for node in observation.nodes
+            if node.config.maintenance_owner is MaintenanceOwner.ENDED_REFILL
         }
         closed = {node.name for node in observation.nodes if node.is_closed}
         missing_writes = self._outages.away | returns.restarted | returns.new_volume
@@ -436,7 +438,8 @@ class CopyWatch(Struct):
         if equalizing := self._count_adoption(incomplete):
             return [Progress(Work.VERIFYING, equalizing.left, equalizing.databases)]
         is_refill = any(
-            self._list.refilled.on(node.name) and node.config.refill is not RefillMark.OPENED
+            self._list.refilled.on(node.name)
+            and node.config.maintenance_owner is not MaintenanceOwner.ENDED_REFILL
             for node in nodes
         )
         work = Work.REFILLING if is_refill else Work.VERIFYING

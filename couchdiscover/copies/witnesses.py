@@ -8,7 +8,8 @@ one or two requests, and comparing again fifteen.
 from msgspec import Struct, field
 
 from couchdiscover.asking import Readers
-from couchdiscover.copies.file_settings import LocalDocuments, Refill
+from couchdiscover.copies.file_settings import Refill
+from couchdiscover.copies.local_documents import LocalDocuments
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, FileInfo

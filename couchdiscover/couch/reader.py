@@ -494,13 +494,25 @@ class NodeReader:
 
     def indexed_designs(self, database: str) -> list[Document]:
         """Returns the design documents of a database whose indexes CouchDB builds by itself."""
-        query = {"startkey": '"_design/"', "endkey": '"_design0"', "include_docs": "true"}
-        rows = self._read(f"/{quote(database, safe='')}/_all_docs?{urlencode(query)}", answers.Rows)
         return [
             document
-            for document in rows.documents
+            for document in self._designs(database)
             if any(map(document.get, INDEX_KINDS)) and document.get("autoupdate") is not False
         ]
+
+    def validation_functions(self, database: str) -> list[object]:
+        """Returns the ``validate_doc_update`` functions of a database, without CouchDB's own."""
+        return [
+            document["validate_doc_update"]
+            for document in self._designs(database)
+            if "validate_doc_update" in document
+            if not OWN_DOCUMENTS.fullmatch(f"{database}/{document['_id']}")
+        ]
+
+    def _designs(self, database: str) -> list[Document]:
+        query = {"startkey": '"_design/"', "endkey": '"_design0"', "include_docs": "true"}
+        path = f"/{quote(database, safe='')}/_all_docs?{urlencode(query)}"
+        return self._read(path, answers.Rows).documents
 
     def opened_views(self, file: ShardFile) -> set[str]:
         """Returns the ids of the design documents whose views CouchDB has opened for a file."""

@@ -101,6 +101,10 @@ class NodeWriter(NodeReader):
         headers = {} if persist else {"X-Couch-Persist": "false"}
         self._connection.send(Request("PUT", path, value, headers=headers))
 
+    def set_in_memory(self, section: str, key: str, value: str) -> None:
+        """Sets a value that is not secret, until the node restarts."""
+        self.set_config(section, key, value, persist=False, is_secret=False)
+
     def restart(self) -> None:
         """Restarts CouchDB on this node, which ends all of its requests. Takes some ten seconds."""
         self._write("POST", "/_node/_local/_restart")
@@ -229,6 +233,11 @@ class NodeWriter(NodeReader):
         cookie = self._expiring_cookie()  # purged documents must not come back
         refused = self._connection.send(Request("POST", path, body, patient=True, headers=cookie))
         return not refused.content
+
+    def put_deletion(self, file: ShardFile, name: str, revision: str) -> None:
+        """Writes a deleted revision of a document to a file."""
+        body = {"docs": [{"_id": name, "_rev": revision, "_deleted": True}], "new_edits": False}
+        self._write_all(Request("POST", f"{path_of(file)}/_bulk_docs", body), "write")
 
     def purge(self, file: ShardFile, revisions: Revisions) -> None:
         """Purges revisions, by document id, from a file. CouchDB passes that on to other copies."""

@@ -354,17 +354,17 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.MAINTENANCE_MODE,
-        pods_where(lambda node: node.up == "nolb" and not node.config.is_leaving),
+        pods_where(lambda node: node.up == "nolb" and not node.is_leaving),
         "`maintenance_mode` is nolb: {}. /_up returns 404, so these pods are not Ready and get no "
         "requests. Set it to false when the work is done.",
         FAILS,
     ),
     Problem(
         ProblemKey.MAINTENANCE_MODE,
-        pods_where(lambda node: node.up == "nolb"),
+        pods_where(lambda node: node.up == "nolb" and node.is_leaving),
         "A drain has taken these pods out of the Service before their restart: {}. If it is not "
         "running any more, repeat it, or run `couchdiscover drain --cancel`.",
-        WARNS_CHECK,
+        WARNS,
     ),
     Problem(
         ProblemKey.MEMBERS_STALE,

@@ -193,7 +193,7 @@ def lost_volumes(observation: Observation) -> Mapping[str, str]:
         node.name: last_seen.get(node.name, "")
         for node in observation.nodes
         if node.marker is None and not former_names_of(node)
-        if node.name in last_seen or node.config.refill
+        if node.name in last_seen or node.config.maintenance_owner.is_refill
     }
 
 

@@ -5,6 +5,7 @@ from functools import partial
 
 from couchdiscover.asking import Readers
 from couchdiscover.bootstrap.copies import copy_stalled_maps
+from couchdiscover.bootstrap.plan import restart_peruser
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.copies.search import Depth
 from couchdiscover.couch.file_sets import CopySet
@@ -76,18 +77,27 @@ class Mover(Planner[MoveStep]):
             case CancelDrain():
                 return f"Cancelling the drain of {statefulset}."
 
+    def first_steps(self, observation: Observation) -> Sequence[MoveStep]:
+        """Without the first pod, no run has the lease, and no drain can go on."""
+        has_no_lease = observation.topology.first in observation.unavailable
+        return plan.resume_traffic(observation) if has_no_lease else ()
+
     def plan(self, observation: Observation) -> Verdict[MoveStep]:
         if not observation.topology.expected:
             return Refuse(Incomplete(describe_cluster(observation)))
         observation = phases.accept_moving_copies(observation)
         readers = observe.move_readers(self.session, observation)
         problems = find_problems(observation, Role.WAIT)
+        repairs: list[Stage[MoveStep]] = [
+            Stage(plan.resume_traffic(observation)),
+            Stage(copy_stalled_maps(observation)),
+            Stage() if observation.unavailable else restart_peruser(observation),
+        ]
         if verdict := (
             refusal(observation, problems)
             or self._delete_again(readers)
-            or next_stage([Stage[MoveStep](copy_stalled_maps(observation))], problems)
+            or next_stage(repairs, problems)
             or plan.wait_until_ready(observation, problems)
-            or plan.resume_traffic(observation)
         ):
             return verdict
         cordoned, emptied = scope = plan.find_scope(observation, self._goal)
@@ -213,6 +223,8 @@ class Mover(Planner[MoveStep]):
         """Verifies that other nodes have everything that is on the emptied ones."""
         observation, journal, emptied = readers.observation, self._journal, scope.emptied
         self.session.warn(warnings_of(problems))
+        old = (copy for copy in plan.old_copies(observation) if copy.node not in scope.cordoned)
+        self.session.warn(results.warn_of_cached_users(observe.find_former_users(readers, old)))
         if isinstance(self._goal, CancelDrain):
             pods = [node.pod for node in observation.nodes if node.name not in scope.cordoned]
             return Done(f"These pods get new databases: {join_names(pods)}.")

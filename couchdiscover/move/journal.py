@@ -100,6 +100,8 @@ class Journal(Struct):
     mark that says so (``apply/outdated.py``)."""
     indexed: dict[tuple[str | None, ...], int] = field(default_factory=dict)
     """The most changes that a build of each index has done."""
+    validation: dict[Copy, Digest] = field(default_factory=dict)
+    """The validation functions from when each new file was created (``apply/validation.py``)."""
     kept: set[Copy] = field(default_factory=set)
     """Old files with documents that other copies lack. They stay, and block new copies there."""
     late_writes_copied: set[CopyLateWrites] = field(default_factory=set)

@@ -182,7 +182,7 @@ class Lease(Lock):
         """A cancel does this also if the lease is free: a drain could be waiting for it."""
         if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
             request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
-            lease_node.set_config(SECTION, CANCEL, request, persist=False, is_secret=False)
+            lease_node.set_in_memory(SECTION, CANCEL, request)
 
     def _is_busy(self, stored: _Stored) -> bool:
         """After a restart of the lease node, the run for which this one has waited comes first."""
@@ -235,4 +235,4 @@ class Lease(Lock):
 
     def _write(self, lease_node: NodeWriter, ends_at: float) -> None:
         lease = f"{ends_at:.0f} {self._owner}"
-        lease_node.set_config(SECTION, LEASE, lease, persist=False, is_secret=False)
+        lease_node.set_in_memory(SECTION, LEASE, lease)

@@ -19,7 +19,6 @@ from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import FoundProblem, sentence
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import (
-    Apply,
     Refuse,
     Stage,
     Verdict,
@@ -39,12 +38,13 @@ REPORTED_LAST = frozenset({ProblemKey.FILES_UNMAPPED, ProblemKey.SHARDS_LOST})
 """Problems that do not stop the moves, but end the command with an error afterwards."""
 
 
-def resume_traffic(observation: Observation) -> Apply[MoveStep] | None:
+def resume_traffic(observation: Observation) -> list[MoveStep]:
     """Takes back what a killed run has prepared for a restart, which then starts over."""
-    steps = [
-        move_steps.ResumeTraffic(n.pod, n.name) for n in observation.nodes if n.config.is_leaving
+    return [
+        move_steps.ResumeTraffic(node.pod, node.name)
+        for node in observation.nodes
+        if node.is_leaving
     ]
-    return Apply(steps) if steps else None
 
 
 def wait_until_ready(

@@ -80,6 +80,24 @@ def warn_of_unequal_copies(databases: Iterable[str]) -> list[str]:
     ]
 
 
+def warn_of_cached_users(pods: Iterable[str]) -> list[str]:
+    """Warns of pods whose old copies of ``_users`` a cache could still listen to."""
+    return [
+        f"Copies of _users have left these pods: {names}. Until they restart, a changed password "
+        "or role could need a minute to reach all nodes. Restart them, one at a time."
+        for names in _name_all(pods)
+    ]
+
+
+def warn_of_cached_validation(databases: Iterable[str]) -> list[str]:
+    """Warns of databases whose new copies could have loaded their validation functions earlier."""
+    return [
+        f"New copies could still use an earlier `validate_doc_update`: {names}. If you have "
+        "changed one since their files were created, save its design document again."
+        for names in _name_all(databases)
+    ]
+
+
 def _name_all(databases: Iterable[str]) -> list[str]:
     """Returns three names for each warning. None is left out, since no later run can find them."""
     names = sorted(databases)

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from couchdiscover.bootstrap.steps import CopyShardMaps
+from couchdiscover.bootstrap.steps import CopyShardMaps, RestartPeruser
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer
 from couchdiscover.engine.steps import Description, Step, Verb
 from couchdiscover.output.listing import counted
@@ -175,5 +175,6 @@ MoveStep = (
     | CopyLateWrites
     | DeleteAgain
     | CopyShardMaps
+    | RestartPeruser
 )
 """All steps of a move. If you add one here, mypy demands it in ``apply/``."""

@@ -6,7 +6,15 @@ import re
 import secrets
 from collections.abc import Mapping
 
-from couchdiscover.cluster.nodes import LEAVING, REFILL, SECRET, UNSAVED, UUID, Config, RefillMark
+from couchdiscover.cluster.nodes import (
+    MAINTENANCE_OWNER,
+    PERUSER_MAP,
+    SECRET,
+    UNSAVED,
+    UUID,
+    Config,
+    MaintenanceOwner,
+)
 from couchdiscover.couch.answers import plain
 
 OWN_SECTIONS = {"admins", "couchdiscover", "mem3.redirects"}
@@ -34,14 +42,14 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         SECRET: sections.get("chttpd_auth", {}).get("secret"),
         **{f"admins/{user}": text for user, text in sections.get("admins", {}).items()},
     }
-    copies, refill = cluster.get("n", ""), sections.get(REFILL[0], {}).get(REFILL[1])
+    copies = cluster.get("n", "")
+    owner = sections.get(MAINTENANCE_OWNER[0], {}).get(MAINTENANCE_OWNER[1])
     return Config(
         identity={key: _fingerprint(value) for key, value in shared.items() if value},
         copies=int(copies) if copies.isdecimal() else 3,
         placement=cluster.get("placement", ""),
         seeds=frozenset(filter(None, cluster.get("seedlist", "").split(","))),
         maintenance=couchdb.get("maintenance_mode", ""),
-        is_leaving=sections.get(LEAVING[0], {}).get(LEAVING[1]) == "true",
         single_node=couchdb.get("single_node") == "true",
         peruser=sections.get("couch_peruser", {}).get("enable", ""),
         xxhash=couchdb.get("write_xxhash_checksums", ""),
@@ -50,7 +58,11 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         ),
         uuid=uuid if re.fullmatch("[!-~]{1,128}", uuid) else "",
         unsaved=plain(sections.get(UNSAVED[0], {}).get(UNSAVED[1], ""), 40),
-        refill=next((mark for mark in RefillMark if mark == refill), None),
+        maintenance_owner=next(
+            (known for known in MaintenanceOwner if known == owner), MaintenanceOwner.NONE
+        ),
+        peruser_map=sections.get(PERUSER_MAP[0], {}).get(PERUSER_MAP[1], ""),
+        users=sections.get("couch_httpd_auth", {}).get("authentication_db", "_users"),
         common={
             plain(f"[{section}] {key}", 100): _fingerprint(value)
             for section in sections.keys() - OWN_SECTIONS

@@ -20,7 +20,7 @@ from couchdiscover.bootstrap.steps import (
     SyncSettings,
 )
 from couchdiscover.cluster.copy_states import Copies, CopyState
-from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node, RefillMark
+from couchdiscover.cluster.nodes import SECRET, Config, MaintenanceOwner, MemberSettings, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.file_sets import FileSet
@@ -229,7 +229,7 @@ NODE = facts(
     config=[
         Config({}, copies=1, single_node=True),
         Config({"admins/eve": "-pbkdf2- e"}, placement="a:1,b:2", maintenance="true"),
-        Config({}, maintenance="true", refill=RefillMark.CLOSED),
+        Config({}, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL),
     ],
     uptime=[1.0],
     up=["seeding"],

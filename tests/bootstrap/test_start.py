@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap.start import OwnNode, may_start
-from couchdiscover.cluster.nodes import Config, RefillMark, Unavailability, UnavailableNode
+from couchdiscover.cluster.nodes import Config, MaintenanceOwner, Unavailability, UnavailableNode
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
@@ -24,7 +24,7 @@ TIMED_OUT = Wait({"couchdb-2": "to answer"})
 ORDERS = database("orders", 0, 1, 2)
 DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
 ONE_COPY = Config({}, single_node=True)
-CLOSED = Config(SAME, maintenance="true", refill=RefillMark.CLOSED)
+CLOSED = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
 
 
 def short(verdict: Verdict[Step]) -> str:

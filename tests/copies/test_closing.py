@@ -150,7 +150,7 @@ def test_a_job_opens_the_node_while_the_pod_closes_it(make_sandbox: Make, last_w
         if request.path.endswith(MODE) and request.body == b'"true"':
             is_marked.set()
             may_close.wait(MAX_SECONDS)
-        elif request.body == b'"opened"' and not may_close.is_set():
+        elif request.body == b'"refilled"' and not may_close.is_set():
             if last_writer == "Job":
                 may_close.set()
                 has_closed.wait(MAX_SECONDS)
@@ -309,7 +309,7 @@ def test_a_local_document_that_only_the_opened_node_has_got_stays(make_sandbox: 
         sandbox.ask(POD, "PUT", f"/{database}/_local/cursor", {})
         sandbox.start("couchdb-1")
 
-    call_after_requests(sandbox, "/couchdiscover/refill", write_while_the_peer_is_away, 2)
+    call_after_requests(sandbox, "/couchdiscover/maintenance", write_while_the_peer_is_away, 2)
     assert run(sandbox, pod=POD).code == 0
     assert "cursor" in local_documents(sandbox, database)[-1]
 
@@ -333,7 +333,7 @@ def test_the_second_comparison_with_a_second_fault(make_sandbox: Make, trouble: 
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/one?q=1")
     if trouble == "the witness misses writes":  # and has the mark of an earlier refill
-        configure(sandbox, ["couchdb-0"], "couchdiscover/refill", "opened")
+        configure(sandbox, ["couchdb-0"], "couchdiscover/maintenance", "refilled")
         configure(sandbox, ["couchdb-0"], "couchdb/maintenance_mode", "true")
     lose_volume(sandbox).resume_replication(POD)
 

@@ -105,6 +105,8 @@ class Guard:
                 return ""
             case ["_node", "_local", "_config", "couchdb", "maintenance_mode"]:
                 return self._check_maintenance(node, request)
+            case ["_node", "_local", "_config", "couch_peruser", "enable"]:
+                return "" if node.config.get("couch_peruser", "enable") else "it was never enabled"
             case ["_node", "_local", "_config", section, key]:
                 return self._check_setting(node, section, key, request)
             case ["_node", "_local", "_dbs", "_local", "couchdiscover-behind"]:
@@ -161,10 +163,11 @@ class Guard:
 
     def _check_maintenance(self, node: Node, request: Request) -> str:
         """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
-        is_leaving = node.config.get("couchdiscover", "leaving") == "true"
+        owner = node.config.get("couchdiscover", "maintenance")
+        is_leaving = owner == "drain"
         # A Job can change the mark while a pod closes its node. The pod then repeats the mark.
-        marks = ("closed", "opened") if request.json() == "true" else ("closed",)
-        if node.config.get("couchdiscover", "refill") not in marks and not is_leaving:
+        marks = ("refill", "refilled") if request.json() == "true" else ("refill",)
+        if owner not in marks and not is_leaving:
             return "the mode is not marked as couchdiscover's"
         if request.headers.get("x-couch-persist") != "false":
             return "the mode would outlast a restart"
@@ -198,9 +201,10 @@ class Guard:
             drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
             old_files = [other.volume.file(path) for other in drained]
             late = {name for file in old_files if file for name in file.docs}
-            was_closed = node.config.get("couchdiscover", "refill")
+            was_closed = node.config.get("couchdiscover", "maintenance") in ("refill", "refilled")
             is_allowed = all(
                 d["_id"] in late
+                or (d["_id"].startswith("_design/couchdiscover-") and "_replicator." in path)
                 or (d["_id"].startswith("_local/") and (was_closed or "_deleted" not in d))
                 for d in request.json()["docs"]
             )

@@ -9,7 +9,7 @@ from functools import reduce
 
 from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.couchdb.documents import merge
-from couchdiscover_sandbox.couchdb.listings import SETTINGS
+from couchdiscover_sandbox.couchdb.listings import SETTINGS, local_answers
 from couchdiscover_sandbox.couchdb.volume import File, ShardMap
 
 DROPPED = "Surplus copies are dropped"
@@ -87,8 +87,7 @@ class BeforeMove:
         if name in SETTINGS:
             return [file.settings.get(name, SETTINGS[name]) for file in files]
         if name.startswith("_local/"):
-            local = filter(None, (file.local.get(name.partition("/")[2]) for file in files))
-            return [max(local, key=lambda body: int(body["_rev"][2:]), default=None)]
+            return [*local_answers(files, name.partition("/")[2], len(files))]
         documents = [file.docs[name] for file in files if name in file.docs]
         winner = reduce(merge, documents).winner if documents else None
         return [None if winner is None or winner.deleted else winner.body]

@@ -10,9 +10,13 @@ from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from couchdiscover.bootstrap.apply import copy_shard_maps
-from couchdiscover.bootstrap.steps import CopyShardMaps
+from couchdiscover.bootstrap.apply.listeners import restart_peruser
+from couchdiscover.bootstrap.apply.maintenance import end_maintenance
+from couchdiscover.bootstrap.steps import CopyShardMaps, RestartPeruser
+from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.loop import SPREAD_SECONDS
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
@@ -23,7 +27,7 @@ from couchdiscover.move.apply.copies import create_copies
 from couchdiscover.move.apply.files import delete_unused, give_up_copies
 from couchdiscover.move.apply.finish import drop_copies, finish_moves
 from couchdiscover.move.apply.pushes import copy_documents
-from couchdiscover.move.apply.restarts import restart, resume_traffic
+from couchdiscover.move.apply.restarts import restart
 from couchdiscover.move.apply.room import VolumeFull, explain_disk_monitor
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
@@ -51,7 +55,8 @@ def apply_moves(
     readers, watch = move_readers(session, observation), session.observer.copies
     report, warn = session.watchdog.report, session.warn
     work = MoveContext(readers, journal, lease, waiter, report, warn, watch, databases)
-    work.renew_lease()
+    if not all(isinstance(step, move_steps.ResumeTraffic) for step in steps):
+        work.renew_lease()  # this needs other nodes, and returning a pod to the Service must not
     try:
         if copies:
             yield from map(Outcome, create_copies(work, copies))
@@ -80,7 +85,8 @@ def _apply_one(
     | move_steps.FinishMoves
     | move_steps.CopyLateWrites
     | move_steps.DeleteAgain
-    | CopyShardMaps,
+    | CopyShardMaps
+    | RestartPeruser,
 ) -> None:
     match step:
         case move_steps.CordonNode() | move_steps.UncordonNode():
@@ -92,7 +98,9 @@ def _apply_one(
             restart(work, step.name)
             work.report(Progress(Work.RESTARTING, step.following))
         case move_steps.ResumeTraffic():
-            resume_traffic(work.writer(step.name))
+            end_maintenance(work.writer(step.name), MaintenanceOwner.DRAIN)
+        case RestartPeruser():
+            restart_peruser(NodeWriter(work.readers.of_pod(step.pod)))
         case move_steps.FinishMoves():
             finish_moves(work, step.databases)
             work.journal.finished_rounds += 1

@@ -26,6 +26,7 @@ from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
 from couchdiscover.move.apply.pushes import begin_checkpoints
+from couchdiscover.move.apply.validation import check_validation, remember_validation
 from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.journal import Digest, Prepared
 from couchdiscover.move.observe import read_states
@@ -144,6 +145,7 @@ def _fill(
     new = [transfer for transfer in transfers if transfer.file not in files[transfer.target.node]]
     work.journal.never_named.update(transfer.target for transfer in new)
     work.journal.single_source |= dict.fromkeys(new, False)
+    remember_validation(work, [transfer.target for transfer in new])
     indexes.add(targets)
     sizes = {step.move.transfer: step.move.size for step in steps}
     with work.watching({copy.node: copy.file for copy in targets}), work.filling(sizes):
@@ -173,6 +175,7 @@ def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
         steps = _without_deleted(work, batch.steps)
         transfers = _transfers_of(steps)
         states = fill_again(work, batch.fill, transfers)
+        check_validation(work, [transfer.target for transfer in transfers])
         for transfer in transfers:  # their marks go with the other local documents
             work.journal.single_source.pop(transfer, None)
         local = copy_settings(work, transfers)

@@ -6,8 +6,10 @@ a request with the old map, and the source those during its restart.
 """
 
 from collections.abc import Collection, Mapping
+from itertools import chain
 from typing import Any, NamedTuple
 
+from couchdiscover.copies.local_documents import choose_local_documents
 from couchdiscover.couch.answers import CouchFailure, local_revision
 from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
@@ -31,16 +33,57 @@ class _Pair(NamedTuple):
 
 
 def copy_settings(work: MoveContext, transfers: Collection[Transfer]) -> dict[Transfer, Digest]:
-    """Gives targets that no shard map names yet the settings of their sources. Returns the digests
-    of the local documents that they have now."""
+    """Gives targets that no shard map names yet the settings of their sources, and the local
+    documents of their ranges. Returns the digests of the sources' local documents."""
     values = _read_values(work, transfers)
-    _put(work, {transfer.target: values[transfer.source] for transfer in transfers}, values)
+    better = _find_outdated(work, transfers, values)
+    wanted = {t.target: {**values[t.source], **better.get(t, {})} for t in transfers}
+    _put(work, wanted, values)
     for transfer in transfers:
         work.journal.copied_values[transfer] = _digests_of(values[transfer.source])
     return {
         transfer: digest(_settings_of(values[transfer.source]).local_documents)
         for transfer in transfers
     }
+
+
+def _find_outdated(
+    work: MoveContext, transfers: Collection[Transfer], values: Mapping[Copy, Values]
+) -> dict[Transfer, Values]:
+    """Returns the local documents in which a source has missed a write, each with the value for the
+    new copy. Clients write meanwhile, so only a difference that a second reading shows counts."""
+    first = _compare_with_range(work, transfers, values)
+    second = _compare_with_range(work, first, _read_values(work, first))
+    return {
+        transfer: {
+            name: pair.target for name, pair in pairs.items() if first[transfer].get(name) == pair
+        }
+        for transfer, pairs in second.items()
+    }
+
+
+def _compare_with_range(
+    work: MoveContext, transfers: Collection[Transfer], values: Mapping[Copy, Values]
+) -> dict[Transfer, dict[str, _Pair]]:
+    """Returns where ``choose_local_documents`` differs from the sources. A document that only the
+    source has is kept, as it would be without the move: it could be a write that got 202."""
+    observation, differences = work.observation, dict[Transfer, dict[str, _Pair]]()
+    others = {
+        transfer: [
+            copy
+            for copy in observation.copies_near(transfer.file)
+            if copy.node in observation.names and copy not in transfer
+        ]
+        for transfer in transfers
+    }
+    read = work.readers.ask_copies(chain(*others.values()), NodeReader.local_documents).complete()
+    for transfer in transfers:
+        own = _settings_of(values[transfer.source]).local_documents
+        by_source = {transfer.source: own} | {copy: read[copy].clients for copy in others[transfer]}
+        for name, chosen in choose_local_documents(observation, transfer.file, by_source).items():
+            if chosen != own.get(name):
+                differences.setdefault(transfer, {})[name] = _Pair(own.get(name), chosen)
+    return differences
 
 
 def assume_last_copy(
@@ -54,17 +97,22 @@ def assume_last_copy(
     journal = work.journal
     unknown = [transfer for transfer in transfers if transfer not in journal.copied_values]
     values, unequal = _read_values(work, unknown), set[str]()
+    outdated = _find_outdated(work, {*unknown}.difference(dropped), values)
     for transfer in unknown:
         source, target = values[transfer.source], values[transfer.target]
         if (before_restart := journal.before_restart.get(transfer.source)) is not None:
             journal.copied_values[transfer] = {**before_restart}
             continue
         if transfer.source.node in work.restarted:  # everything was copied right before that
-            copied = source
+            copied = {**source}
         elif transfer not in dropped:  # a new copy has only what its source could have missed
             both = (source.keys() & target.keys()) - {*SETTINGS}
-            missed = (n for n in both if local_revision(source[n]) < local_revision(target[n]))
-            copied = {**target, **{name: source[name] for name in missed}}
+            missed = [n for n in both if local_revision(source[n]) < local_revision(target[n])]
+            missed += [
+                n for n, value in outdated.get(transfer, {}).items() if value == target.get(n)
+            ]
+            copied = {name: target[name] for name in target.keys() - missed}
+            copied |= {name: source[name] for name in source.keys() & missed}
         elif source[SECURITY] == target[SECURITY]:  # both have served clients for long
             copied = {name: source[name] for name in SETTINGS}
             if _is_ambiguous(source, target):

@@ -6,6 +6,9 @@ from functools import partial
 from itertools import product
 
 from couchdiscover.asking import Answers
+from couchdiscover.bootstrap.apply.listeners import (
+    wake_replicators,
+)
 from couchdiscover.copies.file_settings import DEFAULT_PURGE_LIMIT
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
@@ -38,6 +41,7 @@ def complete_named_copies(work: MoveContext, notes: Mapping[Transfer, NewCopy]) 
     assume_last_copy(work, changed, _dropped(notes))
     copy_changed_settings(work, changed)
     work.journal.note_copied(changed)
+    wake_replicators(work.readers, (target for _, target in notes.keys() - _dropped(notes)))
 
 
 def copy_before_restart(work: MoveContext, name: str) -> None:

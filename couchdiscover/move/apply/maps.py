@@ -1,9 +1,14 @@
 """Edits shard maps."""
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 
+from couchdiscover.bootstrap.apply.listeners import (
+    announce_edits,
+    restart_peruser,
+)
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
-from couchdiscover.couch.shards import ShardMap
+from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.internals import MapChange
@@ -22,6 +27,7 @@ def edit_maps(
     documents = _changed_documents(work, databases, change)
     if not documents:
         return
+    with_peruser = announce_edits(work.readers, filter(partial(_changes_copies, work), documents))
     # Nodes apply changes in their order. So a node that uses the last map uses all of them.
     *others, last = documents
     try:
@@ -31,6 +37,19 @@ def edit_maps(
         _put_and_wait_until_used(work, last)
     finally:  # also if an answer is lost, or if a member does not answer
         work.journal.maps_changed_at = work.clock.now()
+    for name in with_peruser:  # the next observation can be hours away
+        restart_peruser(work.writer(name))
+
+
+def _changes_copies(work: MoveContext, document: Document) -> bool:
+    """Whether an edit does more than to add or remove placeholders, which serve no user."""
+
+    def copies_in(shard_map: ShardMap) -> dict[str, NodeNames]:
+        by_range = shard_map.by_range.items()
+        return {range_: work.observation.names.intersection(names) for range_, names in by_range}
+
+    before = work.observation.maps.get(document["_id"])
+    return before is None or copies_in(before) != copies_in(shard_map_of(document))
 
 
 def edit_maps_without_waiting(

@@ -1,14 +1,15 @@
 """Restarts a drained node, after its pod has left the Service.
 
-``maintenance_mode = nolb`` fails only ``/_up``, and so the readiness probe. The mode and its mark
-are only in the node's memory, so the restart ends both. If a run is killed before that, the mark
+``maintenance_mode = nolb`` fails only ``/_up``, and so the readiness probe. The mode and its owner
+are only in the node's memory, so the restart ends both. If a run is killed before that, the owner
 tells the next one that the mode is not an operator's.
 """
 
 from contextlib import ExitStack, suppress
 
 from couchdiscover.asking import Readers
-from couchdiscover.cluster.nodes import LEAVING
+from couchdiscover.bootstrap.apply.maintenance import begin_maintenance, end_maintenance
+from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
@@ -16,8 +17,6 @@ from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.finish import copy_before_restart
 from couchdiscover.move.phases import seconds_to_leave
 from couchdiscover.net.deadline import Deadline
-
-MODE = "couchdb", "maintenance_mode"
 
 
 def restart(work: MoveContext, name: str) -> None:
@@ -36,24 +35,17 @@ def restart(work: MoveContext, name: str) -> None:
         after_failure.pop_all()
 
 
-def resume_traffic(writer: NodeWriter) -> None:
-    """Lets the pod of a node with the mark become Ready again."""
-    if writer.config().get(MODE[0], {}).get(MODE[1]) == "nolb":
-        writer.set_config(*MODE, "false", persist=False, is_secret=False)
-    writer.set_config(*LEAVING, "false", persist=False, is_secret=False)
-
-
 def _try_to_resume(work: MoveContext, name: str) -> None:
     """Tries to return the pod to the Service, with a new deadline: the run could have timed out."""
     pool = work.readers.pool.with_deadline(Deadline(0, work.clock))
-    with suppress(CouchFailure):  # then the next observation shows the mark
-        resume_traffic(NodeWriter(Readers(work.observation, pool).of_node(name)))
+    with suppress(CouchFailure):  # then the next observation shows the mode
+        writer = NodeWriter(Readers(work.observation, pool).of_node(name))
+        end_maintenance(writer, MaintenanceOwner.DRAIN)
 
 
 def _leave_service(work: MoveContext, name: str, seconds: float) -> None:
     writer, ends_at = work.writer(name), work.clock.now() + seconds
-    writer.set_config(*LEAVING, "true", persist=False, is_secret=False)
-    writer.set_config(*MODE, "nolb", persist=False, is_secret=False)
+    begin_maintenance(writer, MaintenanceOwner.DRAIN)
 
     def poll() -> Wait | None:
         left = ends_at - work.clock.now()

@@ -175,7 +175,8 @@ class Databases:
                 rows = [row for file in files for row in local_docs(file, request.query)["rows"]]
                 return Response(200, {"total_rows": None, "offset": None, "rows": rows})
             case _, ["_local", part]:
-                answer = local_document(request, self._copies(shards, f"_local/{part}"), part)
+                n = sum(len(shards.by_range[r]) for r in shards.ranges_of(f"_local/{part}"))
+                answer = local_document(request, self._copies(shards, f"_local/{part}"), part, n)
                 return self._acknowledge(request, shards, f"_local/{part}", answer)
             case "GET" | "HEAD" | "PUT" | "DELETE", [*parts]:
                 answer = self._document(request, shards, "/".join(parts))

@@ -99,10 +99,18 @@ def local_docs(file: File, query: Mapping[str, str]) -> Json:
     return {"total_rows": None, "offset": None, "rows": rows}
 
 
-def local_document(request: Request, files: Sequence[File], name: str) -> Response:
-    """Answers ``_local/{id}`` with the highest revision. Raises a 404 or a 405."""
-    found = (file.local[name] for file in files if name in file.local)
-    document = max(found, key=lambda body: int(body["_rev"].partition("-")[2]), default=None)
+def local_answers(files: Sequence[File], name: str, copies: int) -> list[Json | None]:
+    """Returns what a read of a local document can get from the reachable ``files`` of a range with
+    so many ``copies``. CouchDB answers as soon as most copies agree. If another answer was faster,
+    it chooses the highest revision (src/fabric/src/fabric_doc_open.erl)."""
+    values = [file.local.get(name) for file in files]
+    highest = max(filter(None, values), key=lambda body: int(body["_rev"][2:]), default=None)
+    return [*(value for value in values if 2 * values.count(value) > copies), highest]
+
+
+def local_document(request: Request, files: Sequence[File], name: str, copies: int = 1) -> Response:
+    """Answers ``_local/{id}``. Raises a 404 or a 405."""
+    document = local_answers(files, name, copies)[0]
     match request.method:
         case "PUT":
             body = body_object(request)

@@ -9,8 +9,10 @@ from msgspec.structs import replace
 
 from couchdiscover.asking import Readers
 from couchdiscover.bootstrap import steps as run_steps
+from couchdiscover.bootstrap.apply.listeners import announce_edits, restart_peruser
+from couchdiscover.bootstrap.apply.maintenance import begin_maintenance, end_maintenance
 from couchdiscover.bootstrap.steps import BootstrapStep
-from couchdiscover.cluster.nodes import REFILL, SECRET, UNSAVED, Node, RefillMark
+from couchdiscover.cluster.nodes import SECRET, UNSAVED, MaintenanceOwner, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.file_settings import BATCH, Refill, read_refills
 from couchdiscover.copies.watch import CONNECTIONS, CopyWatch
@@ -185,7 +187,9 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
             _wait_for_turn(readers)
             writer.create_database(step.database)
         case run_steps.AddCopies():
-            _add_copies(writer, step.database, step.nodes)
+            _add_copies(writer, step.database, step.nodes, readers)
+        case run_steps.RestartPeruser():
+            restart_peruser(writer)
         case run_steps.CopyShardMaps():
             copy_shard_maps(step, readers)
         case run_steps.RefillCopies():
@@ -194,7 +198,7 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
         case run_steps.CopyFileSettings():
             _copy_file_settings(writer, step, readers, watch)
         case run_steps.CloseNode():
-            _close(writer)
+            begin_maintenance(writer, MaintenanceOwner.REFILL)
         case run_steps.OpenNode():
             _open(writer, step, readers.pool.runtime.clock)
         case run_steps.NoteBehind():
@@ -315,20 +319,8 @@ def _set(writer: NodeWriter, section: str, key: str, value: str) -> None:
     except ErrorAnswer as failure:
         if failure.status != 400 or writer.config().get(section, {}).get(key) != value:
             raise
-        _set_in_memory(writer, *UNSAVED, failure.reason or failure.error)
+        writer.set_in_memory(*UNSAVED, failure.reason or failure.error)
         writer.set_config(section, key, value, persist=False)
-
-
-def _set_in_memory(writer: NodeWriter, section: str, key: str, value: str) -> None:
-    writer.set_config(section, key, value, persist=False, is_secret=False)
-
-
-def _close(writer: NodeWriter) -> None:
-    """Without the mark, no run would end the maintenance mode. So the mark comes first, in case of
-    a kill, and also last, in case a Job has opened the node in between."""
-    _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
-    _set_in_memory(writer, "couchdb", "maintenance_mode", "true")
-    _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
 
 
 def _open(writer: NodeWriter, step: run_steps.OpenNode, clock: Clock) -> None:
@@ -338,14 +330,7 @@ def _open(writer: NodeWriter, step: run_steps.OpenNode, clock: Clock) -> None:
         writer.sync_shards(database)
     if step.busy:
         clock.sleep(PUSH_SECONDS)
-    config = config_of(writer.config())
-    if config.refill is not RefillMark.CLOSED:
-        return  # the node has restarted, or another run was faster
-    if config.maintenance == "true":
-        _set_in_memory(writer, "couchdb", "maintenance_mode", "false")
-    _set_in_memory(writer, *REFILL, RefillMark.OPENED)
-    if config_of(writer.config()).maintenance == "true":  # the pod's run has just closed the node
-        _set_in_memory(writer, *REFILL, RefillMark.CLOSED)
+    end_maintenance(writer, MaintenanceOwner.REFILL)
     for database in step.busy:
         writer.sync_shards(database)
 
@@ -411,7 +396,7 @@ def _shares_file_names(observation: Observation, duplicate: ShardMap) -> bool:
     )
 
 
-def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None:
+def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str], readers: Readers) -> None:
     """Names more nodes for each range in a shard map, and has CouchDB fill their copies.
 
     Raises CouchFailure if the database is not empty any more: until the copies are filled,
@@ -427,6 +412,7 @@ def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str]) -> None
         return
     if writer.holds_documents(database):
         raise CouchFailure(f"{database} is not empty any more")
+    announce_edits(readers, [new_document])
     writer.put_maps([new_document])
     writer.sync_shards(database)
 

@@ -1,0 +1,90 @@
+"""After each command that changes shard copies, all that an application uses still works.
+
+docs/moves-design.md lists the parts of CouchDB that remember their copies.
+"""
+
+import re
+
+import pytest
+
+from tests.support.application import INI, Application
+from tests.support.nodes import Make, ask
+from tests.support.runs import form_cluster, start
+from tests.support.sandbox import Sandbox
+from tests.support.situations import configure
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.moves]
+
+
+def install(make: Make, nodes: int) -> tuple[Sandbox, Application]:
+    sandbox = join(make(nodes, ini=INI))
+    return sandbox, Application(sandbox, form_cluster(make(1, namespace="remote", ini=INI)))
+
+
+def join(sandbox: Sandbox) -> Sandbox:
+    """With the short periods, ``couch_peruser`` disables itself before ``run`` begins."""
+    configure(form_cluster(sandbox), sandbox.pods, "couch_peruser/enable", "true")
+    return sandbox
+
+
+def run_and_use(
+    sandbox: Sandbox, application: Application, *words: str, pod: str | None = None
+) -> None:
+    application.wait_until_quiet()
+    warnings = str(start(sandbox, *words, pod=pod).wait(900).expect(0).json["warnings"])
+
+    def restart_named_pods() -> None:
+        for names in re.findall(r"_users have left these pods: ([^.]+)", warnings):
+            for name in names.split(", "):
+                sandbox.restart(name)
+                form_cluster(sandbox)
+
+    for names in re.findall(r"enable` is false: ([^.]+)", warnings):
+        configure(sandbox, names.split(", "), "couch_peruser/enable", "true")
+    application.assert_works(restart_named_pods)
+
+
+@pytest.mark.in_ci
+def test_after_a_scale_up(real_sandbox: Make) -> None:
+    sandbox, application = install(real_sandbox, 2)
+    sandbox.scale(3)
+    run_and_use(join(sandbox), application, "scale", "--replicas=3")
+
+
+def test_after_a_rebalance_a_killed_drain_and_a_scale_down(real_sandbox: Make) -> None:
+    sandbox, application = install(real_sandbox, 3)
+    sandbox.scale(4)
+    run_and_use(join(sandbox), application, "rebalance")
+    application.wait_until_quiet()
+    killed = start(sandbox, "drain", "--replicas=3")
+    wait_until(lambda: "Copied shards/" in killed.read("err"), 300)
+    killed.kill()
+    run_and_use(sandbox, application, "drain", "--replicas=3")
+    run_and_use(sandbox, application, "scale", "--replicas=3")
+
+
+def test_after_a_move_to_files_from_before_a_restart(real_sandbox: Make) -> None:
+    """A killed run leaves such files. They are complete, so nothing is written to them."""
+    sandbox, application = install(real_sandbox, 3)
+    name, path = sandbox.nodes["couchdb-2"].name, "/_node/_local/_dbs/_replicator"
+    shard_map = ask(sandbox, "couchdb-0", path)
+    application.wait_until_quiet()
+    for range_ in shard_map["by_node"].pop(name):
+        shard_map["by_range"][range_].remove(name)
+    ask(sandbox, "couchdb-0", path, "PUT", shard_map)
+    wait_until(lambda: name not in ask(sandbox, "couchdb-2", path)["by_node"])
+    sandbox.restart("couchdb-2")
+    form_cluster(sandbox)
+    application.wait_until_quiet()
+    start(sandbox, "rebalance").wait(900).expect(0)
+    application.wait_until_quiet()  # until the former owners have stopped their replications
+    application.assert_works()
+
+
+def test_after_a_refill_and_an_adoption(real_sandbox: Make) -> None:
+    sandbox, application = install(real_sandbox, 3)
+    sandbox.replace("couchdb-2", data=False)
+    run_and_use(sandbox, application, "run", pod="couchdb-2")
+    sandbox.rename(namespace="restored")
+    run_and_use(sandbox, application, "adopt", "--replications=start")

@@ -1,0 +1,106 @@
+"""What a move must keep besides documents: local documents, ``couch_peruser``, and Ready pods."""
+
+import pytest
+
+from couchdiscover_sandbox.http import Request, Wire
+from tests.support.nodes import Make, ask, intercept, put, stop_pods
+from tests.support.orders import FIRST, NEW, POD, SECOND, local_values, with_orders
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.situations import configure
+
+pytestmark = pytest.mark.slow
+
+PERUSER = "/_node/_local/_config/couch_peruser/enable"
+
+
+def stop_at(sandbox: Sandbox, path: str, *words: str) -> None:
+    """Runs a command whose requests all fail from the first write to this path on."""
+    is_stopped = False
+
+    def answer(_pod: str, request: Request) -> Wire | None:
+        nonlocal is_stopped
+        is_stopped |= request.method == "PUT" and request.path == path
+        return Wire(reset=True) if is_stopped else None
+
+    intercept(sandbox, answer)
+    run(sandbox, *words, "--timeout=10s").expect(4)
+    sandbox.intercept = None
+
+
+def with_users(make: Make, nodes: int) -> Sandbox:
+    sandbox = with_orders(make, nodes)
+    configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
+    put(sandbox, FIRST, "/_users/org.couchdb.user:ann", {})
+    return sandbox
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_an_added_copy_gets_the_newest_local_documents(make_sandbox: Make, is_killed: bool) -> None:
+    sandbox = with_users(make_sandbox, 2)
+    sandbox.stop(FIRST)  # as in each rolling restart
+    put(sandbox, SECOND, "/orders/_local/cursor", {"at": 2, "_rev": "0-1"})
+    put(sandbox, SECOND, "/orders/_local/lock", {"at": 2})
+    put(sandbox, SECOND, "/orders/_local/device", {"at": 1})
+    sandbox.start(FIRST)
+    form_cluster(sandbox)
+    if is_killed:
+        stop_at(sandbox, PERUSER, "scale", "--replicas=3")
+    run(sandbox, "scale", "--replicas=3").expect(0)
+    assert local_values(sandbox, POD) == {"cursor": 2, "device": 1, "lock": 2}
+
+
+def test_a_moved_copy_does_not_get_what_most_copies_have_deleted(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    sandbox.stop(FIRST)
+    ask(sandbox, SECOND, "/orders/_local/lock", "DELETE")
+    sandbox.start(FIRST)
+    sandbox.scale(4)
+    run(form_cluster(sandbox), "drain", f"--pod={POD}").expect(0)
+    assert local_values(sandbox, NEW) == {"cursor": 1}
+
+
+@pytest.mark.parametrize("command", ["rebalance", "run"])
+def test_the_next_run_restarts_peruser_after_a_kill(make_sandbox: Make, command: str) -> None:
+    sandbox = with_users(make_sandbox, 2)
+    stop_at(sandbox, PERUSER, "scale", "--replicas=3")
+    run(sandbox, "check").expect(3, "couch_peruser")
+    requests = run(sandbox, command).expect(0).requests
+    assert {request.pod for request in requests if request.path == PERUSER} == {FIRST, SECOND}
+    assert PERUSER not in {request.path for request in run(sandbox, command).expect(0).requests}
+
+
+@pytest.mark.parametrize("function", ["old", "new"])
+def test_a_validation_that_changes_during_the_fill(make_sandbox: Make, function: str) -> None:
+    sandbox, path = with_orders(make_sandbox, 2), "/orders/_design/rules"
+    put(sandbox, FIRST, path, {"validate_doc_update": "old"})
+    design = ask(sandbox, FIRST, path) | {"validate_doc_update": function}
+    call_after_requests(sandbox, "/_bulk_docs", lambda: sandbox.ask(FIRST, "PUT", path, design), 0)
+    warnings = run(sandbox, "scale", "--replicas=3").expect(0).json["warnings"]
+    assert ("`validate_doc_update`: orders." in str(warnings)) is (function == "new")
+
+
+def kill_drain_at_nolb(make: Make) -> Sandbox:
+    sandbox = with_orders(make, 4)
+    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
+    intercept(sandbox, lambda *_: Wire(reset=True) if sandbox.node(NEW).maintenance else None)
+    run(sandbox, "drain", "--replicas=3", "--timeout=45s").expect(4)
+    sandbox.intercept = None
+    assert sandbox.node(NEW).maintenance == "nolb"
+    return sandbox
+
+
+@pytest.mark.parametrize("down", [FIRST, SECOND])
+def test_a_cancel_returns_the_pod_while_another_is_down(make_sandbox: Make, down: str) -> None:
+    """One failed Kubernetes node can take both the Job and a pod with it."""
+    sandbox = kill_drain_at_nolb(make_sandbox)
+    stop_pods(sandbox, down)
+    run(sandbox, "drain", "--cancel", "--timeout=30s")
+    assert sandbox.ask(NEW, "GET", "/_up")["status"] == "ok"
+
+
+def test_each_command_names_a_pod_that_a_drain_has_left_out(make_sandbox: Make) -> None:
+    sandbox = kill_drain_at_nolb(make_sandbox)
+    for command in ("run", "plan", "adopt", "check", "check --wait", "check --for serving"):
+        assert f"before their restart: {NEW}." in run(sandbox, *command.split()).out, command
+    assert f"before their restart: {NEW}." in run(sandbox, pod=FIRST).out

@@ -1,0 +1,154 @@
+"""An application on real nodes, which uses more of CouchDB than documents."""
+
+import itertools
+import time
+from collections.abc import Callable
+from typing import Any
+
+import requests
+
+from tests.support.nodes import ask, put, send_request
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+PERIODS = {"cluster_quiet_period": "2", "cluster_start_period": "2"}
+
+INI = {
+    "chttpd_auth": {"iterations": "10"},
+    "chttpd_auth_lockout": {"mode": "off"},
+    "couch_peruser": {"enable": "true", **PERIODS},
+    "replicator": {"interval": "2000", **PERIODS},
+}
+"""With CouchDB's own periods, a cluster would need two minutes to become quiet."""
+
+QUIET_SECONDS = 8
+
+USERS, JOBS, ORDERS = 4, 6, 20
+"""CouchDB chooses the node for a user or a replication by its name, so one proves little."""
+
+CACHE_SECONDS = 20
+"""Less than the minute after which CouchDB's caches refresh without any notice."""
+
+PATIENCE = 150
+"""Seconds. A replication whose node has restarted tries again after 30 s, and then after 60 s."""
+
+VIEW = {"views": {"all": {"map": "function (doc) { if (doc.n) emit(doc.n) }"}}}
+RULE = "function (doc) {{ if (doc.rule && doc.rule != {}) throw({{forbidden: 'outdated'}}) }}"
+ATTACHMENT = {"bill": {"content_type": "text/plain", "data": "cGFpZA=="}}
+
+
+class Application:
+    """Creates its databases. ``remote`` has the two ends of its replications, and keeps its address
+    whatever happens to the cluster."""
+
+    def __init__(self, sandbox: Sandbox, remote: Sandbox) -> None:
+        self._sandbox, self._remote, self._numbers = sandbox, remote, itertools.count(1)
+        self._jobs = list[str]()
+        first = sandbox.pods[0]
+        for database in ("inbox", "outbox"):
+            put(remote, remote.pods[0], f"/{database}?q=1")
+        # With one range, a new copy has the design documents, and is indexed without a wait.
+        put(sandbox, first, "/shop?q=1&partitioned=true")
+        orders = [
+            {"_id": f"ann:{n}", "n": n, "_attachments": ATTACHMENT} for n in range(1, ORDERS + 1)
+        ]
+        ask(sandbox, first, "/shop/_bulk_docs", "POST", {"docs": orders})
+        put(sandbox, first, "/shop/_design/app", VIEW | {"options": {"partitioned": False}})
+        index = {"index": {"fields": ["n"]}, "partitioned": False}
+        ask(sandbox, first, "/shop/_index", "POST", index)
+        put(sandbox, first, "/guarded")
+        put(sandbox, first, "/guarded/_design/rules", {})
+        for _ in range(JOBS):
+            self._start_replication(first)
+        self.assert_works()
+
+    def wait_until_quiet(self) -> None:
+        """After a node has come or gone, CouchDB finds its copies again, which hides faults."""
+        time.sleep(QUIET_SECONDS)
+
+    def assert_works(self, follow_advice: Callable[[], None] = lambda: None) -> None:
+        """Uses everything through each node. The advice of a command is followed only for what it
+        concerns, because a restart repairs all other parts, too."""
+        pods = self._sandbox.pods
+        self._assert_replications_carry()  # first: a new replication makes a node find the old ones
+        users = [(pod, self._sign_up(pod)) for pod in pods for _ in range(USERS)]
+        for pod, user in users:
+            self._wait_for_status(pod, user, "first", 200, 60)
+        for pod in pods:
+            self._read_everything(pod)
+            self._change_validation(pod)
+            self._start_replication(pod)
+        self._assert_replications_carry()
+        follow_advice()
+        for pod, user in users:
+            self._change_password(pod, user)
+
+    def _sign_up(self, pod: str) -> str:
+        name = f"user{next(self._numbers)}"
+        user = {"name": name, "type": "user", "roles": [], "password": "first"}
+        put(self._sandbox, pod, f"/_users/org.couchdb.user:{name}", user)
+        return name
+
+    def _wait_for_status(
+        self, pod: str, user: str, password: str, status: int, seconds: float
+    ) -> None:
+        """Asks for the user's own database."""
+        url = "http://{}:{}/userdb-{}".format(*self._sandbox.address(pod), user.encode().hex())
+        wait_until(
+            lambda: requests.get(url, auth=(user, password), timeout=60).status_code == status,
+            seconds,
+        )
+
+    def _change_password(self, pod: str, user: str) -> None:
+        for other in self._sandbox.pods:  # this fills their caches
+            self._wait_for_status(other, user, "first", 200, CACHE_SECONDS)
+        self._update(pod, f"/_users/org.couchdb.user:{user}", password="second")
+        for other in self._sandbox.pods:
+            self._wait_for_status(other, user, "first", 401, CACHE_SECONDS)
+            self._wait_for_status(other, user, "second", 200, CACHE_SECONDS)
+
+    def _update(self, pod: str, path: str, **fields: Any) -> None:
+        put(self._sandbox, pod, f"{path}?w=3", ask(self._sandbox, pod, path) | fields)
+
+    def _change_validation(self, pod: str) -> None:
+        rule = next(self._numbers)
+        self._update(pod, "/guarded/_design/rules", validate_doc_update=RULE.format(rule))
+
+        def statuses(value: int) -> set[int]:
+            """With w=3, a single copy that disagrees shows."""
+            paths = (
+                f"/guarded/{next(self._numbers)}?w={min(3, len(self._sandbox.pods))}"
+                for _ in range(6)
+            )
+            return {
+                send_request(self._sandbox, pod, path, "PUT", {"rule": value}).status_code
+                for path in paths
+            }
+
+        time.sleep(1)  # a write right now could make a copy load the old function again
+        wait_until(lambda: (statuses(rule), statuses(-1)) == ({201}, {403}), CACHE_SECONDS)
+
+    def _read_everything(self, pod: str) -> None:
+        sandbox, query = self._sandbox, {"selector": {"n": {"$gt": 0}}, "sort": ["n"]}
+        assert len(ask(sandbox, pod, "/shop/_design/app/_view/all")["rows"]) == ORDERS
+        assert len(ask(sandbox, pod, "/shop/_find", "POST", query)["docs"]) == ORDERS
+        assert len(ask(sandbox, pod, "/shop/_partition/ann/_all_docs")["rows"]) == ORDERS
+        assert send_request(sandbox, pod, "/shop/ann:1/bill").text == "paid"
+
+    def _start_replication(self, pod: str) -> None:
+        """Each replication carries the documents that have its name."""
+        name, deployment = f"job{next(self._numbers)}", self._remote.deployment
+        url = "http://{}:{}".format(*self._remote.address(self._remote.pods[0]))
+        auth = {"basic": {"username": deployment.user, "password": deployment.password}}
+        source, target = ({"url": f"{url}/{end}", "auth": auth} for end in ("inbox", "outbox"))
+        job = {"source": source, "target": target, "continuous": True, "selector": {"job": name}}
+        put(self._sandbox, pod, f"/_replicator/{name}", job)
+        self._jobs.append(name)
+
+    def _assert_replications_carry(self) -> None:
+        remote, pod = self._remote, self._remote.pods[0]
+        ask(
+            remote, pod, "/inbox/_bulk_docs", "POST", {"docs": [{"job": job} for job in self._jobs]}
+        )
+        sent = ask(remote, pod, "/inbox")["doc_count"]
+        wait_until(lambda: ask(remote, pod, "/outbox")["doc_count"] == sent, PATIENCE)
