@@ -341,13 +341,19 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
 
 
 def enable_peruser(observation: Observation) -> SetupStage:
-    """Enables ``couch_peruser`` again where CouchDB has disabled it during this run, because
-    ``_users`` did not exist yet (src/couch_peruser/src/couch_peruser.erl)."""
+    """Enables ``couch_peruser`` again where CouchDB has disabled it, because ``_users`` did not
+    exist yet (src/couch_peruser/src/couch_peruser.erl). Either this run has seen it enabled, or the
+    volume was lost, and it is enabled on all other nodes."""
+    lost = lost_volumes(observation)
+    is_usual = {node.config.peruser for node in observation.nodes if node.name not in lost} == {
+        "true"
+    }
     return Stage(
         [
             run_steps.EnablePeruser(node.pod)
             for node in observation.target_nodes
-            if node.pod in observation.peruser and node.config.peruser == "false"
+            if node.config.peruser == "false"
+            if node.pod in observation.peruser or (is_usual and node.name in lost)
         ]
     )
 
@@ -360,7 +366,7 @@ def restart_peruser(observation: Observation) -> Stage[run_steps.RestartPeruser]
         latest, own = observation.maps.get(node.config.users), node.maps.get(node.config.users)
         if own is not None and own.revision != node.config.peruser_map:
             steps.append(run_steps.RestartPeruser(node.pod))
-        elif latest is not None and latest.revision != node.config.peruser_map:
+        elif latest and latest.revision != node.config.peruser_map and not observation.own_pod:
             waits[node.pod] = f"to have the new shard map of {node.config.users}"
     return Stage(steps) if steps else waiting_for(waits)
 

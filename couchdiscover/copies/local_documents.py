@@ -19,8 +19,8 @@ def choose_local_documents(
 ) -> LocalDocuments:
     """Returns the local documents for a new copy of a file, by id.
 
-    A document that most sources lack was deleted. Otherwise the highest revision wins. A write
-    without ``_rev`` keeps the revision: then most sources decide, or else the longest-running node.
+    What most sources agree on wins, also a deletion: a write without ``_rev`` resets the revision.
+    Otherwise the highest revision wins, and of equal ones that of the longest-running node.
     """
     uptimes = {node.name: node.uptime for node in observation.nodes}
     sources = sorted(by_source, key=lambda source: -uptimes.get(source.node, 0))
@@ -34,7 +34,7 @@ def choose_local_documents(
     chosen = dict[str, Document]()
     for name in sorted(set[str]().union(*by_source.values())):
         values = [by_source[source].get(name) for source in sources if could_have(source, name)]
-        found = [value for value in values if value is not None]
-        if found and 2 * len(found) >= len(values):
-            chosen[name] = max(found, key=lambda value: (local_revision(value), found.count(value)))
+        agreed = [value for value in values if 2 * values.count(value) > len(values)]
+        if found := [value for value in agreed or values if value is not None]:
+            chosen[name] = max(found, key=local_revision)
     return chosen

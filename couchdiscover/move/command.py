@@ -223,8 +223,6 @@ class Mover(Planner[MoveStep]):
         """Verifies that other nodes have everything that is on the emptied ones."""
         observation, journal, emptied = readers.observation, self._journal, scope.emptied
         self.session.warn(warnings_of(problems))
-        old = (copy for copy in plan.old_copies(observation) if copy.node not in scope.cordoned)
-        self.session.warn(results.warn_of_cached_users(observe.find_former_users(readers, old)))
         if isinstance(self._goal, CancelDrain):
             pods = [node.pod for node in observation.nodes if node.name not in scope.cordoned]
             return Done(f"These pods get new databases: {join_names(pods)}.")

@@ -293,15 +293,3 @@ def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> C
         and not readers.of_node(copy.node).file_info(copy.file).blank
     )
     return next(unknown, None)
-
-
-def find_former_users(readers: Readers, old_copies: Iterable[Copy]) -> list[str]:
-    """Returns the pods that have given a copy of the users away, and have not restarted since.
-    Caches of users can still wait for changes of that copy. Raises CouchFailure."""
-    observation = readers.observation
-    users = observation.first_node.config.users
-    names = {copy.node for copy in old_copies if copy.file.database == users}
-    if not names or not readers.of_node(min(names)).holds_documents(users):
-        return []
-    departures = read_departures(readers, names)
-    return [observation.pods[name] for name in names if not departures[name].has_restarted]

@@ -80,15 +80,6 @@ def warn_of_unequal_copies(databases: Iterable[str]) -> list[str]:
     ]
 
 
-def warn_of_cached_users(pods: Iterable[str]) -> list[str]:
-    """Warns of pods whose old copies of ``_users`` a cache could still listen to."""
-    return [
-        f"Copies of _users have left these pods: {names}. Until they restart, a changed password "
-        "or role could need a minute to reach all nodes. Restart them, one at a time."
-        for names in _name_all(pods)
-    ]
-
-
 def warn_of_cached_validation(databases: Iterable[str]) -> list[str]:
     """Warns of databases whose new copies could have loaded their validation functions earlier."""
     return [

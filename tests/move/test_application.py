@@ -3,8 +3,6 @@
 docs/moves-design.md lists the parts of CouchDB that remember their copies.
 """
 
-import re
-
 import pytest
 
 from tests.support.application import INI, Application
@@ -23,7 +21,7 @@ def install(make: Make, nodes: int) -> tuple[Sandbox, Application]:
 
 
 def join(sandbox: Sandbox) -> Sandbox:
-    """With the short periods, ``couch_peruser`` disables itself before ``run`` begins."""
+    """With the short periods, ``couch_peruser`` can disable itself before ``run`` begins."""
     configure(form_cluster(sandbox), sandbox.pods, "couch_peruser/enable", "true")
     return sandbox
 
@@ -32,17 +30,8 @@ def run_and_use(
     sandbox: Sandbox, application: Application, *words: str, pod: str | None = None
 ) -> None:
     application.wait_until_quiet()
-    warnings = str(start(sandbox, *words, pod=pod).wait(900).expect(0).json["warnings"])
-
-    def restart_named_pods() -> None:
-        for names in re.findall(r"_users have left these pods: ([^.]+)", warnings):
-            for name in names.split(", "):
-                sandbox.restart(name)
-                form_cluster(sandbox)
-
-    for names in re.findall(r"enable` is false: ([^.]+)", warnings):
-        configure(sandbox, names.split(", "), "couch_peruser/enable", "true")
-    application.assert_works(restart_named_pods)
+    start(sandbox, *words, pod=pod).wait(900).expect(0)
+    application.assert_works()
 
 
 @pytest.mark.in_ci

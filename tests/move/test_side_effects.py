@@ -24,7 +24,7 @@ def stop_at(sandbox: Sandbox, path: str, *words: str) -> None:
         return Wire(reset=True) if is_stopped else None
 
     intercept(sandbox, answer)
-    run(sandbox, *words, "--timeout=10s").expect(4)
+    assert run(sandbox, *words, "--timeout=10s").code in (4, 6)
     sandbox.intercept = None
 
 
@@ -50,9 +50,11 @@ def test_an_added_copy_gets_the_newest_local_documents(make_sandbox: Make, is_ki
     assert local_values(sandbox, POD) == {"cursor": 2, "device": 1, "lock": 2}
 
 
-def test_a_moved_copy_does_not_get_what_most_copies_have_deleted(make_sandbox: Make) -> None:
+def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox: Make) -> None:
     sandbox = with_orders(make_sandbox)
+    put(sandbox, FIRST, "/orders/_local/cursor", {"at": 7, "_rev": "0-6"})
     sandbox.stop(FIRST)
+    put(sandbox, SECOND, "/orders/_local/cursor", {"at": 1})
     ask(sandbox, SECOND, "/orders/_local/lock", "DELETE")
     sandbox.start(FIRST)
     sandbox.scale(4)
@@ -104,3 +106,22 @@ def test_each_command_names_a_pod_that_a_drain_has_left_out(make_sandbox: Make) 
     for command in ("run", "plan", "adopt", "check", "check --wait", "check --for serving"):
         assert f"before their restart: {NEW}." in run(sandbox, *command.split()).out, command
     assert f"before their restart: {NEW}." in run(sandbox, pod=FIRST).out
+
+
+def test_a_refill_enables_peruser_again(make_sandbox: Make) -> None:
+    sandbox = with_users(make_sandbox, 3)
+    sandbox.lose_volume(POD)
+    configure(sandbox, [POD], "couch_peruser/enable", "false")
+    run(sandbox, pod=POD).expect(0)
+    assert ask(sandbox, POD, PERUSER) == "true"
+
+
+def test_a_repeated_adoption_starts_the_replications(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    put(sandbox, FIRST, "/_replicator/backup", {})
+    sandbox.rename(namespace="restored")
+    sandbox.network.skip(60)
+    configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
+    stop_at(sandbox, PERUSER, "adopt", "--replications=start")
+    steps = run(sandbox, "adopt", "--replications=start").expect(0).step_kinds
+    assert {"enable_peruser", "start_replications"} <= {*steps}

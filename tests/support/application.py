@@ -2,7 +2,6 @@
 
 import itertools
 import time
-from collections.abc import Callable
 from typing import Any
 
 import requests
@@ -11,9 +10,10 @@ from tests.support.nodes import ask, put, send_request
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
-PERIODS = {"cluster_quiet_period": "2", "cluster_start_period": "2"}
+PERIODS = {"cluster_quiet_period": "4", "cluster_start_period": "4"}
 
 INI = {
+    "chttpd": {"changes_timeout": "5000"},
     "chttpd_auth": {"iterations": "10"},
     "chttpd_auth_lockout": {"mode": "off"},
     "couch_peruser": {"enable": "true", **PERIODS},
@@ -21,13 +21,13 @@ INI = {
 }
 """With CouchDB's own periods, a cluster would need two minutes to become quiet."""
 
-QUIET_SECONDS = 8
+QUIET_SECONDS = 10
 
 USERS, JOBS, ORDERS = 4, 6, 20
 """CouchDB chooses the node for a user or a replication by its name, so one proves little."""
 
 CACHE_SECONDS = 20
-"""Less than the minute after which CouchDB's caches refresh without any notice."""
+"""Less than the minutes after which entries leave CouchDB's caches anyway."""
 
 PATIENCE = 150
 """Seconds. A replication whose node has restarted tries again after 30 s, and then after 60 s."""
@@ -66,9 +66,8 @@ class Application:
         """After a node has come or gone, CouchDB finds its copies again, which hides faults."""
         time.sleep(QUIET_SECONDS)
 
-    def assert_works(self, follow_advice: Callable[[], None] = lambda: None) -> None:
-        """Uses everything through each node. The advice of a command is followed only for what it
-        concerns, because a restart repairs all other parts, too."""
+    def assert_works(self) -> None:
+        """Uses everything through each node."""
         pods = self._sandbox.pods
         self._assert_replications_carry()  # first: a new replication makes a node find the old ones
         users = [(pod, self._sign_up(pod)) for pod in pods for _ in range(USERS)]
@@ -79,7 +78,6 @@ class Application:
             self._change_validation(pod)
             self._start_replication(pod)
         self._assert_replications_carry()
-        follow_advice()
         for pod, user in users:
             self._change_password(pod, user)
 

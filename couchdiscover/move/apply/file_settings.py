@@ -65,8 +65,8 @@ def _find_outdated(
 def _compare_with_range(
     work: MoveContext, transfers: Collection[Transfer], values: Mapping[Copy, Values]
 ) -> dict[Transfer, dict[str, _Pair]]:
-    """Returns where ``choose_local_documents`` differs from the sources. A document that only the
-    source has is kept, as it would be without the move: it could be a write that got 202."""
+    """Returns where ``choose_local_documents`` differs from the sources. A document or a higher
+    revision that only the source has is kept: it could be a write that got 202."""
     observation, differences = work.observation, dict[Transfer, dict[str, _Pair]]()
     others = {
         transfer: [
@@ -81,7 +81,9 @@ def _compare_with_range(
         own = _settings_of(values[transfer.source]).local_documents
         by_source = {transfer.source: own} | {copy: read[copy].clients for copy in others[transfer]}
         for name, chosen in choose_local_documents(observation, transfer.file, by_source).items():
-            if chosen != own.get(name):
+            if chosen != own.get(name) and local_revision(chosen) >= local_revision(
+                own.get(name, {})
+            ):
                 differences.setdefault(transfer, {})[name] = _Pair(own.get(name), chosen)
     return differences
 
