@@ -5,6 +5,9 @@ replicas: 3
 
 # The official image of CouchDB 3.3 or newer, or one that is built from it.
 image: docker.io/library/couchdb:3.5.2.1
+# The version of CouchDB in this image, such as "3.5.2", if the tag is another number. Change it together with the image:
+# the first hook needs it to refuse a rollback that would hide documents.
+couchdbVersion: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # also for couchdiscover's image
 
@@ -13,6 +16,7 @@ storage:
   size: 10Gi
   className: "" # the default StorageClass
   annotations: {} # for the PVCs
+  subPath: "" # the folder of the volume that has the data. Only this one can be changed
 
 # CouchDB's container, for a small cluster. Adjust them.
 resources:
@@ -21,6 +25,14 @@ resources:
     memory: 256Mi
   limits:
     memory: 1Gi
+
+# The two small containers, copy-config and idle. This is merged into requests of 1m and 4Mi, and a limit of 32Mi.
+initResources: {}
+
+# These are merged into defaults that meet the pod security standard "restricted", with the user, group and fsGroup 5984.
+# null removes a default. containerSecurityContext is for CouchDB and the two small containers.
+podSecurityContext: {}
+containerSecurityContext: {}
 
 # Your own Secret, which the chart never changes. Without it, a hook creates the Secret RELEASE-couchdb once.
 existingSecret: ""
@@ -45,6 +57,13 @@ env: []
 # More volumes for the pods, and their mounts in CouchDB's container.
 extraVolumes: []
 extraVolumeMounts: []
+# More ports of CouchDB's container, for example [{name: api, containerPort: 8080}]. The Service and networkPolicy.clients
+# get them, too.
+extraPorts: []
+# More containers. They can mount the volume `data`. extraInitContainers run before all others, and sidecars start once the
+# node has joined. For one that must run before CouchDB, use extraInitContainers with `restartPolicy: Always`.
+sidecars: []
+extraInitContainers: []
 # More objects for the release. They may contain templates, such as {{ .Release.Name }}. To keep a template for another
 # tool, write it as {{ `{{ .password }}` }}.
 extraObjects: []
@@ -86,9 +105,17 @@ networkPolicy:
   enabled: true
   clients:
     - podSelector: {} # all pods in this namespace
+  # For a namespace that denies outgoing traffic. The release may then reach its own nodes, DNS, the Kubernetes API, and
+  # nothing else. It is off, because replications can go anywhere.
+  egress:
+    enabled: false
+    # Egress rules for the addresses and ports of `kubectl get endpointslice kubernetes --namespace default`. Without any,
+    # ports 443 and 6443 of all addresses are allowed.
+    kubernetesApi: []
+    extraRules: [] # for example for the targets of replications
 
 # The hooks and the CronJob: ../couchdiscover/values.yaml explains all values. The initContainer also uses image,
-# imagePullPolicy, clusterState, env and resources, so a change of these restarts the pods.
+# imagePullPolicy, clusterState, env, resources and securityContext, so a change of these restarts the pods.
 couchdiscover:
   # image: IMAGE
   rebalance: true # gives new nodes their share of the data

@@ -3,7 +3,7 @@
 from typing import Never
 
 from couchdiscover.asking import Readers
-from couchdiscover.check.plan import for_serving, plan_check, plan_serving
+from couchdiscover.check.plan import for_serving, plan_check, plan_serving, require_ready_pod
 from couchdiscover.check.write_test import run_write_test
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.search import Depth
@@ -45,6 +45,8 @@ class Check(Planner[Never]):
     def plan(self, observation: Observation) -> Verdict[Never]:
         may_wait = self.session.settings.wait
         problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
+        if self.session.settings.write_test:
+            problems = require_ready_pod(observation, problems)
         self.session.history.problems = problems
         return plan_check(observation, problems, may_wait=may_wait)
 
@@ -56,7 +58,10 @@ class Serving(Check):
 
     def plan(self, observation: Observation) -> Verdict[Never]:
         problems = find_problems(observation, Role.WAIT)
-        self.session.history.problems = [*map(for_serving, problems)]
+        self.session.history.problems = require_ready_pod(
+            observation, [*map(for_serving, problems)]
+        )
+        problems = require_ready_pod(observation, problems)
         return plan_serving(observation, problems, self._open_databases(observation))
 
     def _open_databases(self, observation: Observation) -> dict[str, str]:

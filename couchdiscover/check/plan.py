@@ -9,6 +9,7 @@ from couchdiscover.bootstrap.plan import remaining_stages
 from couchdiscover.bootstrap.steps import RemoveOldName, SetupStep
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.diagnose.coverage import verified_nodes
+from couchdiscover.diagnose.finders import pod_not_ready
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import Effect, FoundProblem, warnings_of
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
@@ -37,6 +38,21 @@ def plan_check(
     return result or Done(describe_cluster(observation), warnings_of(problems), verified=verified)
 
 
+def require_ready_pod(
+    observation: Observation, problems: Sequence[FoundProblem]
+) -> list[FoundProblem]:
+    """Makes an error of pods that are not Ready, if no pod is left for clients."""
+    unready = pod_not_ready(observation)
+    if any(node.up == "ok" and node.pod not in unready for node in observation.nodes):
+        return [*problems]
+    return [
+        replace(problem, effect=Effect.ERROR)
+        if problem.key == ProblemKey.POD_NOT_READY
+        else problem
+        for problem in problems
+    ]
+
+
 def refuse_loss(observation: Observation, problems: Sequence[FoundProblem]) -> Refuse | None:
     """Ends a wait if documents are known to be lost: they do not come back by waiting."""
     for problem in problems:
@@ -56,7 +72,8 @@ def plan_serving(
 ) -> Verdict[Never]:
     """Decides whether applications can work: through a node that gets requests, a copy of each
     range of their databases must answer. ``failures`` says by pod why its node cannot do that."""
-    serving = [node for node in observation.nodes if node.up == "ok" and node.pod not in failures]
+    unusable = {*failures, *pod_not_ready(observation)}
+    serving = [node for node in observation.nodes if node.up == "ok" and node.pod not in unusable]
     if serving:
         problems = [*map(for_serving, problems)]
     if verdict := refusal(observation, problems):

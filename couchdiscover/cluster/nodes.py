@@ -93,6 +93,8 @@ class Config(Struct, frozen=True):
     peruser_map: str = ""
     users: str = "_users"
     common: Mapping[str, str] = {}
+    up_needs_login: bool = False
+    """Whether ``/_up`` answers 401 without credentials."""
 
     @property
     def hashes(self) -> Mapping[str, str]:

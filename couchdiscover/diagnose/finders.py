@@ -545,6 +545,18 @@ def databases_unavailable(observation: Observation) -> Subjects:
     return without_details(databases)
 
 
+def probe_refused(observation: Observation) -> Subjects:
+    """Pods whose readiness probe gets 401. Kubernetes needs some failures to notice this."""
+    is_anonymous = observation.topology.probes_anonymously
+    return _pods_where(observation, lambda node: is_anonymous and node.config.up_needs_login)
+
+
+def pod_not_ready(observation: Observation) -> Subjects:
+    """Pods that get no requests through a Service, although their nodes could serve them."""
+    unready = observation.topology.unready_pods.union(probe_refused(observation))
+    return _pods_where(observation, lambda node: node.pod in unready and node.up == "ok")
+
+
 def copies_incomplete(observation: Observation) -> Subjects:
     """Pods with shard copies that are not verified as complete, unless an unreadable copy is the
     reason why they were not checked."""

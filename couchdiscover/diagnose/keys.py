@@ -34,6 +34,7 @@ class ProblemKey(StrEnum):
     NODE_NAME_DUPLICATED = auto()
     NODE_NAME_UNSUITABLE = auto()
     NODE_NOT_READY = auto()
+    POD_NOT_READY = auto()
     NODES_DISCONNECTED = auto()
     NODES_EMPTY = auto()
     NODES_UNRESPONSIVE = auto()

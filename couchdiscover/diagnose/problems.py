@@ -448,6 +448,20 @@ PROBLEMS = (
         FAILS,
     ),
     Problem(
+        ProblemKey.POD_NOT_READY,
+        finders.probe_refused,
+        "`require_valid_user` makes the readiness probe fail: {}. Put this setting into the "
+        "chart's `config`. Without our chart, also configure `require_valid_user_except_for_up`.",
+        WARNS_CHECK,
+    ),
+    Problem(
+        ProblemKey.POD_NOT_READY,
+        finders.pod_not_ready,
+        "Pods are not Ready, although CouchDB answers: {}. The Service sends them no requests. If "
+        "this lasts, see `kubectl describe pod`.",
+        WARNS_CHECK,
+    ),
+    Problem(
         ProblemKey.ZONE_TOO_SMALL,
         finders.zone_empty,
         "`[cluster] placement` names zones without members: {}. CouchDB cannot create databases. "

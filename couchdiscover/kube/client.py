@@ -276,9 +276,10 @@ class Kube:
                 return InvalidAnswer(
                     f"Failed to {request}: {api} returned {answer}. Check the API server."
                 )
+        way = "the proxy" if proxy else "the network, any NetworkPolicy for egress,"
         return ApiUnavailable(
-            f"Cannot reach {api} to {request}: {explain(error)}. Check the "
-            f"{'proxy' if proxy else 'network'} and the server's address."
+            f"Cannot reach {api} to {request}: {explain(error)}. Check {way} and the "
+            "server's address."
         )
 
     def _unauthorized(self, request: _Request) -> CouchdiscoverError:

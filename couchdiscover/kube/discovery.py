@@ -56,6 +56,7 @@ class _ServiceState(Struct, frozen=True):
     may_omit_pods: bool
     hides_unready: bool
     places: Mapping[str, Place] = {}
+    unready_pods: frozenset[str] = frozenset()
 
 
 class Discovery(Confidential, Struct):
@@ -106,6 +107,8 @@ class Discovery(Confidential, Struct):
             replicas=statefulset.spec.replicas,
             created_pods=statefulset.created_pods,
             ready_pods=statefulset.status.ready_replicas,
+            unready_pods=frozenset(names) if statefulset.has_no_ready_pod else service.unready_pods,
+            probes_anonymously=images.probes_anonymously(container),
             rollout=statefulset.rollout,
             age=statefulset.age,
             secret_intended=secret_intended,
@@ -232,8 +235,10 @@ class Discovery(Confidential, Struct):
             problem = check_service(self.kube, namespace, name, statefulset)
         may_omit_pods = listing.may_omit_pods or (problem is not None and problem.hides_pods)
         self._service_works = not (problem or may_omit_pods)
-        places = listing.places(namespace)
-        return _ServiceState(name, addresses, problem, may_omit_pods, listing.hides_unready, places)
+        places, unready = listing.places(namespace), listing.unready_pods(namespace)
+        return _ServiceState(
+            name, addresses, problem, may_omit_pods, listing.hides_unready, places, unready
+        )
 
     def _pod(self, ordinal: int, service: _ServiceState) -> Pod:
         target = self.target

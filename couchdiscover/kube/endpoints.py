@@ -51,6 +51,14 @@ class Listing(Struct, frozen=True):
             for entry in self.entries
         )
 
+    def unready_pods(self, namespace: str) -> frozenset[str]:
+        """Returns the namespace's pods that are known not to be Ready."""
+        entries = [entry for entry in self.entries if entry.target.namespace == namespace]
+        ready = (entry for entry in entries if entry.conditions.ready and entry.conditions.serving)
+        return frozenset(entry.target.name for entry in entries) - {
+            entry.target.name for entry in ready
+        }
+
     def places(self, namespace: str) -> dict[str, Place]:
         """Returns where the namespace's pods run, by pod name. A terminating pod counts last."""
         entries = sorted(self.entries, key=lambda entry: not entry.conditions.terminating)

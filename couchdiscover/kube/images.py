@@ -176,3 +176,13 @@ def unready_after(container: Container) -> int | None:
     period, failures = probe.get("periodSeconds", 10), probe.get("failureThreshold", 3)
     is_known = "/_up" in str(probe) and isinstance(period, int) and isinstance(failures, int)
     return period * failures if is_known else None
+
+
+def probes_anonymously(container: Container) -> bool:
+    """Whether the readiness probe asks ``/_up`` without credentials."""
+    request = container.readiness_probe.get("httpGet")
+    return (
+        isinstance(request, dict)
+        and request.get("path") == "/_up"
+        and not request.get("httpHeaders")
+    )

@@ -164,9 +164,11 @@ class Template(Object):
 
 
 class Conditions(Object):
-    """The state of a pod in an EndpointSlice."""
+    """The state of a pod in an EndpointSlice. With publishNotReadyAddresses, ``ready`` is always
+    true, and only ``serving`` tells whether the pod is Ready."""
 
     ready: bool = True
+    serving: bool = True
     terminating: bool = False
 
 

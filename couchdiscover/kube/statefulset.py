@@ -41,6 +41,11 @@ class StatefulSet(Object):
         return None if self.status.observed_generation is None else self.status.replicas
 
     @property
+    def has_no_ready_pod(self) -> bool:
+        """Whether the controller has counted the pods, and none is Ready."""
+        return self.created_pods is not None and not self.status.ready_replicas
+
+    @property
     def may_have_terminating_pods(self) -> bool:
         """Whether a pod may be terminating: such a pod counts as a replica, but for no revision."""
         status = self.status

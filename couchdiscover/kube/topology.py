@@ -61,7 +61,9 @@ class Topology(Struct, frozen=True):
     start or have no DNS names, None if nothing is known.
 
     ``replicas`` is ``spec.replicas``. ``created_pods`` is the number of existing pods, None until
-    the controller has counted them. ``ready_pods`` is the number of those that are Ready.
+    the controller has counted them. ``ready_pods`` is the number of those that are Ready, and
+    ``unready_pods`` has the names of those that are known not to be. ``probes_anonymously`` is true
+    if the readiness probe asks ``/_up`` without credentials.
     ``rollout`` is true while Kubernetes replaces pods, but never with ``OnDelete`` or a partition.
     ``age`` is in seconds, None if not known.
 
@@ -88,6 +90,8 @@ class Topology(Struct, frozen=True):
     replicas: int | None = None
     created_pods: int | None = None
     ready_pods: int = 0
+    unready_pods: frozenset[str] = frozenset()
+    probes_anonymously: bool = False
     rollout: bool = False
     age: float | None = None
     secret_intended: bool = False

@@ -42,7 +42,7 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         SECRET: sections.get("chttpd_auth", {}).get("secret"),
         **{f"admins/{user}": text for user, text in sections.get("admins", {}).items()},
     }
-    copies = cluster.get("n", "")
+    copies, chttpd = cluster.get("n", ""), sections.get("chttpd", {})
     owner = sections.get(MAINTENANCE_OWNER[0], {}).get(MAINTENANCE_OWNER[1])
     return Config(
         identity={key: _fingerprint(value) for key, value in shared.items() if value},
@@ -63,6 +63,8 @@ def config_of(sections: Mapping[str, Mapping[str, str]]) -> Config:
         ),
         peruser_map=sections.get(PERUSER_MAP[0], {}).get(PERUSER_MAP[1], ""),
         users=sections.get("couch_httpd_auth", {}).get("authentication_db", "_users"),
+        up_needs_login=chttpd.get("require_valid_user") == "true"
+        and chttpd.get("require_valid_user_except_for_up") != "true",
         common={
             plain(f"[{section}] {key}", 100): _fingerprint(value)
             for section in sections.keys() - OWN_SECTIONS

@@ -220,7 +220,8 @@ class Observer(Struct):
                     )
                 result = UnavailableNode(f"to answer: {failure}", address)
             except CouchFailure as failure:
-                result = UnavailableNode(f"to answer: {failure}", address)
+                hint = _kubernetes_node_hint(blank.topology, pod, failure)
+                result = UnavailableNode(f"to answer: {failure}{hint}", address)
         return result
 
     def _with_any_credentials(
@@ -446,6 +447,13 @@ class _DbsVersion(NamedTuple):
     @classmethod
     def of(cls, node: Node) -> "_DbsVersion":
         return cls(node.uuid, node.edits)
+
+
+def _kubernetes_node_hint(topology: Topology, pod: Pod, failure: CouchFailure) -> str:
+    """A stopped CouchDB refuses connections. Silence suggests that the whole machine is down."""
+    is_silent = "timed out" in str(failure) and pod.name in topology.unready_pods
+    name = pod.place.kubernetes_node
+    return f" (check its Kubernetes node {name})" if is_silent and name else ""
 
 
 def _unanswered(node: Node, failure: str) -> UnavailableNode:

@@ -98,7 +98,9 @@ class Scaler:
         if statefulset is None:
             return ask_kubernetes(session, partial(self._allow_creation, replicas))
         version = self._settings.couchdb_version
-        if version and plan.is_rollback(self._image_of(statefulset), version):
+        stated = statefulset.metadata.annotations.get(plan.COUCHDB_VERSION, "")
+        session.warn(plan.warn_of_unready_pods(statefulset))
+        if version and plan.is_rollback(self._image_of(statefulset), version, stated):
             part = session.next_part(self._settings)
             text = f"Checking whether {{}} can go back to {version}."
             introduce(

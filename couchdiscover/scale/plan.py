@@ -28,6 +28,9 @@ from couchdiscover.progress import Progress, Work
 from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
 
+COUCHDB_VERSION = "couchdiscover/couchdb-version"
+"""An annotation of a StatefulSet whose image has another tag than the version of its CouchDB."""
+
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
 """An annotation of the StatefulSet. With "true", its pods are not Ready before they are members."""
 
@@ -241,10 +244,26 @@ def _ordinals_by_pvc(statefulset: StatefulSet, pvcs: Sequence[Pvc]) -> dict[str,
 # --- another release of CouchDB ---
 
 
-def is_rollback(image: str, version: str) -> bool:
-    """Whether the coming ``version`` cannot read what the present ``image`` could have written."""
+def is_rollback(image: str, version: str, stated: str = "") -> bool:
+    """Whether the coming ``version`` cannot read what the present ``image`` could have written.
+    ``stated`` is the annotation ``COUCHDB_VERSION``, which counts instead of the image's tag."""
     tag = re.search(r":([^:/]+)$", image.partition("@")[0])
-    return _reads_only_md5(version) and not (tag and _reads_only_md5(tag[1]))
+    present = stated or (tag[1] if tag else "")
+    # No such release is supported, so this is the number of an application.
+    is_unknown = release_of(present) < (3, 3) <= release_of(version)
+    return _reads_only_md5(version) and (is_unknown or not _reads_only_md5(present))
+
+
+def warn_of_unready_pods(statefulset: StatefulSet) -> list[str]:
+    """With ``Parallel``, a rollout does not wait for pods that were down before it began."""
+    ready, replicas = statefulset.status.ready_replicas, statefulset.spec.replicas
+    if not 0 < ready < replicas:
+        return []
+    return [
+        f"Only {ready} of {replicas} pods are Ready. If this upgrade changes the pods, Kubernetes "
+        "could restart these, too, and leave no majority of copies. Unless the upgrade is the "
+        "repair, start all pods first."
+    ]
 
 
 def _reads_only_md5(tag: str) -> bool:
@@ -263,7 +282,7 @@ def judge_rollback(observation: Observation, version: str) -> Verdict[Never]:
         text = (
             f"CouchDB {version} cannot read what a newer release wrote on these pods: "
             f"{join_names(at_risk)}. Going back would hide documents. Keep the present image, and "
-            "read docs/upgrades.md."
+            "read docs/upgrades.md. If this is not CouchDB's version, set `couchdbVersion`."
         )
         return Refuse(Unsafe(text, ProblemKey.RELEASE_ROLLED_BACK))
     if refused := refuse_danger(observation, find_problems(observation, Role.CHECK)):

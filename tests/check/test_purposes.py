@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.nodes import Make, ask, create_database_on, create_documents, put
 from tests.support.runs import form_cluster, run
+from tests.support.situations import configure
 
 pytestmark = pytest.mark.slow
 
@@ -69,3 +70,24 @@ def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox
     assert ended.problems["copies_unavailable"] == "error"
     assert ask(sandbox, "couchdb-0", f"/{database}")
     assert run(sandbox, *SERVING, f"--ensure-db={database}").code == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["--for=serving", "--write-test"])
+@pytest.mark.parametrize("cause", ["`config`", "`kubectl describe pod`"])
+def test_clients_need_a_ready_pod(make_sandbox: Make, words: str, cause: str) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
+
+    def take_out(pod: str) -> None:
+        if cause == "`config`":
+            configure(sandbox, [pod], "chttpd/require_valid_user", "true")
+        else:
+            sandbox.existing[pod].initializing = True
+        sandbox.publish()
+
+    take_out("couchdb-1")
+    warnings = run(sandbox, "check", words).expect(0).json["warnings"]
+    assert any(": couchdb-1." in text and cause in text for text in warnings)
+    take_out("couchdb-0")
+    assert run(sandbox, "check", words).expect(3, cause).problems["pod_not_ready"] == "error"

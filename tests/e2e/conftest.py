@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.helm import ClusterRelease, Release, example_chart
+from tests.support.helm import ClusterRelease, Release, example_chart, example_values
 from tests.support.kubectl import IMAGES, Namespace
 
 
@@ -63,3 +63,10 @@ def release(namespace: Namespace, tmp_path: Path) -> Release:
 def cluster(release: Release) -> ClusterRelease:
     """``charts/couchdb-cluster`` in the namespace. It is not installed yet."""
     return ClusterRelease(release.namespace, release.image, release.couchdb_image)
+
+
+@pytest.fixture
+def strict(namespace: Namespace) -> str:
+    """Gives the namespace a company's rules. Returns Helm's option for values that meet them."""
+    namespace.kubectl("apply", f"--filename={Path(__file__).with_name('strict-namespace.yaml')}")
+    return example_values("strict")

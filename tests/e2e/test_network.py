@@ -24,10 +24,7 @@ def test_a_network_policy_that_separates_the_nodes(namespace: Namespace) -> None
     )
     only_http = patch("NetworkPolicy", ("remove", "/spec/ingress/1", None), name="couchdb")
     separated = namespace.run_job(job_statefulset_patch("Parallel"), once, only_http)
-    if separated.succeeded:
-        namespace.assert_ready(3)  # otherwise, the success was false
-        pytest.skip("the network plugin does not enforce NetworkPolicies")
-    assert separated.codes == [4]
+    assert separated.codes == [4], "does the network plugin enforce NetworkPolicies?"
     assert "connect" in separated.message
     assert namespace.run_job(
         job_statefulset_patch("Parallel")

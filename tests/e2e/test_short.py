@@ -5,7 +5,7 @@
 
 import pytest
 
-from tests.support.clients import writing_client
+from tests.support.clients import reaches, writing_client
 from tests.support.helm import ClusterRelease, Release, assert_failed
 from tests.support.kubectl import Namespace, json_output, patch, statefulset_patch
 
@@ -51,7 +51,7 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
     for words in (
         "run",
         "plan",
-        "check --write-test",
+        "check --wait --write-test",
         "adopt",
         "scale --replicas=4 --no-rebalance",
     ):
@@ -64,17 +64,21 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
     assert_one_cluster(namespace, 3)
 
 
-def test_the_chart(namespace: Namespace, cluster: ClusterRelease) -> None:
-    """One scale-down with data, a second installation, and a kill. ``test_chart.py`` has more."""
+def test_the_chart(namespace: Namespace, cluster: ClusterRelease, strict: str) -> None:
+    """In a strict namespace: up and down with data, a second installation, and a kill."""
     first, pods = "db-couchdb-0", [f"db-couchdb-{ordinal}" for ordinal in range(3)]
-    values = ["couchdiscover.rebalance=false", "config.chttpd.require_valid_user=true"]
+    values = [strict, "couchdiscover.rebalance=false", "config.chttpd.require_valid_user=true"]
     cluster.succeed(*cluster.installation(*values, "databases={shop}"))
     assert namespace.ask("db-couchdb-2", "/shop")["doc_count"] == 0
     assert "Verified" in cluster.succeed("test", "db", "--logs")
     secret, uids = namespace.get("secret", "db-couchdb")["data"], namespace.uids(*pods)
     uuid = namespace.ask(first, "/")["uuid"]
 
-    cluster.upgrade("replicas=4")
+    with writing_client(namespace, first, "db-couchdb", ["early"]):
+        cluster.upgrade("replicas=4")
+        # Not even the client may reach the Erlang ports. So the policies are enforced.
+        reached = [reaches(namespace, first, port) for port in (5984, 4369)]
+        assert reached == [True, False]
     assert namespace.ask(first, "/everywhere?q=4", "PUT")["ok"]
     with writing_client(namespace, first, "db-couchdb") as statuses:
         cluster.upgrade("replicas=3")

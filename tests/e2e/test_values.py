@@ -1,15 +1,16 @@
-"""Installs each file in ``examples/values``, and upgrades a release of the chart's first form."""
+"""Installs each file in ``examples/values``, and upgrades releases of earlier charts."""
 
+import json
 import os
-import re
-import subprocess
 import threading
 from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.examples import EXAMPLES, ROOT
+from tests.e2e.cluster.history import FORMER, extract
+from tests.support.clients import reaches, writing_client
+from tests.support.examples import EXAMPLES
 from tests.support.helm import (
     CLUSTER_CHART,
     OFFICIAL_CHART,
@@ -17,16 +18,19 @@ from tests.support.helm import (
     assert_failed,
     example_values,
     options_for,
-    program,
     render,
 )
 from tests.support.kubectl import GET, Namespace
+from tests.support.pages import run_block
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
 
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 KEYS = ("COUCHDB_USER", "COUCHDB_PASSWORD", "COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE")
 UUID = "0123456789abcdef" * 2
+
+README = CLUSTER_CHART / "README.md"
 
 FIRST_CHART = "332d4e8e"
 """A commit with the chart before it had ``secretKeys``."""
@@ -71,6 +75,9 @@ def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: Cluste
     annotations = namespace.get("pvc", f"data-{FIRST}")["metadata"]["annotations"]
     assert annotations["backup.example.org/schedule"] == "daily"
 
+    with writing_client(namespace, FIRST, "db-couchdb"):  # its namespace is not "monitoring"
+        assert not reaches(namespace, FIRST, 17986)
+
     namespace.kill_couchdb(PODS[1])
     namespace.assert_sessions_work(*PODS)
     namespace.kubectl("create", "job", "--from=cronjob/db-couchdiscover", "run-1")
@@ -90,17 +97,6 @@ def test_without_hooks(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert_notes(namespace, "orders")
     assert namespace.ask(FIRST, "/orders")["cluster"]["n"] == 3
     assert namespace.ask(FIRST, "/")["uuid"] == UUID
-
-
-def run_readme(namespace: Namespace, start: str) -> None:
-    """Runs the block in the chart's README that begins so."""
-    blocks = re.findall(r"```sh\n(.*?)```", (CLUSTER_CHART / "README.md").read_text(), re.DOTALL)
-    (block,) = (block for block in blocks if block.startswith(start))
-    functions = (
-        f'kubectl() {{ command kubectl --namespace={namespace.name} "$@"; }}\n'
-        f'helm() {{ {program()} --namespace={namespace.name} "$@"; }}\n'
-    )
-    subprocess.run(["bash", "-ec", functions + block], check=True, timeout=600, env=os.environ)
 
 
 def test_the_volumes_of_the_official_chart(
@@ -125,11 +121,11 @@ def test_the_volumes_of_the_official_chart(
     assert_failed(cluster.helm(*cluster.installation(*values)), "is not from this chart")
     assert namespace.get("service", "db-couchdb") == service
     cluster.succeed("rollback", "db", "1")
-    run_readme(namespace, "kubectl create -f")
+    run_block(namespace, README, "kubectl create -f")
     assert_failed(cluster.helm(*cluster.installation(*values)), "has left PVCs of this release")
     cluster.succeed("uninstall", "db")
 
-    run_readme(namespace, "for old in")
+    run_block(namespace, README, "for old in")
     options = options_for([*cluster.values, *values])
     cluster.succeed("install", "db", str(CLUSTER_CHART), "--no-hooks", *options)
     adopted = namespace.couchdiscover("adopt", "--statefulset=db-couchdb")
@@ -140,18 +136,51 @@ def test_the_volumes_of_the_official_chart(
     cluster.succeed("test", "db")
 
 
-@pytest.mark.parametrize("secret", ["db-couchdb", "mine"])
-def test_an_upgrade_from_the_first_chart(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, secret: str
+def test_data_in_a_subfolder(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """With a sidecar that reads the volume, and an initContainer that writes to it."""
+    extra = {
+        "image": cluster.couchdb_image,
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+    }
+    sidecar = extra | {"name": "backup", "command": ["tini", "sleep", "infinity"]}
+    init = extra | {"name": "prepare", "command": ["touch", "/data/prepared"]}
+    containers = (
+        f"--set-json=sidecars=[{json.dumps(sidecar)}],extraInitContainers=[{json.dumps(init)}]"
+    )
+    cluster.succeed(
+        *cluster.installation("replicas=1,databases={notes},storage.subPath=old/db", containers)
+    )
+    write_notes(namespace, "notes")
+    namespace.kubectl(
+        "exec", FIRST, "-c", "backup", "--", "ls", "/data/prepared", "/data/old/db/_dbs.couch"
+    )
+
+    upgrade = ["upgrade", "db", str(CLUSTER_CHART), "--reuse-values", "--no-hooks"]
+    cluster.succeed(*upgrade, "--set=storage.subPath=")
+    advice = 'Set storage.subPath to "old/db"'
+    wait_until(lambda: advice in namespace.kubectl("describe", "pods"), 180)
+    cluster.succeed(*upgrade, "--set=storage.subPath=old/db")
+    namespace.replace(FIRST)
+    assert namespace.ask(FIRST, "/notes")["doc_count"] == 21
+
+    namespace.ask(FIRST, "/_node/_local/_config/chttpd/require_valid_user", "PUT", "true")
+    assert_failed(cluster.helm("test", "db", "--logs"), "into the chart's `config`")
+
+
+@pytest.mark.parametrize(("commit", "secret"), [(FORMER, "db-couchdb"), (FIRST_CHART, "mine")])
+def test_an_upgrade_from_an_earlier_chart(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, commit: str, secret: str
 ) -> None:
-    script = f"git -C {ROOT} archive {FIRST_CHART} charts | tar -x"
-    if subprocess.run(script, shell=True, cwd=tmp_path, check=False).returncode:
-        pytest.skip(f"needs the old chart of commit {FIRST_CHART}. Run `git fetch --unshallow`")
-    values = [*cluster.values, "databases={notes}"]
+    """``--reuse-values`` keeps the earlier image of couchdiscover."""
+    if not extract(commit, "charts", tmp_path / "old"):
+        pytest.skip(f"needs the old chart of commit {commit}. Run `git fetch --unshallow`")
+    image = os.getenv("E2E_FORMER_IMAGE", cluster.image)
+    values = [*cluster.values, "databases={notes}", f"couchdiscover.image={image}"]
     if secret == "mine":
         namespace.create_secret(secret, *KEYS)
         values.append(f"existingSecret={secret}")
-    chart = tmp_path / "charts" / "couchdb-cluster"
+    chart = tmp_path / "old" / "charts" / "couchdb-cluster"
     cluster.succeed("install", "db", str(chart), "--wait", *options_for(values))
     write_notes(namespace, "notes")
 
@@ -167,3 +196,5 @@ def test_an_upgrade_from_the_first_chart(
     assert identity() == before
     assert_notes(namespace, "notes")
     namespace.assert_sessions_work(*PODS)
+    cluster.upgrade(f"couchdiscover.image={cluster.image}")
+    assert_notes(namespace, "notes")

@@ -1,8 +1,11 @@
 """Renders ``charts/couchdb-cluster``. ``tests/e2e`` installs it."""
 
 import json
+import os
 import re
 import shutil
+import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +40,8 @@ EVERYTHING = [
     "secretKeys.user=login,secretKeys.erlangCookie=,storage.annotations.backup=daily",
     "service.type=LoadBalancer,service.annotations.a=b,metrics.clients[0].podSelector.matchLabels.a=b",
     "ingress.enabled=true,ingress.hosts[0].host=db.example.org,ingress.tls[0].secretName=tls",
+    "couchdbVersion=3.5.2,extraPorts[0].name=api,extraPorts[0].containerPort=8080",
+    "storage.subPath=a,podSecurityContext.fsGroup=7,containerSecurityContext.runAsUser=7",
     "extraVolumes[0].name=a,extraVolumes[0].secret.secretName=a",
     "extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a",
     "couchdiscover.cronJob.enabled=true,couchdiscover.env[0].name=A,couchdiscover.env[0].value=b",
@@ -130,9 +135,12 @@ def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
     chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
     later = ["secretKeys", "service", "ingress", "metrics", "extraObjects", "extraVolumes"]
+    later += ["couchdbVersion", "initResources", "podSecurityContext", "containerSecurityContext"]
+    later += ["extraPorts", "sidecars", "extraInitContainers"]
     for key in (*later, "extraVolumeMounts"):
         del values[key]
-    del values["storage"]["annotations"]
+    del values["storage"]["annotations"], values["storage"]["subPath"]
+    del values["networkPolicy"]["egress"]
     (chart / "values.yaml").write_text(yaml.safe_dump(values))
     for value in ("replicas=3", "existingSecret=from-vault"):
         assert render(chart, value) == render(CLUSTER_CHART, value)
@@ -242,6 +250,15 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("config.couchdb.uuid=", "openssl rand"),
         ("config.couchdb.database_dir=/tmp", "the PVC is mounted"),
         ("config.chttpd.bind_address=127.0.0.1", "no other pod"),
+        ("couchdbVersion=new", "couchdbVersion"),
+        ("storage.subPath=../a", "subPath"),
+        ("initResources.limit.cpu=1", "initResources"),
+        ("podSecurityContext.runAsUsr=1", "runAsUsr"),
+        ("containerSecurityContext.fsGroup=1", "containerSecurityContext"),
+        ("sidecars[0].name=couchdb,sidecars[0].image=a", "Invalid sidecars"),
+        ("extraInitContainers[0].name=a", "extraInitContainers"),
+        ("extraPorts[0].name=http,extraPorts[0].containerPort=80", "Invalid extraPorts"),
+        ("networkPolicy.egress.extraRules[0].ports[0].port=1", "networkPolicy.egress.enabled"),
         ("config.cluster.n=1", "is for one node"),
     ],
 )
@@ -289,3 +306,74 @@ def test_the_examples_for_gitops() -> None:
     for values in (source["helm"]["valuesObject"], release["values"]):
         options = [f"--set-json={key}={json.dumps(value)}" for key, value in values.items()]
         assert "kind: CronJob" in helm("template", "db", str(CLUSTER_CHART), *options).stdout
+
+
+def test_resources_reach_each_container() -> None:
+    pods = filter(None, map(pod_of, render(CLUSTER_CHART, example_values("strict")).values()))
+    for spec in (pod["spec"] for pod in pods):
+        for found in [*spec.get("initContainers", []), *spec["containers"]]:
+            assert found["resources"]["limits"].keys() == {"cpu", "memory"}, found["name"]
+
+
+def test_a_security_context_keeps_the_other_defaults() -> None:
+    values = "podSecurityContext.runAsUser=null,podSecurityContext.runAsNonRoot=false"
+    context = template(values)["spec"]["securityContext"]
+    assert "runAsUser" not in context
+    assert (context["runAsNonRoot"], context["fsGroup"]) == (False, 5984)
+
+
+def test_egress_is_in_force_before_the_first_hook() -> None:
+    assert "Egress" not in json.dumps(render(CLUSTER_CHART))
+    own = "networkPolicy.egress.extraRules[0].ports[0].port=6984"
+    objects = render(CLUSTER_CHART, example_values("strict"), own)
+    early, later = (objects[f"NetworkPolicy/db-couchdb-{name}"] for name in ("hooks", "egress"))
+    assert early["spec"]["egress"] == later["spec"]["egress"]
+    assert {"ports": [{"port": 6984}]} in later["spec"]["egress"]
+    policy, job = (
+        int(obj["metadata"]["annotations"]["helm.sh/hook-weight"])
+        for obj in (early, objects[SECRETS])
+    )
+    assert policy < job
+
+
+def test_the_image_of_an_application(make_sandbox: Make) -> None:
+    values = "existingSecret=db-couchdb-admin,image=example/notes:2.1.0"
+    objects = render(CLUSTER_CHART, values)
+    sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
+    play(sandbox, objects, "Job/db-couchdiscover-after").expect(0)
+    play(sandbox, objects, BEFORE).expect(6, "set `couchdbVersion`")
+    for version, code in {"3.5.2": 0, "3.3.3": 6}.items():
+        play(sandbox, render(CLUSTER_CHART, values, f"couchdbVersion={version}"), BEFORE).expect(
+            code
+        )
+
+
+@pytest.mark.parametrize(
+    ("data", "sub_path", "mode", "advice"),
+    [
+        ("", "", 0o777, ""),
+        ("a/b", "a/b", 0o777, ""),
+        (".snapshot", "", 0o777, ""),
+        ("a/b", "", 0o777, 'subPath to "a/b"'),
+        ("", "a", 0o777, 'subPath to ""'),
+        ("", "", 0o555, "chown -R"),
+    ],
+)
+def test_the_check_of_the_volume(data: str, sub_path: str, mode: int, advice: str) -> None:
+    with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's folders
+        volume = Path(name)
+        for folder in (data, sub_path):
+            (volume / folder).mkdir(parents=True, exist_ok=True)
+        (volume / data / "_dbs.couch").touch()
+        for path in (*volume.rglob("*"), volume):
+            path.chmod(mode)
+        ended = subprocess.run(
+            ["sh", "-c", (CLUSTER_CHART / "files" / "check-volume.sh").read_text()],
+            env={"PATH": os.defpath, "VOLUME": name, "DATA": str(volume / sub_path)},
+            user=None if os.geteuid() else 5984,  # root can write everywhere
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    assert ended.returncode == bool(advice)
+    assert advice in ended.stderr

@@ -34,7 +34,7 @@ def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox: Make, replicas:
     sandbox.api.remove("Secret", "default", "couchdb-admin")
     ended = run(sandbox, *words)
     ended.expect(0, requests=[])
-    assert "were not cancelled" in ended.json["warnings"][0]
+    assert "were not cancelled" in str(ended.json["warnings"])
     sandbox.api.remove("StatefulSet", "default", "couchdb")
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
 
@@ -84,7 +84,7 @@ def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -
     sandbox.stop("couchdb-3")
     ended = run(sandbox, *BEFORE, "--replicas=4")
     ended.expect(0)
-    assert "were not cancelled" in ended.json["warnings"][0]
+    assert "were not cancelled" in str(ended.json["warnings"])
 
 
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
@@ -245,3 +245,16 @@ def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox: Make, name: str, c
     ended = run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}")
     ended.expect(code)
     assert sandbox.network.now() - started < 40  # simulated time
+
+
+def test_the_tag_of_an_application_hides_no_rollback() -> None:
+    assert is_rollback("notes:2.1.0", "3.3.3")
+    assert is_rollback("notes:3.3.0", "3.3.3", stated="3.5.2")
+    assert not is_rollback("notes:9", "3.3.3", stated="3.3.1")
+
+
+def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop("couchdb-0")
+    ended = run(sandbox, "scale", "--phase=before", "--replicas=3").expect(0)
+    assert "Only 2 of 3 pods are Ready" in str(ended.json["warnings"])

@@ -1,8 +1,9 @@
 """A client in a pod that keeps writing through a Service, to show that nothing is lost."""
 
 import json
+import os
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from tests.support.kubectl import Namespace
@@ -17,26 +18,32 @@ MEMBERS = {"members": {"names": ["shop"]}}
 WRITER = """
 import itertools, sys, time, requests
 url, databases = sys.argv[1], sys.argv[2:]
+options = {"auth": ("shop", "password-of-the-shop"), "timeout": 20}
 for number, database in enumerate(itertools.cycle(databases)):
+    status, count = 0, -1
     try:
-        login = "shop", "password-of-the-shop"
-        answer = requests.put(f"{url}/{database}/d{number}", json={}, auth=login, timeout=20)
-        print(answer.status_code, database, f"d{number}", flush=True)
+        status = requests.put(f"{url}/{database}/d{number}", json={}, **options).status_code
+        if number % 4 == 0:
+            rows = requests.get(f"{url}/{database}/_all_docs?limit=0", **options).json()
+            count = rows.get("total_rows", -1)
     except requests.RequestException as error:
-        print("refused" if "refused" in str(error) else 0, database, f"d{number}", flush=True)
+        status = status or ("refused" if "refused" in str(error) else 0)
+    print(status, database, f"d{number}", count, flush=True)
     time.sleep(0.2)
 """
 
 
 @contextmanager
-def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[Counter[str]]:
-    """Writes during the block. Then asserts that ``pod`` can read each acknowledged document, and
-    counts the writes by their HTTP status. A refused connection has the status "refused"."""
+def writing_client(
+    namespace: Namespace, pod: str, service: str, databases: Sequence[str] = DATABASES
+) -> Iterator[Counter[str]]:
+    """Writes and counts during the block. Then asserts that ``pod`` can read each acknowledged
+    document. Yields the writes by their HTTP status, or "refused" for a refused connection."""
     statuses = Counter[str]()
-    for database in DATABASES:
+    for database in databases:
         assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
         assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
-    assert namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)["ok"]
+    namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)  # unless it exists
     spec = namespace.get("pod", pod)["spec"]
     (couchdb,) = (
         container
@@ -47,27 +54,54 @@ def writing_client(namespace: Namespace, pod: str, service: str) -> Iterator[Cou
         "name": "client",
         "image": namespace.images["ghcr.io/couchdiscover/couchdiscover"],
         "command": ["/opt/couchdiscover/bin/python3", "-c", WRITER, f"http://{service}:5984"],
-        "args": DATABASES,
+        "args": databases,
+        "resources": {
+            "requests": {"cpu": "10m", "memory": "32Mi"},
+            "limits": {"cpu": "1", "memory": "128Mi"},
+        },
         "securityContext": couchdb["securityContext"],
     }
     client = {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {"name": "client", "labels": {"couchdb-client": "true"}},
-        "spec": {"containers": [container], "securityContext": spec["securityContext"]},
+        "spec": {
+            "containers": [container],
+            "securityContext": spec["securityContext"],
+            "nodeName": os.getenv("E2E_CONTROL_PLANE"),  # tests take the workers away
+        },
     }
     namespace.kubectl("create", "--filename=-", text=json.dumps(client))
     namespace.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
     yield statuses
     writes = [line.split() for line in namespace.kubectl("logs", "client").splitlines()]
-    namespace.kubectl("delete", "pod", "client", "--grace-period=1", "--wait=false")
-    acknowledged = {(database, name) for status, database, name in writes if status[0] == "2"}
+    namespace.kubectl("delete", "pod", "client", "--grace-period=1")
+    acknowledged = {(database, name) for status, database, name, _ in writes if status[0] == "2"}
     print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
-    statuses.update(status for status, _, _ in writes)
+    print(_describe_counts(writes))  # noqa: T201
+    statuses.update(status for status, *_ in writes)
     assert len(acknowledged) > 0.8 * len(writes)
     listed = {
         (database, row["id"])
-        for database in DATABASES
+        for database in databases
         for row in namespace.ask(pod, f"/{database}/_all_docs")["rows"]
     }
     assert acknowledged - listed == set()
+
+
+def _describe_counts(writes: Sequence[Sequence[str]]) -> str:
+    """A count that is too low is no failure: CouchDB reads the copies of a pod that catches up."""
+    acknowledged, lacking = Counter[str](), list[int]()
+    for status, database, _, count in writes:
+        acknowledged[database] += status[0] == "2"
+        if int(count) >= 0:
+            lacking.append(max(0, acknowledged[database] - int(count)))
+    low, most = sum(map(bool, lacking)), max(lacking, default=0)
+    return f"{low} of {len(lacking)} counts were too low, by up to {most}"
+
+
+def reaches(namespace: Namespace, pod: str, port: int) -> bool:
+    """Whether the running client can connect to a port of a pod."""
+    address = namespace.get("pod", pod)["status"]["podIP"]
+    script = f"timeout 5 bash -c ': </dev/tcp/{address}/{port}'; echo $?"
+    return namespace.kubectl("exec", "client", "--", "bash", "-c", script).strip() == "0"

@@ -146,3 +146,25 @@ administrator's password could lock the account.
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* Takes a list of defaults and the user's values. Each key of the user replaces the default, and null removes it. */}}
+{{- define "couchdb-cluster.override" -}}
+{{- $result := deepCopy (first .) }}
+{{- range $key, $value := last . }}
+{{- if kindIs "invalid" $value }}
+{{- $_ := unset $result $key }}
+{{- else }}
+{{- $_ := set $result $key $value }}
+{{- end }}
+{{- end }}
+{{- toYaml $result }}
+{{- end }}
+
+{{/* The resources of the containers copy-config and idle. */}}
+{{- define "couchdb-cluster.initResources" -}}
+{{- $own := .Values.initResources | default dict -}}
+requests:
+  {{- include "couchdb-cluster.override" (list (dict "cpu" "1m" "memory" "4Mi") $own.requests) | nindent 2 }}
+limits:
+  {{- include "couchdb-cluster.override" (list (dict "memory" "32Mi") $own.limits) | nindent 2 }}
+{{- end }}

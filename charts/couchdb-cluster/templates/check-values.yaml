@@ -64,3 +64,25 @@
 {{- if and (include "couchdb-cluster.hasMetrics" .) (not .Values.networkPolicy.enabled) }}
 {{- fail "metrics.clients needs networkPolicy.enabled: otherwise every pod could read the metrics. To allow that, use config.prometheus instead." }}
 {{- end }}
+
+{{- $egress := .Values.networkPolicy.egress | default dict }}
+{{- if and (or $egress.kubernetesApi $egress.extraRules) (not $egress.enabled) }}
+{{- fail "The rules in networkPolicy.egress would be ignored. Set networkPolicy.egress.enabled, or remove them." }}
+{{- end }}
+
+{{- $containers := list "copy-config" "couchdb" "couchdiscover" "idle" }}
+{{- range $value := list "extraInitContainers" "sidecars" }}
+{{- range index $.Values $value }}
+{{- if has .name $containers }}
+{{- fail (printf "Invalid %s: the pod has a container %s already. Choose another name." $value .name) }}
+{{- end }}
+{{- $containers = append $containers .name }}
+{{- end }}
+{{- end }}
+
+{{- /* couchdiscover takes a port with the name of a scheme for that of CouchDB. */}}
+{{- range .Values.extraPorts }}
+{{- if or (has .name (list "http" "https" "couchdb" "epmd" "erlang" "metrics")) (has (int .containerPort) (list 4369 5984 9100 17986)) }}
+{{- fail (printf "Invalid extraPorts: the name %s or the number %v is reserved for CouchDB. Choose another one." .name .containerPort) }}
+{{- end }}
+{{- end }}

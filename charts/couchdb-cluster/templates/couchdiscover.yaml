@@ -21,7 +21,7 @@
 {{- end }}
 {{ include "couchdiscover.credentials" (dict "chart" $chart "variables" $variables) }}
 ---
-{{ include "couchdiscover.before" (dict "chart" $chart "replicas" .Values.replicas "couchdbVersion" $tag) }}
+{{ include "couchdiscover.before" (dict "chart" $chart "replicas" .Values.replicas "couchdbVersion" (.Values.couchdbVersion | default $tag)) }}
 ---
 {{ include "couchdiscover.objects" $chart }}
 ---

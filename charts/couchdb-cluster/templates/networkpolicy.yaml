@@ -19,6 +19,10 @@ spec:
               {{- include "couchdb-cluster.selector" . | nindent 14 }}
     - ports:
         - port: 5984
+        {{- range .Values.extraPorts }}
+        - port: {{ .containerPort }}
+          protocol: {{ .protocol | default "TCP" }}
+        {{- end }}
       from:
         - podSelector:
             matchLabels:

@@ -10,6 +10,11 @@ spec:
   ports:
     - name: couchdb
       port: 5984
+    {{- range .Values.extraPorts }}
+    - name: {{ .name | quote }}
+      port: {{ .containerPort }}
+      protocol: {{ .protocol | default "TCP" }}
+    {{- end }}
 ---
 # Gives each pod a DNS name, also before it is Ready. The nodes reach each other by these names.
 apiVersion: v1

@@ -2,10 +2,15 @@
 {{- $name := include "couchdb-cluster.name" . }}
 {{- $couchdiscover := (include "couchdb-cluster.hooks" . | fromJson).Values }}
 {{- $selector := dict "matchLabels" (include "couchdb-cluster.selector" . | fromYaml) }}
-{{- $restricted := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) -}}
+{{- $restricted := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) }}
+{{- $readOnly := set (deepCopy $restricted) "readOnlyRootFilesystem" true }}
+{{- $annotations := dict "couchdiscover/ready-only-as-member" "true" }}
+{{- with .Values.couchdbVersion }}
+{{- $_ := set $annotations "couchdiscover/couchdb-version" . }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
-{{ include "couchdb-cluster.metadata" (dict "chart" . "annotations" (dict "couchdiscover/ready-only-as-member" "true")) }}
+{{ include "couchdb-cluster.metadata" (dict "chart" . "annotations" $annotations) }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
@@ -23,7 +28,9 @@ spec:
         {{- merge (dict
           "kubectl.kubernetes.io/default-container" "couchdb"
           "checksum/config" (include "couchdb-cluster.ini" . | sha256sum)
-        ) (.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
+        ) (.Values.podAnnotations | default dict) (dict
+          "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "local-config"
+        ) | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: false # only couchdiscover gets the token
@@ -51,31 +58,53 @@ spec:
       affinity:
         {{- toYaml $affinity | nindent 8 }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 5984 # the user couchdb of the official image
-        runAsGroup: 5984
-        fsGroup: 5984
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+        {{- /* 5984 is the user couchdb of the official image. */}}
+        {{- include "couchdb-cluster.override" (list (dict
+          "runAsNonRoot" true
+          "runAsUser" 5984
+          "runAsGroup" 5984
+          "fsGroup" 5984
+          "fsGroupChangePolicy" "OnRootMismatch"
+          "seccompProfile" (dict "type" "RuntimeDefault")
+        ) .Values.podSecurityContext) | nindent 8 }}
       # CouchDB keeps running. Then couchdiscover decides when the pod may become Ready.
       initContainers:
+        {{- with .Values.extraInitContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - name: copy-config # the volume local-config would hide the ini files of a derived image
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command: [cp, -R, /opt/couchdb/etc/local.d/., /local.d]
+          command:
+            - sh
+            - -c
+            - |
+              {{- .Files.Get "files/check-volume.sh" | trim | nindent 14 }}
+              cp -R /opt/couchdb/etc/local.d/. /local.d
+          env:
+            - name: VOLUME
+              value: /volume
+            - name: DATA
+              value: /opt/couchdb/data
+            {{- with (default dict (default dict .Values.config).couchdb).database_dir }}
+            - name: FOLDER
+              value: {{ regexReplaceAll `^(\.|/opt/couchdb)/data` . "" | quote }}
+            {{- end }}
+          terminationMessagePolicy: FallbackToLogsOnError # for `kubectl describe pod`
           securityContext:
-            readOnlyRootFilesystem: true
-            {{- toYaml $restricted | nindent 12 }}
+            {{- include "couchdb-cluster.override" (list $readOnly .Values.containerSecurityContext) | nindent 12 }}
           resources:
-            requests:
-              cpu: 1m
-              memory: 4Mi
-            limits:
-              memory: 32Mi
+            {{- include "couchdb-cluster.initResources" . | nindent 12 }}
           volumeMounts:
             - name: local-config
               mountPath: /local.d
+            - name: data
+              mountPath: /volume
+            - name: data
+              mountPath: /opt/couchdb/data
+              {{- with .Values.storage.subPath }}
+              subPath: {{ quote . }}
+              {{- end }}
         - name: couchdb
           restartPolicy: Always
           image: {{ .Values.image | quote }}
@@ -90,6 +119,9 @@ spec:
             {{- if include "couchdb-cluster.hasMetrics" . }}
             - name: metrics
               containerPort: 17986
+            {{- end }}
+            {{- with .Values.extraPorts }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- /* Erlang adds the pod's host name to -name. Without +Q, its memory grows with the limit of open files. */}}
           {{- $flags := "-name couchdb +Q 65536" }}
@@ -128,12 +160,15 @@ spec:
               exec:
                 command: [sleep, "3"]
           securityContext: # the official image writes below /opt/couchdb when it starts
-            {{- toYaml $restricted | nindent 12 }}
+            {{- include "couchdb-cluster.override" (list $restricted .Values.containerSecurityContext) | nindent 12 }}
           resources:
             {{- toYaml (.Values.resources | default dict) | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /opt/couchdb/data
+              {{- with .Values.storage.subPath }}
+              subPath: {{ quote . }}
+              {{- end }}
             # A restarted container keeps the administrator's hash, which sessions need to be the same on all nodes.
             - name: local-config
               mountPath: /opt/couchdb/etc/local.d
@@ -158,10 +193,7 @@ spec:
             {{- include "couchdb-cluster.fromSecret" (list . "COUCHDB_USER" "COUCHDB_PASSWORD") | trim | nindent 12 }}
             {{- include "couchdb-cluster.couchdiscoverEnv" . | nindent 12 }}
           securityContext:
-            runAsUser: 65532
-            runAsGroup: 65532
-            readOnlyRootFilesystem: true
-            {{- toYaml $restricted | nindent 12 }}
+            {{- include "couchdb-cluster.override" (list (dict "runAsUser" 65532 "runAsGroup" 65532) $couchdiscover.securityContext) | nindent 12 }}
           resources:
             {{- toYaml $couchdiscover.resources | nindent 12 }}
           volumeMounts:
@@ -175,14 +207,12 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command: [sh, -c, "trap 'sleep 3; exit 0' TERM; sleep infinity & wait"]
           securityContext:
-            readOnlyRootFilesystem: true
-            {{- toYaml $restricted | nindent 12 }}
+            {{- include "couchdb-cluster.override" (list $readOnly .Values.containerSecurityContext) | nindent 12 }}
           resources:
-            requests:
-              cpu: 1m
-              memory: 4Mi
-            limits:
-              memory: 32Mi
+            {{- include "couchdb-cluster.initResources" . | nindent 12 }}
+        {{- with .Values.sidecars }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: local-config # a new pod starts with the Secret's present password
           emptyDir: {}

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from couchdiscover_sandbox.conda import UnavailableError, has_builds, install
 from couchdiscover_sandbox.release import chosen_homes, download_couchdb
+from tests.e2e.cluster.history import FORMER, extract
 from tests.e2e.cluster.programs import HELM, HELM_3, KIND, KUBERNETES
 
 CANNOT_START = 77
@@ -54,6 +55,8 @@ def main(command: Sequence[str]) -> int:
         if dist := os.getenv("E2E_DIST"):
             package_charts(Path(dist) / "charts")
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
+            if not dist:  # only the long tests need it
+                extract(FORMER, "couchdiscover", Path(work) / "former")
             engine = find_engine()
             code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START
             return run_with_packages(Path(work), command) if code == CANNOT_START else code
@@ -92,7 +95,7 @@ def run_with_kind(engine: str, work: Path, command: Sequence[str]) -> int:
 
 
 def run_with_packages(work: Path, command: Sequence[str]) -> int:
-    """Starts a cluster of one node from packages of conda-forge and Debian."""
+    """Starts a cluster with three workers from packages of conda-forge and Debian."""
     if obstacle := find_obstacle(work):
         raise CannotStartError(
             "kind needs a Docker or Podman in which it can run, and a cluster from packages needs "

@@ -6,22 +6,28 @@
 #   E2E_COUCHDB_IMAGE  CouchDB's image (default: the one in the Containerfile)
 #   E2E_NODE_IMAGE     kind's image, which decides the version of Kubernetes (default: kind's own)
 set -euo pipefail
+here=$(dirname "$(realpath "$0")")
 name=e2e-$$
+export E2E_CONTROL_PLANE=$name-control-plane E2E_POWER=$here/kind-worker.sh
 export KIND_EXPERIMENTAL_PROVIDER=$ENGINE KUBECONFIG=$WORK/kubeconfig
 export E2E_IMAGE=localhost/couchdiscover:$name E2E_POSTSTART_IMAGE=localhost/couchdb-couchdiscover:$name
 export E2E_COUCHDB_IMAGE=${E2E_COUCHDB_IMAGE:-$(sed -n 's/^ARG COUCHDB=//p' Containerfile)}
 
 clean_up() {
     kind delete cluster --name "$name" || true
-    "$ENGINE" image rm "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE" >/dev/null || true
+    "$ENGINE" image rm "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE" ${E2E_FORMER_IMAGE:-} >/dev/null || true
 }
 trap clean_up EXIT
 
-kind create cluster --name "$name" --wait 180s ${E2E_NODE_IMAGE:+--image "$E2E_NODE_IMAGE"} || exit 77
+kind create cluster --name "$name" --config "$here/kind.yaml" --wait 180s ${E2E_NODE_IMAGE:+--image "$E2E_NODE_IMAGE"} || exit 77
 "$ENGINE" build --file Containerfile --tag "$E2E_IMAGE" .
 "$ENGINE" build --file Containerfile --target couchdb --build-arg COUCHDB="$E2E_COUCHDB_IMAGE" --tag "$E2E_POSTSTART_IMAGE" .
+if [[ -d $WORK/former ]]; then
+    export E2E_FORMER_IMAGE=localhost/former:$name
+    "$ENGINE" build --file "$here/former.Containerfile" --build-arg IMAGE="$E2E_IMAGE" --tag "$E2E_FORMER_IMAGE" "$WORK/former"
+fi
 "$ENGINE" image ls | grep -E "SIZE|$name" || true
-for image in "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE"; do # the node pulls CouchDB's image itself
+for image in "$E2E_IMAGE" "$E2E_POSTSTART_IMAGE" ${E2E_FORMER_IMAGE:-}; do # the workers pull CouchDB's image
     "$ENGINE" save --output "$WORK/image.tar" "$image"
     kind load image-archive --name "$name" "$WORK/image.tar"
     [[ -z ${E2E_DIST:-} ]] || { mkdir -p "$E2E_DIST/images" && cp "$WORK/image.tar" "$E2E_DIST/images/$(basename "${image%:*}").tar"; }

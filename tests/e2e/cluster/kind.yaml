@@ -1,0 +1,4 @@
+# kind's own network plugin enforces NetworkPolicies.
+apiVersion: kind.x-k8s.io/v1alpha4
+kind: Cluster
+nodes: [{role: control-plane}, {role: worker}, {role: worker}, {role: worker}]

@@ -1,0 +1,62 @@
+"""Runs the commands of docs/kubernetes-nodes.md in a strict namespace, while a client writes."""
+
+import os
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.clients import writing_client
+from tests.support.examples import ROOT
+from tests.support.helm import ClusterRelease
+from tests.support.kubectl import Namespace
+from tests.support.pages import run_block
+
+pytestmark = pytest.mark.timeout(1800)
+
+PAGE = ROOT / "docs" / "kubernetes-nodes.md"
+FIRST, SECOND, _ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+
+
+@pytest.fixture
+def workers(namespace: Namespace, cluster: ClusterRelease, strict: str) -> Iterator[list[str]]:
+    """Installs the chart, and returns the Kubernetes node of each pod."""
+    if "E2E_POWER" not in os.environ:
+        pytest.skip("takes Kubernetes nodes away, so it needs the throw-away cluster of nox -s e2e")
+    cluster.succeed(*cluster.installation(strict))
+    names = [namespace.get("pod", pod)["spec"]["nodeName"] for pod in PODS]
+    assert len({*names}) == 3
+    yield names
+    namespace.kubectl("uncordon", *names)
+
+
+def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> None:
+    uids = namespace.uids(*PODS)
+    with writing_client(namespace, FIRST, "db-couchdb") as statuses:
+        for worker in workers:
+            run_block(namespace, PAGE, "couchdiscover check", NODE=worker)
+            run_block(namespace, PAGE, "kubectl uncordon", NODE=worker)
+    assert {*uids}.isdisjoint(namespace.uids(*PODS))
+    assert "refused" not in statuses
+
+
+def test_a_worker_dies_with_its_volume(
+    namespace: Namespace, cluster: ClusterRelease, workers: list[str]
+) -> None:
+    power, dead = os.environ["E2E_POWER"], {"NODE": workers[0], "POD": FIRST}
+    assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
+    with writing_client(namespace, FIRST, "db-couchdb"):
+        subprocess.run([power, "off", workers[0]], check=True)
+        try:
+            namespace.kubectl("wait", "--for=condition=Ready=false", f"pod/{FIRST}", "--timeout=5m")
+            assert "No other copy: single" in run_block(namespace, PAGE, "kubectl port-f", **dead)
+            assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
+            assert "have all ranges" in run_block(namespace, PAGE, "kubectl port-f", **dead)
+            assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
+            run_block(namespace, PAGE, "kubectl delete pvc", **dead)
+            run_block(namespace, PAGE, "kubectl rollout")
+        finally:
+            subprocess.run([power, "on", workers[0]], check=True)
+            namespace.kubectl("wait", "--for=create", f"node/{workers[0]}", "--timeout=5m")
+    namespace.assert_sessions_work(*PODS)
+    cluster.succeed("test", "db")

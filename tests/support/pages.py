@@ -1,0 +1,27 @@
+"""Runs the commands of a page of the documentation on a real cluster."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.helm import program
+from tests.support.kubectl import Namespace
+
+
+def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
+    """Runs the shell block that begins so, and returns its output. Raises CalledProcessError."""
+    blocks = re.findall(r"```sh\n(.*?)```", page.read_text(), re.DOTALL)
+    (block,) = (block for block in blocks if block.startswith(start))
+    # Aliases, because `kill $!` would not reach the child of a function.
+    aliases = f"""
+        shopt -s expand_aliases
+        alias kubectl='kubectl --namespace={namespace.name}'
+        alias helm='{program()} --namespace={namespace.name}'
+        alias couchdiscover='{sys.executable} -P -m couchdiscover'
+    """
+    variables |= {"COUCHDISCOVER_NAMESPACE": namespace.name, "COUCHDISCOVER_VIA": "port-forward"}
+    return subprocess.check_output(
+        ["bash", "-ec", aliases + block], text=True, timeout=900, env=os.environ | variables
+    )
