@@ -16,6 +16,7 @@ INI = {
     "chttpd": {"changes_timeout": "5000"},
     "chttpd_auth": {"iterations": "10"},
     "chttpd_auth_lockout": {"mode": "off"},
+    "fabric": {"request_timeout": "20000"},
     "couch_peruser": {"enable": "true", **PERIODS},
     "replicator": {"interval": "2000", **PERIODS},
 }
@@ -26,7 +27,7 @@ QUIET_SECONDS = 10
 USERS, JOBS, ORDERS = 4, 6, 20
 """CouchDB chooses the node for a user or a replication by its name, so one proves little."""
 
-CACHE_SECONDS = 20
+CACHE_SECONDS = 40
 """Less than the minutes after which entries leave CouchDB's caches anyway."""
 
 PATIENCE = 150
