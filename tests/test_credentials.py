@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from couchdiscover import credentials
-from couchdiscover.credentials import main
+from couchdiscover.credentials import job as credentials
+from couchdiscover.credentials.job import main
 from couchdiscover.net.runtime import Runtime
 from couchdiscover_sandbox.http import Answer, Handler, Request, Response, Wire
 from tests.support.examples import container, documents, find

@@ -15,7 +15,7 @@ jobs:
   e2e:
     name: CouchDB ${{ matrix.couchdb }}, Kubernetes ${{ matrix.kubernetes.version }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 240 # the tests run one at a time, and each scale-down takes five minutes
     strategy:
       fail-fast: false
       matrix:
@@ -34,6 +34,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+          fetch-depth: 0 # the test of an upgrade installs the charts of earlier commits
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.13"

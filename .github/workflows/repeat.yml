@@ -1,4 +1,5 @@
 # Runs the slow tests ten times on a busy machine to find tests that fail only sometimes.
+# Each part and round is a job of its own: all parts together take two hours on two idle cores.
 name: Slow tests under load
 on:
   schedule:
@@ -8,9 +9,17 @@ permissions:
   contents: read
 jobs:
   repeat:
-    name: All slow tests ten times
+    name: ${{ matrix.part }}, round ${{ matrix.round }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 350
+    timeout-minutes: 240 # the longest part, moves, takes over an hour on two idle cores
+    strategy:
+      fail-fast: false
+      max-parallel: 5
+      matrix:
+        part: [simulated, real, moves]
+        round: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
+    env:
+      PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -21,7 +30,5 @@ jobs:
       - run: |
           python3 -m venv .venv
           .venv/bin/pip install --quiet '.[dev]' ./sandbox
-          for _ in 1 2 3 4; do yes >/dev/null & done
-          failed=0
-          for _ in 1 2 3 4 5 6 7 8 9 10; do .venv/bin/pytest -m slow || failed=1; done
-          exit "$failed"
+          for _ in 1 2; do yes >/dev/null & done # half of the runner's four cores
+          .venv/bin/nox --no-venv --session "slow($PART)"

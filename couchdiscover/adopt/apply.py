@@ -6,16 +6,12 @@ from itertools import permutations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.adopt.plan import AdoptionNotes
+from couchdiscover.adopt.plan import AdoptionRecord
 from couchdiscover.adopt.shard_maps import find_older_copies, new_ranges
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, StartReplications, UpdateShardMaps
-from couchdiscover.asking import Readers
+from couchdiscover.adopt.verification import Verification
 from couchdiscover.bootstrap.apply import apply_steps
-from couchdiscover.bootstrap.apply.listeners import (
-    announce_edits,
-    wake_replicators,
-)
-from couchdiscover.bootstrap.steps import BootstrapStep, MarkChecksums, MarkVolume
+from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import Reading, Readings, purge_checkpoints
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import read_copy
@@ -28,7 +24,13 @@ from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.net.workers import batches
-from couchdiscover.progress import Progress, Work, report_batches
+from couchdiscover.output.progress import Progress, Work, report_batches
+from couchdiscover.parallel.readers import Readers
+from couchdiscover.repair.apply.listeners import (
+    announce_edits,
+    wake_replicators,
+)
+from couchdiscover.repair.steps import CreateChecksumMarker, WriteVolumeMarker
 
 MAPS = 100
 """The number of shard maps that are written together, right after their copies were read."""
@@ -36,16 +38,16 @@ MAPS = 100
 
 def apply_adoption(
     session: Session,
-    notes: AdoptionNotes,
+    notes: AdoptionRecord,
     steps: Sequence[AdoptStep],
     observation: Observation,
     waiter: Waiter,
 ) -> Iterator[Outcome]:
     """Applies the steps of one stage, and updates the notes. Raises CouchFailure."""
     adopter = _Adopter(session, session.readers(observation), notes)
-    is_end = all(isinstance(step, MarkChecksums | MarkVolume) for step in steps)
+    is_end = all(isinstance(step, CreateChecksumMarker | WriteVolumeMarker) for step in steps)
     if not is_end:
-        adopter.mark_volumes()
+        adopter.write_volume_markers()
     steps_of_run = list[BootstrapStep]()
     for step in steps:
         notes.begun |= not isinstance(step, EqualizeCopies)
@@ -76,9 +78,9 @@ class _ReadCopies(Struct, frozen=True):
 class _Adopter(Struct, frozen=True):
     session: Session
     readers: Readers
-    notes: AdoptionNotes
+    notes: AdoptionRecord
 
-    def mark_volumes(self) -> None:
+    def write_volume_markers(self) -> None:
         """Writes each volume's old node name into its marker, before anything else is written.
 
         A join can overwrite the other evidence of that name. The marker has no time yet, which
@@ -180,7 +182,7 @@ class _Adopter(Struct, frozen=True):
             Copy(name, file)
             for name in observation.names
             for database in step.databases
-            for file in observation.named_on(name).of_database(database)
+            for file in observation.mapped_on(name).of_database(database)
         )
         wake_replicators(self.readers, copies)
         self.notes.started.update(step.databases)
@@ -199,8 +201,8 @@ class _Adopter(Struct, frozen=True):
         answers = self.readers.ask_copies(present, read_copy)
         readings, renamed = answers.values, volumes.new_names(observation)
         for copy in find_older_copies(files, readings):
-            named = observation.copies_near(copy.file)
-            if copy not in (Copy(renamed.get(node, node), file) for node, file in named):
+            mapped = observation.copies_near(copy.file)
+            if copy not in (Copy(renamed.get(node, node), file) for node, file in mapped):
                 del readings[copy]
         for file in files:
             readings |= self._repeat_purges(file, readings)
@@ -234,7 +236,8 @@ class _Adopter(Struct, frozen=True):
 
     def _expect_equal(self, shard_map: ShardMap, readings: Readings) -> int:
         """Has the copies in a shard map verified as equal. Returns their number of documents."""
-        self.session.observer.copies.expect_equal(self.readers.observation, shard_map, readings)
+        verification = Verification.of(self.session.observer.copies)
+        verification.expect_equal(self.readers.observation, shard_map, readings)
         documents = 0
         for range_, names in shard_map.by_range.items():
             copies = [Copy(name, shard_map.file(range_)) for name in names]

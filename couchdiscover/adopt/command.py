@@ -34,7 +34,7 @@ class Adoption(Planner[AdoptStep]):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self.notes = plan.AdoptionNotes()
+        self.notes = plan.AdoptionRecord()
         self._has_read_all_copies = False
         self._replications = dict[str, int]()
 

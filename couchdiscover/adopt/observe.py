@@ -2,11 +2,11 @@
 
 from itertools import chain
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.couch.reader import NodeReader, path_of
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap
 from couchdiscover.observe.join_conflicts import unknown_revisions
+from couchdiscover.parallel.readers import Readers
 
 
 def find_conflicts(readers: Readers) -> dict[str, str]:
@@ -27,13 +27,13 @@ def find_conflicts(readers: Readers) -> dict[str, str]:
                 owners[database] = node
             else:
                 older_maps.setdefault(node, []).append(shard_map)
-    questions = dict[str, list[ShardMap]]()
+    by_owner = dict[str, list[ShardMap]]()
     for shard_map in chain.from_iterable(older_maps.values()):
-        questions.setdefault(owners[shard_map.database].name, []).append(shard_map)
+        by_owner.setdefault(owners[shard_map.database].name, []).append(shard_map)
     unknown = readers.ask(
-        questions,
+        by_owner,
         lambda name: name,
-        lambda reader, name: unknown_revisions(reader, questions[name]),
+        lambda reader, name: unknown_revisions(reader, by_owner[name]),
     ).complete()
     conflicts = {}
     for node, shard_maps in older_maps.items():

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, StartReplications, UpdateShardMaps
 from couchdiscover.bootstrap import plan as run_plan
-from couchdiscover.bootstrap.copies import complete_copies
 from couchdiscover.cluster.nodes import UNHEARD, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import NodeNames, is_replicator
@@ -32,11 +31,17 @@ from couchdiscover.engine.verdicts import (
 )
 from couchdiscover.errors import Incomplete
 from couchdiscover.output.listing import join_names
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
+from couchdiscover.repair.plan import (
+    complete_copies,
+    create_checksum_markers,
+    restart_peruser,
+    write_volume_markers,
+)
 from couchdiscover.settings import Policy
 
 
-class AdoptionNotes(Struct):
+class AdoptionRecord(Struct):
     """What an adoption has done so far. The next run does not need it."""
 
     begun: bool = False
@@ -54,14 +59,17 @@ class AdoptionNotes(Struct):
 
 
 def plan_adoption(
-    observation: Observation, problems: Sequence[FoundProblem], notes: AdoptionNotes, seconds: float
+    observation: Observation,
+    problems: Sequence[FoundProblem],
+    notes: AdoptionRecord,
+    seconds: float,
 ) -> Verdict[AdoptStep]:
     """Decides what an adoption does next if no problem forbids it. It has taken ``seconds``."""
     closing = list[AdoptStep]()
     if notes.begun:
         closing += [
-            *run_plan.mark_checksums(observation),
-            *run_plan.mark_volumes(observation, observation.nodes),
+            *create_checksum_markers(observation),
+            *write_volume_markers(observation, observation.nodes),
         ]
     verified, warnings = verified_copies(observation), warnings_of(problems)
     if observation.nodes and not any(node.has_databases for node in observation.nodes):
@@ -73,7 +81,7 @@ def plan_adoption(
     )
 
 
-def _describe_result(notes: AdoptionNotes, seconds: float) -> str:
+def _describe_result(notes: AdoptionRecord, seconds: float) -> str:
     if notes.documents:
         return (
             f"Made databases readable again in {seconds:.0f} s (databases: "
@@ -113,7 +121,7 @@ def refuse_older_files(observation: Observation) -> Refuse | None:
     return None
 
 
-def replicators_to_open(observation: Observation, notes: AdoptionNotes) -> list[str]:
+def replicators_to_open(observation: Observation, notes: AdoptionRecord) -> list[str]:
     """Returns the replicator databases that the remaining steps would make readable."""
     steps = (step for stage in remaining_adoption(observation, notes) for step in stage.steps)
     updates = (step for step in steps if isinstance(step, UpdateShardMaps))
@@ -121,7 +129,7 @@ def replicators_to_open(observation: Observation, notes: AdoptionNotes) -> list[
 
 
 def remaining_adoption(
-    observation: Observation, notes: AdoptionNotes
+    observation: Observation, notes: AdoptionRecord
 ) -> Iterator[Stage[AdoptStep]]:
     """Yields everything that is left to do. Each stage assumes that those before it succeeded."""
     coordinator = observation.coordinator
@@ -158,15 +166,15 @@ def remaining_adoption(
         yield from run_plan.sync_settings(observation, coordinator)
     yield sync
     yield from complete_copies(observation, coordinator)
-    if (work := observation.copies.equalizing) and work.postponed:
-        reason = f"Not all shard copies are compared yet ({work.postponed:,} left)."
-        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, work.postponed)))
-    yield run_plan.restart_peruser(observation)
+    if postponed := observation.copies.postponed:
+        reason = f"Not all shard copies are compared yet ({postponed:,} left)."
+        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, postponed)))
+    yield restart_peruser(observation)
     yield _start_replications(observation, notes, writer)
 
 
 def _start_replications(
-    observation: Observation, notes: AdoptionNotes, writer: Node
+    observation: Observation, notes: AdoptionRecord, writer: Node
 ) -> Stage[AdoptStep]:
     """Starts the replications in the databases that this run has made readable."""
     adopted = {
@@ -191,7 +199,7 @@ def _revisions(node: Node) -> dict[str, str]:
 
 
 def _update_shard_maps(
-    observation: Observation, notes: AdoptionNotes, writer: Node
+    observation: Observation, notes: AdoptionRecord, writer: Node
 ) -> Stage[AdoptStep]:
     """Corrects shard maps that name nodes without the files, or whose copies were not verified when
     an adoption was interrupted. Creates those that are missing.
@@ -219,7 +227,7 @@ def adoption_order(database: str) -> list[int | str]:
 
 
 def _equalize_copies(
-    observation: Observation, notes: AdoptionNotes, writer: Node
+    observation: Observation, notes: AdoptionRecord, writer: Node
 ) -> Stage[AdoptStep]:
     """Has CouchDB make copies equal that differ, as snapshots of different moments do, or that are
     older than their peers remember."""

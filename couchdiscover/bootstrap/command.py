@@ -6,14 +6,13 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap import steps as run_steps
-from couchdiscover.bootstrap.apply import apply_steps, mark_unobserved_node
-from couchdiscover.bootstrap.copies import close_node, note_behind
-from couchdiscover.bootstrap.plan import mark_checksums, plan_statefulset
+from couchdiscover.bootstrap.apply import apply_steps
+from couchdiscover.bootstrap.plan import plan_statefulset
 from couchdiscover.bootstrap.start import OwnNode, forbids_writes, may_start
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.search import Depth
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.answers import CouchFailure, SetupState
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.wire import Server
 from couchdiscover.engine.loop import converge, inspect
@@ -26,6 +25,12 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.observer import finds_rollback
 from couchdiscover.output.listing import counted
 from couchdiscover.output.log import LOGGER, introduce
+from couchdiscover.repair.apply import mark_unobserved_node
+from couchdiscover.repair.plan import (
+    begin_refill_maintenance,
+    create_checksum_markers,
+    write_catch_up_records,
+)
 from couchdiscover.settings import Settings
 
 OWN_NODE_SECONDS = 10.0
@@ -33,7 +38,11 @@ OWN_NODE_SECONDS = 10.0
 
 
 def run(session: Session) -> str:
-    """Adds all nodes to the cluster, or only the node of this pod, and finishes the cluster."""
+    """Adds all nodes to the cluster, or only the node of this pod, and finishes the cluster.
+
+    ``converge`` repeats three things until nothing is left to do: it reads Kubernetes and the
+    nodes, asks ``Bootstrap.plan`` for the next steps, and has ``Bootstrap.apply`` send them.
+    """
     if session.settings.dry_run:
         return inspect(session, Bootstrap(session))
     planner = Bootstrap(session)
@@ -54,6 +63,9 @@ class Bootstrap(Planner[BootstrapStep]):
 
     _has_observed = False
     _has_said_forming = False
+    _has_enabled = False
+    _awaits_new_nodes = False
+    """Whether the run began without a finished cluster, and not all nodes have answered yet."""
 
     def announce(self, nodes: str, statefulset: str) -> str:
         pod = self.session.discovery.own_pod
@@ -67,6 +79,10 @@ class Bootstrap(Planner[BootstrapStep]):
         if not self._has_observed:  # later, the cluster could be the work of this run
             self._has_observed = True
             _log_clusters(observation)
+            self._awaits_new_nodes = not any(node.finished for node in observation.nodes)
+        if self._awaits_new_nodes and observation.nodes and not observation.unavailable:
+            self._awaits_new_nodes = False
+            _log_new_nodes(observation, has_enabled=self._has_enabled)
         if observation.own_pod is None:
             return plan_statefulset(observation)
         return may_start(observation)
@@ -75,6 +91,7 @@ class Bootstrap(Planner[BootstrapStep]):
         self, steps: Sequence[BootstrapStep], observation: Observation, waiter: Waiter
     ) -> Iterable[Outcome]:
         """Applies steps, and first says if they form a new cluster."""
+        self._has_enabled |= any(isinstance(step, run_steps.EnableCluster) for step in steps)
         if not self._has_said_forming and _forms_cluster(steps, observation):
             self._has_said_forming = True
             nodes = counted(len(observation.topology.expected), "node")
@@ -82,10 +99,13 @@ class Bootstrap(Planner[BootstrapStep]):
         return apply_steps(self.session, steps, observation, waiter)
 
     def first_steps(self, observation: Observation) -> Sequence[BootstrapStep]:
-        return close_node(observation)
+        return begin_refill_maintenance(observation)
 
     def urgent_steps(self, observation: Observation) -> Sequence[BootstrapStep]:
-        steps: list[BootstrapStep] = [*mark_checksums(observation), *note_behind(observation)]
+        steps: list[BootstrapStep] = [
+            *create_checksum_markers(observation),
+            *write_catch_up_records(observation),
+        ]
         return steps if steps and not forbids_writes(observation) else ()
 
     def at_timeout(self, wait: Wait) -> Done[BootstrapStep] | Refuse | None:
@@ -131,6 +151,21 @@ def _log_clusters(observation: Observation) -> None:
     for cluster in observation.existing_clusters:
         kind = "a cluster" if cluster.finished else "an unfinished cluster"
         introduce(f"Found {kind} with {counted(len(cluster.names), 'member')}.")
+
+
+def _log_new_nodes(observation: Observation, *, has_enabled: bool) -> None:
+    """Names the steps that change nothing. A pod in its postStart hook is not in the Endpoints."""
+    topology, count = observation.topology, len(observation.nodes)
+    could_be_hidden = observation.own_pod is not None and not topology.starts_together
+    is_listed = not could_be_hidden and not any(pod.may_be_unlisted for pod in topology.expected)
+    source = (
+        f"{topology.namespace}/{topology.statefulset}{' and its Endpoints' if is_listed else ''}"
+    )
+    introduce(f"Found {counted(count, 'pod')} in StatefulSet {source}.")
+    answer, are = ("The node answers", "is") if count == 1 else (f"All {count} nodes answer", "are")
+    if not has_enabled and all(node.state is SetupState.ENABLED for node in observation.nodes):
+        answer += f", and {are} enabled for clustering already"
+    introduce(f"{answer}.")
 
 
 def _forms_cluster(steps: Sequence[BootstrapStep], observation: Observation) -> bool:

@@ -1,4 +1,4 @@
-"""What is left to do until all nodes are one cluster, in stages. Pure.
+"""What is left to do until all nodes are one cluster: enable, add, finish, repair. Pure.
 
 ``run`` applies the first stage and observes again, ``plan`` prints the steps of all stages, and
 ``check --wait`` waits until no stage is left. In a pod, ``start.py`` decides.
@@ -10,32 +10,20 @@ from itertools import product
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap import steps as run_steps
-from couchdiscover.bootstrap.copies import (
-    complete_copies,
-    copy_stalled_maps,
-    delete_notes,
-    open_nodes,
-    refill_warnings,
-    wait_for_shard_maps,
-)
 from couchdiscover.bootstrap.steps import BootstrapStep
-from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.shards import VolumeMarker
-from couchdiscover.diagnose.checksums import needs_checksum_marker
 from couchdiscover.diagnose.coverage import verified_nodes
 from couchdiscover.diagnose.identity import (
     Repair,
     compare_administrators,
     compare_settings,
     kept_uuid,
-    uuid_to_keep,
 )
 from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.diagnose.spread import parse_placement
-from couchdiscover.diagnose.volumes import former_names_of, lost_volumes, unmapped_databases
+from couchdiscover.diagnose.volumes import lost_volumes, unmapped_databases
 from couchdiscover.engine.verdicts import (
     Done,
     Stage,
@@ -47,15 +35,13 @@ from couchdiscover.engine.verdicts import (
     waiting_for,
 )
 from couchdiscover.output.listing import join_names
+from couchdiscover.repair import plan as repairs
 from couchdiscover.settings import DEFAULT_DATABASES
 
 RECONNECT_SECONDS = 50.0
 """Seconds after a node's start by which all members that list it are connected, if they can reach
 it. CouchDB tries again 37 to 46 s later (measured; [cluster] reconnect_interval_sec)."""
 
-
-KEPT_UUIDS = 8
-"""The number of former uuids of a member's ``_dbs`` that a volume marker keeps."""
 
 NO_CHANGES = "No changes are needed."
 
@@ -77,7 +63,7 @@ def success(
     observation: Observation, message: str, problems: Sequence[FoundProblem]
 ) -> Done[BootstrapStep]:
     """Ends a run that has verified its nodes, and marks their volumes."""
-    warnings = [*warnings_of(problems), *refill_warnings(observation)]
+    warnings = [*warnings_of(problems), *repairs.refill_warnings(observation)]
     done: Done[BootstrapStep] = Done(message, warnings, verified=verified_nodes(observation))
     if observation.policy.dry_run:
         return replace(done, message=NO_CHANGES)
@@ -85,7 +71,11 @@ def success(
         observation.nodes if observation.memory.has_finished_cluster else observation.target_nodes
     )
     verified = [node for node in nodes if not node.adopting]  # else copies could be missing
-    return replace(done, closing=[*mark_volumes(observation, verified), *delete_notes(observation)])
+    closing: list[BootstrapStep] = [
+        *repairs.write_volume_markers(observation, verified),
+        *repairs.delete_catch_up_records(observation),
+    ]
+    return replace(done, closing=closing)
 
 
 def remaining_stages(
@@ -95,32 +85,64 @@ def remaining_stages(
     if observation.own_pod in observation.unavailable:
         yield waiting_for(_unavailable(observation, observation.own_pod))
         return
+    yield from enable(observation)
+    if (coordinator := observation.coordinator) is None:
+        yield wait_for_coordinator(observation)
+        return
+    yield from add(observation, coordinator, await_connections=await_connections)
+    yield from finish(observation, coordinator)
+    yield from repair(observation, coordinator)
+
+
+def enable(observation: Observation) -> Iterator[SetupStage]:
+    """Prepares each node for a cluster."""
     yield enable_nodes(observation)
     yield remove_old_names(observation.target_nodes, observation.unused_names)
-    coordinator = observation.coordinator
-    if coordinator is None:  # it is unknown whether there is a cluster
-        yield waiting_for(
-            observation.unseen_pods or _unavailable(observation, observation.topology.first)
-        )
-        return
+
+
+def add(
+    observation: Observation, coordinator: Node, *, await_connections: bool
+) -> Iterator[SetupStage]:
+    """Makes the nodes members of the coordinator's cluster."""
     yield delete_duplicates(observation)
     yield add_nodes(observation, coordinator)
     yield introduce_members(observation)
     if await_connections:
         yield wait_for_connections(observation)
     yield set_zones(observation, coordinator)
-    if any(node.finished for node in observation.joined_nodes):
-        yield Stage(copy_stalled_maps(observation))
-        yield wait_for_system_databases(observation)
-        yield create_databases(observation, coordinator)
-        yield enable_peruser(observation)
-        yield restart_peruser(observation)
-        yield from sync_settings(observation, coordinator)
-        yield from complete_copies(observation, coordinator)
-    else:
-        yield wait_for_shard_maps(observation)
+
+
+def finish(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
+    """Finishes the setup once. Later, it gives each member what the setup has given to the first
+    ones: the system databases and the shared settings."""
+    if not _is_finished(observation):
+        yield repairs.wait_for_shard_maps(observation)
         yield finish_cluster(observation, coordinator)
-    yield open_nodes(observation)
+        return
+    yield Stage(repairs.copy_stalled_maps(observation))  # they could include those of _users
+    yield wait_for_system_databases(observation)
+    yield create_databases(observation, coordinator)
+    yield repairs.spread_system_databases(observation, coordinator)
+    yield enable_peruser(observation)
+    yield repairs.restart_peruser(observation)
+    yield from sync_settings(observation, coordinator)
+
+
+def repair(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
+    """Completes the shard copies of members that were away or have lost their volumes."""
+    if _is_finished(observation):
+        yield from repairs.complete_copies(observation, coordinator)
+    yield repairs.end_refill_maintenance(observation)
+
+
+def _is_finished(observation: Observation) -> bool:
+    return any(node.finished for node in observation.joined_nodes)
+
+
+def wait_for_coordinator(observation: Observation) -> SetupStage:
+    """Waits for the pods that could have a cluster, or else for the first pod."""
+    first = observation.topology.first
+    return waiting_for(observation.unseen_pods or _unavailable(observation, first))
 
 
 def _unavailable(observation: Observation, pod: str | None) -> dict[str, str]:
@@ -313,8 +335,7 @@ def wait_for_system_databases(observation: Observation) -> SetupStage:
 
 
 def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
-    """Creates the databases of ``--ensure-db``. Adds copies to each empty system database that is
-    on only one node, as after a scale-up from one node."""
+    """Creates the databases of ``--ensure-db``."""
     missing = dict.fromkeys(name for node in observation.target_nodes for name in node.unreadable)
     # An absent member could have the database, and two shard maps would hide documents.
     all_connected = coordinator.members <= coordinator.connected
@@ -325,18 +346,6 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
         and name not in observation.maps
         and name not in unmapped_databases(observation)
     ]
-    nodes = observation.joined_nodes
-    members = sorted(node.name for node in nodes)
-    copies = min(coordinator.config.copies, len(members))
-    if copies < 2 or coordinator.config.placement:
-        return Stage(steps)
-    blank = frozenset().union(*(node.blank for node in nodes))
-    for name in sorted(observation.maps.keys() & blank):
-        shard_map = observation.maps[name]
-        has_single = any(len(names) < 2 for names in shard_map.by_range.values())
-        if has_single and not shard_map.conflicting:
-            chosen = list(dict.fromkeys([*shard_map.names, *members]))[:copies]
-            steps.append(run_steps.AddCopies(coordinator.pod, name, tuple(sorted(chosen))))
     return Stage(steps)
 
 
@@ -356,19 +365,6 @@ def enable_peruser(observation: Observation) -> SetupStage:
             if node.pod in observation.peruser or (is_usual and node.name in lost)
         ]
     )
-
-
-def restart_peruser(observation: Observation) -> Stage[run_steps.RestartPeruser]:
-    """Restarts ``couch_peruser`` where a run has announced an edit of the users' shard map, and the
-    edit has arrived. Otherwise some new users would never get their databases."""
-    steps, waits = list[run_steps.RestartPeruser](), dict[str, str]()
-    for node in (node for node in observation.nodes if node.config.peruser_map):
-        latest, own = observation.maps.get(node.config.users), node.maps.get(node.config.users)
-        if own is not None and own.revision != node.config.peruser_map:
-            steps.append(run_steps.RestartPeruser(node.pod))
-        elif latest and latest.revision != node.config.peruser_map and not observation.own_pod:
-            waits[node.pod] = f"to have the new shard map of {node.config.users}"
-    return Stage(steps) if steps else waiting_for(waits)
 
 
 def sync_settings(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
@@ -424,50 +420,3 @@ def _with_secret(observation: Observation, node: Node) -> Observation:
     changed = replace(node, config=replace(node.config, identity=identity))
     nodes = tuple(changed if other is node else other for other in observation.nodes)
     return replace(observation, nodes=nodes)
-
-
-def mark_checksums(observation: Observation) -> list[run_steps.MarkChecksums]:
-    """Notes on volumes that CouchDB 3.3 cannot read them. A run for the whole StatefulSet does so
-    once a node is in use. A run in a pod does so at once, because it may end before that."""
-    return [
-        run_steps.MarkChecksums(node.pod, node.uuid)
-        for node in observation.target_nodes
-        if needs_checksum_marker(node)
-        and (observation.own_pod or node.finished or node.has_databases)
-    ]
-
-
-def mark_volumes(observation: Observation, nodes: Iterable[Node]) -> list[run_steps.MarkVolume]:
-    """Notes on the volumes of these nodes that they belong to them, unless this is known.
-
-    A lost volume is reported until its successor gets a marker. So none is written while copies are
-    not verified, or while a loss of data is not accepted. A volume that is not known to be lost
-    gets none while a member is absent, which could remember a former volume.
-    """
-    uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
-    copies = observation.copies
-    is_unaccepted = copies.lost and not observation.policy.accept_data_loss
-    steps = []
-    for node in nodes:
-        is_lost = node.name in lost_volumes(observation)
-        if is_unaccepted and is_lost:
-            continue
-        unverified = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
-        is_verified = node.finished and (is_lost or node.members <= uuids.keys()) and not unverified
-        if node.marker is None and not is_verified:
-            continue
-        marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
-        if node.marker is None or node.adopting or marker != replace(node.marker, at=""):
-            steps.append(run_steps.MarkVolume(node.pod, marker))
-    return steps
-
-
-def _new_marker(node: Node, uuids: Mapping[str, str]) -> VolumeMarker:
-    """Returns a node's marker without a time. ``uuids`` identify the members' present volumes."""
-    old, seen = node.marker.seen if node.marker else {}, {}
-    for name in sorted(node.members):
-        known = filter(None, (uuids.get(name), *old.get(name, ())))
-        if newest_first := tuple(dict.fromkeys(known)):
-            seen[name] = newest_first[:KEPT_UUIDS]
-    was = former_names_of(node) if node.marker is not None else ()
-    return VolumeMarker(node.name, node.uuid, seen, was=was)

@@ -248,7 +248,7 @@ def _after_timeout(
         return wait
     is_incomplete = observation.copies.files_on(node.name, CopyState.INCOMPLETE)
     is_incomplete = is_incomplete or observation.copies.left_to_couchdb.on(node.name)
-    lacks_data = is_incomplete or node.is_closed or node.pod in observation.missing_maps
+    lacks_data = is_incomplete or node.is_refilling or node.pod in observation.missing_maps
     if lacks_data and observation.policy.wait_for_copies:
         return wait
     warnings = [*warnings_of(problems), _timeout_warning(wait)]

@@ -1,29 +1,14 @@
-"""The steps of ``run``. ``plan.py`` says when each is needed, and ``apply.py`` sends it."""
+"""The steps that form a cluster. ``plan.py`` says when each is needed. ``apply.py`` sends it."""
 
 from collections.abc import Sequence
-from typing import ClassVar
 
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import UUID
-from couchdiscover.cluster.observation import Memory, StalledMaps
-from couchdiscover.couch.answers import BehindNote
-from couchdiscover.couch.file_sets import FrozenFileSet
-from couchdiscover.couch.shards import VolumeMarker
-from couchdiscover.engine.steps import Description, Step, Verb
+from couchdiscover.cluster.observation import Memory
+from couchdiscover.engine.steps import Description, SetupStep, Verb
 from couchdiscover.output.listing import join_names
-
-
-class SetupStep(Step, frozen=True):
-    """A step of ``run``."""
-
-    symptom: ClassVar[str]
-    """What ``check`` says while the step is needed. It continues "couchdb-1 has not"."""
-
-    @property
-    def warning(self) -> str:
-        """What the user must know once the step has succeeded, or ""."""
-        return ""
+from couchdiscover.repair.steps import RepairStep
 
 
 class EnableCluster(SetupStep, frozen=True):
@@ -124,22 +109,6 @@ class CreateDatabase(SetupStep, frozen=True):
     database: str
 
 
-class AddCopies(SetupStep, frozen=True):
-    """Gives an empty system database a copy on each of the ``nodes``."""
-
-    key = "add_copies"
-    words = (
-        Verb.CREATE,
-        "copies of {0.database} on {0.nodes:node}",
-        "it is empty and on one node only",
-    )
-    subject_fields = ("database", "nodes")
-    symptom = "shared the system databases with other nodes"
-
-    database: str
-    nodes: tuple[str, ...]
-
-
 class SetZone(SetupStep, frozen=True):
     """Writes the pod's zone into the document of its node, through the pod ``coordinator``."""
 
@@ -162,14 +131,6 @@ class EnablePeruser(SetupStep, frozen=True):
         "CouchDB disabled it, because _users did not exist yet",
     )
     symptom = "enabled couch_peruser again"
-
-
-class RestartPeruser(SetupStep, frozen=True):
-    """Has ``couch_peruser`` listen to the copies of the users that the node has now."""
-
-    key = "enable_peruser"
-    words = Verb.RESTART, "couch_peruser on {0.pod}", "the copies of _users have changed"
-    symptom = "restarted couch_peruser after the copies of _users had changed"
 
 
 class SyncSettings(SetupStep, frozen=True):
@@ -224,118 +185,6 @@ def _replacement_warning(pod: str, keys: Sequence[str]) -> str:
     )
 
 
-class CopyShardMaps(SetupStep, frozen=True):
-    """Gives a member the shard maps of the ``sources``, which are pods, as replication would."""
-
-    key = "copy_shard_maps"
-    words = Verb.COPY, "shard maps to {0.pod}", "they have stopped arriving"
-    subject_fields = ("stalled.databases",)
-    symptom = "got all shard maps"
-
-    sources: tuple[str, ...]
-    stalled: StalledMaps
-
-
-class RefillCopies(SetupStep, frozen=True):
-    """Starts the internal replication of databases."""
-
-    key = "sync_shards"
-    words = (
-        Verb.START,
-        "refilling the shard copies of {0.databases:names}",
-        "they could be incomplete",
-    )
-    subject_fields = ("databases",)
-    symptom = "started to refill incomplete shard copies"
-
-    databases: tuple[str, ...]
-    stalls: int = 0
-    """``Copies.stalls``. After each stall this is a new step, because pushes can be lost."""
-
-    def remember(self, memory: Memory) -> Memory:
-        earlier = memory.synced if memory.synced_after_stalls == self.stalls else frozenset()
-        return replace(memory, synced_after_stalls=self.stalls, synced=earlier | {*self.databases})
-
-
-class CopyFileSettings(SetupStep, frozen=True):
-    """Gives refilled copies what CouchDB does not bring (``copies/file_settings.py``)."""
-
-    key = "copy_database_settings"
-    words = (
-        Verb.COPY,
-        "permissions, limits and local documents of {0.subjects:names} to {0.pod}",
-        "CouchDB refills only the documents",
-    )
-    symptom = "got the settings of refilled shard copies"
-
-    files: FrozenFileSet
-
-    @property
-    def subjects(self) -> Sequence[str]:
-        return sorted({file.database for file in self.files})
-
-    def remember(self, memory: Memory) -> Memory:
-        return replace(memory, has_copied_settings=True)
-
-
-class CloseNode(SetupStep, frozen=True):
-    """Puts a node into maintenance mode, and marks the mode as couchdiscover's. It is one of
-    ``Planner.first_steps``."""
-
-    key = "close_node"
-    words = Verb.CLOSE, "{0.pod} to clients", "its volume was lost"
-    symptom = "been closed to clients"
-
-
-class OpenNode(SetupStep, frozen=True):
-    """Ends that maintenance mode. CouchDB first pushes the latest writes to the ``busy``
-    databases."""
-
-    key = "open_node"
-    words = Verb.OPEN, "{0.pod} to clients", "its shard copies are complete"
-    symptom = "been opened to clients"
-
-    busy: tuple[str, ...] = ()
-    index_warning: str = ""
-
-    @property
-    def warning(self) -> str:
-        return self.index_warning
-
-
-class NoteBehind(SetupStep, frozen=True):
-    """Notes on a volume which databases are behind, for the next run. It is one of
-    ``Planner.urgent_steps``. Without databases, it is a closing step that deletes the note."""
-
-    key = "note_behind"
-    words = Verb.UPDATE, "the note on the incomplete shard copies of {0.pod}"
-    symptom = "got a note on its incomplete shard copies"
-
-    note: BehindNote = BehindNote()
-
-
-class MarkVolume(SetupStep, frozen=True, eq=False):
-    """Writes the marker of a verified volume, with the present time. It is a closing step."""
-
-    key = "mark_volume"
-    words = Verb.WRITE, "the volume marker of {0.pod}"
-    symptom = "got a volume marker"
-
-    marker: VolumeMarker
-
-
-class MarkChecksums(SetupStep, frozen=True):
-    """Creates the checksum marker, which lets a later run recognize a rollback. It is one of
-    ``Planner.urgent_steps``."""
-
-    key = "mark_checksums"
-    words = Verb.CREATE, "the checksum marker of {0.pod}"
-    symptom = "got a checksum marker"
-
-    volume: str
-    """The UUID of the volume: a new volume needs a new step."""
-
-
 BootstrapStep = (
     EnableCluster
     | EnableSingleNode
@@ -346,19 +195,10 @@ BootstrapStep = (
     | DeleteEmptyDatabases
     | FinishCluster
     | CreateDatabase
-    | AddCopies
     | SetZone
     | EnablePeruser
-    | RestartPeruser
     | SyncSettings
     | RestoreUuid
-    | CopyShardMaps
-    | RefillCopies
-    | CopyFileSettings
-    | CloseNode
-    | OpenNode
-    | NoteBehind
-    | MarkVolume
-    | MarkChecksums
+    | RepairStep
 )
 """All steps of ``run``. If you add one here, mypy demands it in ``apply.py``."""

@@ -2,7 +2,6 @@
 
 from typing import Never
 
-from couchdiscover.asking import Readers
 from couchdiscover.check.plan import for_serving, plan_check, plan_serving, require_ready_pod
 from couchdiscover.check.write_test import run_write_test
 from couchdiscover.cluster.observation import Observation
@@ -17,6 +16,7 @@ from couchdiscover.engine.steps import Outcome
 from couchdiscover.engine.verdicts import Verdict
 from couchdiscover.errors import Incomplete
 from couchdiscover.net.deadline import Deadline
+from couchdiscover.parallel.readers import Readers
 from couchdiscover.settings import Purpose
 
 

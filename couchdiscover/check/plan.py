@@ -6,12 +6,13 @@ from typing import Never
 from msgspec.structs import replace
 
 from couchdiscover.bootstrap.plan import remaining_stages
-from couchdiscover.bootstrap.steps import RemoveOldName, SetupStep
+from couchdiscover.bootstrap.steps import RemoveOldName
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.diagnose.coverage import verified_nodes
 from couchdiscover.diagnose.finders import pod_not_ready
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import Effect, FoundProblem, warnings_of
+from couchdiscover.engine.steps import SetupStep
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
 from couchdiscover.output.listing import SHOWN, counted, join_names
 

@@ -9,7 +9,6 @@ import contextlib
 import secrets
 import time
 
-from couchdiscover.asking import Readers
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
@@ -17,6 +16,7 @@ from couchdiscover.engine.loop import RETRY_SECONDS, TRIES
 from couchdiscover.errors import Incomplete
 from couchdiscover.net.deadline import Clock
 from couchdiscover.output.listing import counted
+from couchdiscover.parallel.readers import Readers
 
 PREFIX = "_local/couchdiscover-write-test-"
 """The ids of test documents continue with the Unix time and a random part."""

@@ -1,9 +1,13 @@
-"""The commands. ``options.py`` defines their options."""
+"""The commands. ``options.py`` defines their options.
+
+Each command imports its work only when it is called, so that ``--help`` stays fast.
+"""
 
 import inspect
 import os
 from collections.abc import Callable
-from typing import Annotated, Any
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from msgspec.structs import replace
@@ -13,6 +17,9 @@ from couchdiscover.cli import options, parsers
 from couchdiscover.cli.demo import demo
 from couchdiscover.cli.help import Command, Program
 from couchdiscover.settings import CommandName, Purpose, ScalePhase, Scope, Settings
+
+if TYPE_CHECKING:
+    from couchdiscover.engine.session import Session
 
 EPILOG = (
     "Exit codes: 0 success, 1 bug, 2 invalid configuration, 3 changes or a manual fix needed, "
@@ -50,26 +57,33 @@ def _general(
     """
 
 
-Validator = Callable[[Settings], Settings]
-"""Has the name and the help of a command. It returns the settings with what the command implies,
-and raises ``typer.BadParameter`` for options that contradict each other."""
+Work = Callable[["Session"], str]
+"""What a command does. It returns the last line of the log."""
+
+Execute = Callable[[Work, Settings], int]
+"""Does the work, reports its result, and returns the exit code (``run_command``)."""
+
+CommandFunction = Callable[[Settings, Execute], int]
+"""Has the name and the help of a command. It raises ``typer.BadParameter`` for options that
+contradict each other."""
 
 
-def _command(*own: inspect.Parameter) -> Callable[[Validator], Validator]:
+def _command(*own: inspect.Parameter) -> Callable[[CommandFunction], CommandFunction]:
     """Adds a command with the common options and these. typer reads them from a signature."""
 
-    def add(validate: Validator) -> Validator:
-        def execute(typer_context: typer.Context, **values: Any) -> int:
-            from couchdiscover.cli.command import run_command  # `--help` does not need it
+    def add(function: CommandFunction) -> CommandFunction:
+        def call(typer_context: typer.Context, **values: Any) -> int:
+            from couchdiscover.cli.command import run_command
 
             outputs = options.Outputs(*map(values.pop, options.Outputs.__struct_fields__))
-            name, settings = CommandName(validate.__name__), validate(_settings_of(values))
-            return run_command(name, settings, outputs, typer_context.obj)
+            name = CommandName(function.__name__)
+            execute = partial(run_command, name, outputs=outputs, runtime=typer_context.obj)
+            return function(_settings_of(values), execute)
 
-        context = inspect.signature(execute).parameters["typer_context"]
-        execute.__signature__ = inspect.Signature([context, *options.COMMON, *own])  # type: ignore[attr-defined]
-        app.command(validate.__name__, cls=Command, help=validate.__doc__, epilog=EPILOG)(execute)
-        return validate
+        context = inspect.signature(call).parameters["typer_context"]
+        call.__signature__ = inspect.Signature([context, *options.COMMON, *own])  # type: ignore[attr-defined]
+        app.command(function.__name__, cls=Command, help=function.__doc__, epilog=EPILOG)(call)
+        return function
 
     return add
 
@@ -104,22 +118,26 @@ PLANNING = (
     options.ALL_COPIES,
     options.ACCEPT_DATA_LOSS,
 )
-def run(settings: Settings) -> Settings:
+def run(settings: Settings, execute: Execute) -> int:
     """Form the cluster, or add new nodes to it, and verify it.
 
     This is the default command. You can stop it at any time and run it again: it continues from the
     state that it finds.
     """
-    return settings
+    from couchdiscover.bootstrap import command
+
+    return execute(command.run, settings)
 
 
 @_command(*PLANNING)
-def plan(settings: Settings) -> Settings:
+def plan(settings: Settings, execute: Execute) -> int:
     """Print the steps that `run` would do now, and change nothing.
 
     Exits with 0 if no step is needed, and with 3 if steps are planned.
     """
-    return replace(settings, dry_run=True)
+    from couchdiscover.bootstrap import command
+
+    return execute(command.run, replace(settings, dry_run=True))
 
 
 @_command(
@@ -131,7 +149,7 @@ def plan(settings: Settings) -> Settings:
     options.ALLOW_ONE_COPY,
     options.ALL_COPIES,
 )
-def check(settings: Settings) -> Settings:
+def check(settings: Settings, execute: Execute) -> int:
     """Check the cluster and list its problems.
 
     Exits with 0 if the cluster is ready. Otherwise the exit code depends on the problem. Nothing is
@@ -139,7 +157,9 @@ def check(settings: Settings) -> Settings:
     """
     if settings.all_copies and settings.purpose is Purpose.SERVING:
         raise typer.BadParameter("--all-copies does not work with --for serving.")
-    return replace(settings, scope=Scope.STATEFULSET, sync_settings=False)
+    from couchdiscover.check import command
+
+    return execute(command.check, replace(settings, scope=Scope.STATEFULSET, sync_settings=False))
 
 
 @_command(
@@ -151,23 +171,29 @@ def check(settings: Settings) -> Settings:
     options.SYNC_SETTINGS,
     options.SYNC_SETTINGS_FROM,
 )
-def adopt(settings: Settings) -> Settings:
+def adopt(settings: Settings, execute: Execute) -> int:
     """Make databases on restored or renamed volumes readable.
 
     CouchDB cannot find the data of a volume if its node has a new name. This command replaces the
     old node names in the shard maps.
     """
-    return replace(settings, scope=Scope.STATEFULSET)
+    from couchdiscover.adopt import command
+
+    return execute(command.adopt, replace(settings, scope=Scope.STATEFULSET))
 
 
 @_command(options.TIMEOUT, options.DRY_RUN, options.TOLERANCE)
-def rebalance(settings: Settings) -> Settings:
+def rebalance(settings: Settings, execute: Execute) -> int:
     """Move data until all nodes have about the same amount.
 
     Use it after a scale-up. It also adds missing shard copies, and leaves out pods that are being
     drained. Applications can read and write all the time.
     """
-    return replace(settings, scope=Scope.STATEFULSET, sync_settings=False)
+    from couchdiscover.move import command
+
+    return execute(
+        command.rebalance, replace(settings, scope=Scope.STATEFULSET, sync_settings=False)
+    )
 
 
 @_command(
@@ -178,7 +204,7 @@ def rebalance(settings: Settings) -> Settings:
     options.TIMEOUT,
     options.DRY_RUN,
 )
-def drain(settings: Settings) -> Settings:
+def drain(settings: Settings, execute: Execute) -> int:
     """Move all data off pods before you scale down the StatefulSet.
 
     It restarts CouchDB on these pods. Requests can fail then: repeat them. After success, scale
@@ -186,7 +212,9 @@ def drain(settings: Settings) -> Settings:
     """
     if not (settings.replicas or settings.pods or settings.cancel):
         raise typer.BadParameter("No pods to drain. Set --replicas or --pod.")
-    return replace(settings, scope=Scope.STATEFULSET, sync_settings=False)
+    from couchdiscover.move import command
+
+    return execute(command.drain, replace(settings, scope=Scope.STATEFULSET, sync_settings=False))
 
 
 @_command(
@@ -206,7 +234,7 @@ def drain(settings: Settings) -> Settings:
     options.PHASE,
     options.COUCHDB_VERSION,
 )
-def scale(settings: Settings) -> Settings:
+def scale(settings: Settings, execute: Execute) -> int:
     """Change the number of nodes, and have the data follow.
 
     Up: set the replicas, join the new nodes, and rebalance. Down: drain, set the replicas, and
@@ -221,7 +249,9 @@ def scale(settings: Settings) -> Settings:
         raise typer.BadParameter("Invalid --replicas 0: no node would keep the data.")
     if settings.couchdb_version and phase is not ScalePhase.BEFORE:
         raise typer.BadParameter("--couchdb-version needs --phase before.")
-    return replace(settings, scope=Scope.STATEFULSET)
+    from couchdiscover.scale import command
+
+    return execute(command.scale, replace(settings, scope=Scope.STATEFULSET))
 
 
 app.command(cls=Command)(demo)

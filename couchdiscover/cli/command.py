@@ -21,20 +21,25 @@ if TYPE_CHECKING:
     from couchdiscover.engine.session import Session
 
 
-def run_command(name: CommandName, settings: Settings, outputs: Outputs, runtime: Runtime) -> int:
-    """Runs a command, reports its result, and returns its exit code."""
+def run_command(
+    name: CommandName,
+    work: "Callable[[Session], str]",
+    settings: Settings,
+    outputs: Outputs,
+    runtime: Runtime,
+) -> int:
+    """Does the work of a command, reports its result, and returns its exit code."""
     history = History(name)
     redactor = _start_log(history, outputs, is_hook=_is_hook(settings))
     started = runtime.clock.now()
     try:
         from couchdiscover.engine.session import Run, Session
 
-        command = _load(name)
         stop_if_interrupted()  # an import could have hidden the signal
         gc.freeze()  # see __main__; from here on the run can take long and leave garbage
         gc.enable()
         with closing(Run(settings, runtime, history, redactor, stop_if_interrupted)) as run:
-            ending = Ending.of_success(command(Session(run, settings)), history)
+            ending = Ending.of_success(work(Session(run, settings)), history)
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug gets its exit code, too
         ending = Ending.of_failure(error)
     _explain_run(settings, [ending.message, *history.warnings])
@@ -83,28 +88,3 @@ def _choose_style(outputs: Outputs, level: LogLevel, *, is_hook: bool) -> Style:
     if is_hook:
         return Style.HOOK
     return Style.TERMINAL if is_on_terminal() else Style.FULL
-
-
-def _load(name: CommandName) -> "Callable[[Session], str]":
-    """Imports only what this command needs."""
-    match name:
-        case CommandName.RUN | CommandName.PLAN:
-            from couchdiscover.bootstrap.command import run
-
-            return run
-        case CommandName.CHECK:
-            from couchdiscover.check.command import check
-
-            return check
-        case CommandName.ADOPT:
-            from couchdiscover.adopt.command import adopt
-
-            return adopt
-        case CommandName.REBALANCE | CommandName.DRAIN:
-            from couchdiscover.move.command import drain, rebalance
-
-            return drain if name is CommandName.DRAIN else rebalance
-        case CommandName.SCALE:
-            from couchdiscover.scale.command import scale
-
-            return scale

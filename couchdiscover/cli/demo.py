@@ -48,7 +48,7 @@ def demo(
             "--namespace",
             "-n",
             metavar="NAME",
-            show_default="default",
+            show_default='the namespace "default"',
             help="With --manifest: the namespace of objects without one",
         ),
     ] = None,

@@ -37,6 +37,9 @@ class Command(TyperCommand):
         # Only here, because the error for an invalid value should still name the variable.
         for option in options:
             option.show_envvar = False
+            if isinstance(option.show_default, str):  # typer would write [default: (5m)]
+                option.help = f"{(option.help or '').rstrip('.')}. Default: {option.show_default}"
+                option.show_default = False
         if any(option.envvar for option in options):
             self.epilog = f"{_describe_variables(options)}\n\n{self.epilog or ''}"
         super().format_help(ctx, formatter)

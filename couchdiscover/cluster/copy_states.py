@@ -18,7 +18,7 @@ from msgspec import Struct, field
 from couchdiscover.couch.answers import CHANGES_CHECKPOINT, PURGES_CHECKPOINT
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Checkpoint, Copy, FileInfo, ShardFile, Transfer
-from couchdiscover.progress import Progress
+from couchdiscover.output.progress import Progress
 
 Item = TypeVar("Item")
 
@@ -79,15 +79,6 @@ class Indexing(Struct, frozen=True):
     """By node name, why the run does not wait for all indexes."""
 
 
-class Equalizing(Struct, frozen=True):
-    """How many ``databases`` must get equal copies in an adoption, and how many are ``left``."""
-
-    databases: int
-    left: int
-    postponed: int
-    """Unverified copies that have no state yet, because too many other ones are incomplete."""
-
-
 class Copies(Struct, frozen=True, dict=True):
     """What is known about shard copies."""
 
@@ -101,7 +92,7 @@ class Copies(Struct, frozen=True, dict=True):
     unverified_files: AbstractSet[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
     old_sizes: Mapping[Copy, int] = {}
-    """The bytes of those unnamed files that were read, are not tiny, and have named copies."""
+    """The bytes of those unmapped files that were read, are not tiny, and have named copies."""
     not_sources: AbstractSet[Copy] = frozenset()
     """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()
@@ -135,7 +126,8 @@ class Copies(Struct, frozen=True, dict=True):
     """How much is left until all copies are read and complete."""
     stalls: int = 0
     """How often CouchDB has needed a reminder, because no copy had advanced for a while."""
-    equalizing: Equalizing | None = None
+    postponed: int = 0
+    """Unverified copies that have no state yet, because too many other ones are incomplete."""
 
     def _in_state(self, state: CopyState) -> CopySet:
         if isinstance(self.states, CopyStates):

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from msgspec import Struct
 
-from couchdiscover.couch.answers import BehindNote, SetupState
+from couchdiscover.couch.answers import CatchUpRecord, SetupState
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import NodeNames, Trace, VolumeMarker
@@ -143,7 +143,7 @@ class Node(Struct, frozen=True, eq=False):
     has_checksum_marker: bool = False
     """Whether its volume says that CouchDB 3.3 cannot read it."""
     traces: tuple[Trace, ...] = ()
-    behind: BehindNote = BehindNote()
+    behind: CatchUpRecord = CatchUpRecord()
     """Databases whose copies an earlier run has found behind, and has not seen complete."""
     blank: frozenset[str] = frozenset()
     """System databases without documents that only this node has."""
@@ -191,7 +191,7 @@ class Node(Struct, frozen=True, eq=False):
         return self.config.maintenance == "true"
 
     @property
-    def is_closed(self) -> bool:
+    def is_refilling(self) -> bool:
         """Whether ``run`` has put it into maintenance mode, until its lost volume is refilled."""
         return self.is_in_maintenance and self.config.maintenance_owner is MaintenanceOwner.REFILL
 
@@ -204,6 +204,11 @@ class Node(Struct, frozen=True, eq=False):
     def has_databases(self) -> bool:
         """Whether its volume has any database except blank system databases."""
         return any(file.database not in self.blank for file in self.files.sharded)
+
+    @property
+    def has_verified_volume(self) -> bool:
+        """Whether a run has verified the copies on its volume, and has written the marker."""
+        return self.marker is not None and bool(self.marker.at)
 
     @property
     def adopting(self) -> bool:

@@ -208,7 +208,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
             if host_of(name) in LOCAL_HOSTS or name in drained or " " in name or "$" in name
         }
         seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
-        return frozenset(former) - self.named.keys() - seeds
+        return frozenset(former) - self.mapped.keys() - seeds
 
     @property
     def first_node(self) -> Node:
@@ -322,13 +322,13 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         return ShardMaps.latest([node.maps for node in self.nodes])
 
     @property
-    def named(self) -> Mapping[str, FileSet]:
+    def mapped(self) -> Mapping[str, FileSet]:
         """The shard files that the shard maps name, by node name."""
         return self.maps.files_by_node
 
-    def named_on(self, name: str) -> FileSet:
+    def mapped_on(self, name: str) -> FileSet:
         """Returns the shard files that the shard maps expect on the node with this name."""
-        return self.named.get(name, FileSet())
+        return self.mapped.get(name, FileSet())
 
     @cached_property
     def files(self) -> FileSet:
@@ -342,9 +342,9 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         return frozenset(name for name in deleted if name not in self.maps)
 
     @cached_property
-    def unnamed(self) -> Mapping[str, FileSet]:
+    def unmapped(self) -> Mapping[str, FileSet]:
         """The shard files that no shard map expects on their node, by pod."""
-        return {node.pod: node.files.sharded - self.named_on(node.name) for node in self.nodes}
+        return {node.pod: node.files.sharded - self.mapped_on(node.name) for node in self.nodes}
 
     def copies_near(self, file: ShardFile) -> list[Copy]:
         """Returns the copies in the shard map that share hashes with a file, and can fill it
@@ -362,7 +362,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     @cached_property
     def dead_names(self) -> NodeNames:
         """Names in the shard maps that belong to no member, running node or pod."""
-        return frozenset(self.named) - self.listed - self.names_in_use
+        return frozenset(self.mapped) - self.listed - self.names_in_use
 
     @cached_property
     def volumes_may_be_lost(self) -> bool:

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import (
     Reading,
     Readings,
@@ -19,6 +18,7 @@ from couchdiscover.couch.answers import ErrorAnswer
 from couchdiscover.couch.file_sets import FileSet, TransferSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer, count_copies, has_hash
+from couchdiscover.parallel.readers import Readers
 
 REVISIONS = 1000
 """Documents whose revisions are compared in one request."""

@@ -7,7 +7,6 @@ nothing but ``Facts``, and because ``FileGroup`` sets each copy aside for which 
 from collections.abc import Callable
 from functools import partial
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import CopyState, CopyStates
 from couchdiscover.copies.comparison import Comparison
 from couchdiscover.copies.outages import Outages
@@ -15,6 +14,7 @@ from couchdiscover.copies.states import Facts, Source, cover, on_kept_volumes
 from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer
 from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.parallel.readers import Readers
 
 
 class Evidence:

@@ -14,7 +14,6 @@ from itertools import chain
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Reading, Readings
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.local_documents import LocalDocuments, choose_local_documents
@@ -22,6 +21,7 @@ from couchdiscover.couch.answers import Document, local_revision
 from couchdiscover.couch.reader import FileSettings, NodeReader
 from couchdiscover.couch.shards import Copy, count_copies
 from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.parallel.readers import Readers
 
 ADMINS_ONLY = {"members": {"roles": ["_admin"]}, "admins": {"roles": ["_admin"]}}
 """The security object with the least access: CouchDB's default since 3.0."""
@@ -204,17 +204,19 @@ def _confirm_local_documents(
         (source for copy in differing for source in sources[copy]),
         lambda reader, file: reader.local_documents(file).clients,
     ).values
-    once_closed = {
+    once_in_maintenance = {
         node.name for node in readers.observation.nodes if node.config.maintenance_owner.is_refill
     }
-    once_closed &= lost_volumes(readers.observation).keys()
+    once_in_maintenance &= lost_volumes(readers.observation).keys()
     confirmed = {**refills}
     for copy in differing:
         refill = confirmed.pop(copy)
         if again.keys() >= {*sources[copy]}:
             own = refill.present.local_documents
             ranges = tuple(source.file.range for source in sources[copy])
-            copies = count_copies(ranges, copy.file.range) if copy.node in once_closed else 0
+            copies = (
+                count_copies(ranges, copy.file.range) if copy.node in once_in_maintenance else 0
+            )
             outdated = {n for n in own if copies > 1 or (copies and _hash(copy, own[n]) in seen)}
             by_source = {source: again[source] for source in sources[copy]}
             outdated -= {n for n in own if any(d.get(n) == own[n] for d in by_source.values())}

@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import cycle
 
-from couchdiscover.asking import Readers
 from couchdiscover.couch.answers import ActiveTask, Document
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import INDEX_KINDS, NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile
+from couchdiscover.parallel.readers import Readers
 
 INDEX_SECONDS = 65.0
 """Seconds after which CouchDB has begun to index the last changes of a copy, also of one that no

@@ -23,7 +23,6 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Readings, Seqs, replicated_seq, spread_sample
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import find_lacking, read_copy
@@ -31,6 +30,7 @@ from couchdiscover.copies.refills import STALL_SECONDS
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile, Transfer
+from couchdiscover.parallel.readers import Readers
 
 PUSH_DELAY = 6.5
 """Seconds after a write by which CouchDB has pushed its file (the defaults of ``[mem3] sync_delay``
@@ -51,7 +51,7 @@ class _Route(NamedTuple):
 
     def files(self, observation: Observation) -> FileSet:
         """Returns the files that the source pushes to the target."""
-        return observation.named_on(self.source) & observation.named_on(self.target)
+        return observation.mapped_on(self.source) & observation.mapped_on(self.target)
 
 
 class _Position(Struct):

@@ -5,7 +5,6 @@ from functools import partial
 
 from msgspec import Struct, field
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Seqs
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
@@ -14,6 +13,7 @@ from couchdiscover.couch.answers import BrokenAnswer, ErrorAnswer, Revisions
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
+from couchdiscover.parallel.readers import Readers
 
 GRACE_SECONDS = 30.0
 """Seconds after which a node that has stopped answering counts as down, and a file with errors as

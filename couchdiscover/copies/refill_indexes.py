@@ -7,7 +7,6 @@ ends when ``BuiltViews`` can tell that all are built, or no build has advanced f
 from collections import Counter
 from collections.abc import Sequence
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Indexing
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
@@ -26,7 +25,8 @@ from couchdiscover.couch.answers import ActiveTask, CouchFailure
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy
 from couchdiscover.output.listing import join_names
-from couchdiscover.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.parallel.readers import Readers
 
 BUILDS = 3
 """The builds of one index that a pod waits for. CouchDB repeats a failing build without an end."""
@@ -54,7 +54,7 @@ class RefillIndexes:
             if reason := _reason_to_skip(observation, node):
                 warnings[node.name] = (
                     f"Did not wait for the indexes of {node.pod}, because {reason}. {TOO_FEW_ROWS} "
-                    "Watch the builds in /_active_tasks."
+                    "MustVerify the builds in /_active_tasks."
                 )
             elif not readers.pool.deadline.allows_waiting or not wait.is_over(readers):
                 awaited.add(node.name)
@@ -69,7 +69,7 @@ class RefillIndexes:
 def _needs_indexes(observation: Observation, node: Node) -> bool:
     copies = observation.copies
     is_filled = not copies.incomplete.on(node.name) and node.pod not in observation.missing_maps
-    return node.is_closed and is_filled and bool(copies.indexed.on(node.name))
+    return node.is_refilling and is_filled and bool(copies.indexed.on(node.name))
 
 
 def _reason_to_skip(observation: Observation, node: Node) -> str:
@@ -112,7 +112,7 @@ class _NodeWait:
     def is_over(self, readers: Readers) -> bool:
         """Reads the builds, and returns whether the node need not wait any longer."""
         asked_at = readers.now()
-        files = self._unbuilt.on(self._name) & readers.observation.named_on(self._name)
+        files = self._unbuilt.on(self._name) & readers.observation.mapped_on(self._name)
         self._unbuilt = CopySet.on_node(self._name, files)  # a client can delete a database
         try:
             tasks = readers.of_node(self._name).active_tasks()

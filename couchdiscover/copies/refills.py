@@ -5,10 +5,10 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from couchdiscover.asking import Readers
 from couchdiscover.copies.comparison import read_counts
 from couchdiscover.couch.shards import Copy
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
+from couchdiscover.parallel.readers import Readers
 
 STALL_SECONDS = 15.0
 """Seconds without progress after which a push counts as lost. CouchDB does not repeat it: a

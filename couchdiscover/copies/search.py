@@ -12,7 +12,6 @@ from itertools import chain, islice
 
 from msgspec import Struct, field
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import (
     Reading,
     Readings,
@@ -33,7 +32,8 @@ from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, Transfer
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
+from couchdiscover.parallel.readers import Readers
 
 SAMPLE = 160
 """The shard ranges in a sample: so many with two copies, and so many other ones."""
@@ -51,7 +51,7 @@ SHORTEST_SEARCH = 1.0
 
 class Depth(Enum):
     """What a command reads beyond the questions that every node gets. Each depth includes the
-    copies on lost volumes, those whose files are missing, and a sample of the unnamed files."""
+    copies on lost volumes, those whose files are missing, and a sample of the unmapped files."""
 
     NEW_VOLUMES = auto()
     """A sample of the copies on volumes without a marker."""
@@ -59,7 +59,7 @@ class Depth(Enum):
     """A sample of the copies on the nodes of this run, with their security objects. If a copy is
     behind, the search goes on (``Scope``)."""
     SAMPLE_AND_OLD_FILES = auto()
-    """A sample of the copies on all nodes with their security objects, all unnamed files, zones,
+    """A sample of the copies on all nodes with their security objects, all unmapped files, zones,
     drains and shard splits."""
 
 
@@ -216,7 +216,7 @@ class Search(Struct):
         if self.follows_couchdb:
             pairs, others = self._groups(observation)
             for name in self.lagging:
-                files = others & observation.named_on(name)
+                files = others & observation.mapped_on(name)
                 copies.add_files(name, files.without_databases_of(pairs))
         return copies
 
@@ -255,7 +255,7 @@ class Search(Struct):
             yield from _shuffled(others)
             return
         targets = self.lagging & readers.names
-        own = others & FileSet().union(*map(readers.observation.named_on, targets))
+        own = others & FileSet().union(*map(readers.observation.mapped_on, targets))
         yield from own & self._second_sample
         yield from self._sync.files_beyond(readers, targets, own - self._second_sample)
 
@@ -263,7 +263,7 @@ class Search(Struct):
         """Returns the ranges with two copies, and the other ones."""
         # On a lost volume, all copies are verified anyway.
         names = (self.names & observation.names) - lost_volumes(observation).keys()
-        files = FileSet().union(*map(observation.named_on, names)) - observation.new_files
+        files = FileSet().union(*map(observation.mapped_on, names)) - observation.new_files
         pairs = files & observation.maps.files_where(lambda names: len(names) == 2)
         return pairs, files - pairs
 
@@ -339,7 +339,7 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
         for source in observation.copies_near(target.file)
         if source.node != target.node and source in copies
     ]
-    witnesses = dict[Copy, list[Reading]]()
+    references = dict[Copy, list[Reading]]()
     for source, target in transfers:
         own, peer = readings.get(target), readings.get(source)
         if peer is None:
@@ -348,20 +348,20 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
             empty.add(target)
         is_same_range = source.file == target.file
         if is_same_range and own and own.info and peer and knows_later_state(peer, own.info):
-            witnesses.setdefault(target, []).append(peer)
+            references.setdefault(target, []).append(peer)
     behind = Comparison().judge(transfers, readings)
-    older = _still_older(readers, witnesses)
+    older = _still_older(readers, references)
     unread = answers.failures.keys()
     return Findings(files, readings, behind.keys(), empty, uncompared, unread, older)
 
 
-def _still_older(readers: Readers, witnesses: Mapping[Copy, Sequence[Reading]]) -> set[str]:
+def _still_older(readers: Readers, references: Mapping[Copy, Sequence[Reading]]) -> set[str]:
     """Reads copies again whose peers know a later state, since a client could have written between
     two answers. Returns the databases of those that are still older."""
     return {
         copy.file.database
-        for copy, reading in readers.ask_copies(witnesses, read_copy).values.items()
-        if reading.info and any(knows_later_state(peer, reading.info) for peer in witnesses[copy])
+        for copy, reading in readers.ask_copies(references, read_copy).values.items()
+        if reading.info and any(knows_later_state(peer, reading.info) for peer in references[copy])
     }
 
 

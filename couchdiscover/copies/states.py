@@ -1,9 +1,9 @@
 """Why a shard copy keeps a pod from becoming Ready. Pure. Two questions decide this:
 
-1. Is there a reason to verify the copy? A run remembers that as the copy's ``Watch``, which only
-   ``next_watch`` changes. Other copies keep no pod out.
+1. Is there a reason to verify the copy? A run remembers that as the copy's ``MustVerify``, which only
+   ``must_verify_after`` changes. Other copies keep no pod out.
 2. Does it have everything now? ``judge`` answers that again after each observation. The pod waits
-   while a copy is ``CopyState.INCOMPLETE`` (``bootstrap/copies.py``). A closed node also waits
+   while a copy is ``CopyState.INCOMPLETE`` (``repair/plan.py``). A closed node also waits
    while a copy is ``NOT_CHECKED`` because its source is unavailable.
 
 ``watch.py`` notes the events. tests/copies/test_states.py has a table for each question.
@@ -18,7 +18,7 @@ from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.couch.shards import count_copies
 
 
-class Watch(Enum):
+class MustVerify(Enum):
     """What a run must verify of a copy."""
 
     NOTHING = auto()
@@ -29,10 +29,6 @@ class Watch(Enum):
     """CouchDB refills it, and brings neither permissions, nor limits, nor local documents."""
     REFILLED = auto()
     """It was refilled, and has these settings now. Its documents are still verified."""
-    POSTPONED = auto()
-    """``adopt`` must verify its documents, but too many other copies are being compared."""
-    ADOPTED = auto()
-    """``adopt`` has verified its documents, and has forgotten the details to save memory."""
 
 
 class Event(Enum):
@@ -40,7 +36,7 @@ class Event(Enum):
 
     COULD_BE_BEHIND = auto()
     """The search has found it behind or could not read it, an earlier run has left a note on it, a
-    shard map has just begun to name it, or ``adopt`` begins to compare it."""
+    shard map has just begun to name it, or a command wants it verified."""
     IS_NEW = auto()
     """Its volume was lost, or its file is missing. Only the first is still evident once CouchDB has
     created the file."""
@@ -50,38 +46,28 @@ class Event(Enum):
     """Its node or a source was away, so what was verified meanwhile could be outdated."""
     IS_IN_USE = auto()
     """Another run has verified its new volume, so it is an ordinary copy."""
-    MUST_WAIT = auto()
-    """``adopt`` has changed its shard map, and has no room to compare it now."""
-    IS_EQUAL = auto()
-    """``adopt`` has found that it has the documents of all sources."""
 
 
-COMPARED = (Watch.DOCUMENTS, Watch.DOCUMENTS_AND_SETTINGS, Watch.REFILLED)
+COMPARED = (MustVerify.DOCUMENTS, MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.REFILLED)
 """The copies that ``judge`` is asked about."""
 
 
-def next_watch(watch: Watch, event: Event) -> Watch:
+def must_verify_after(need: MustVerify, event: Event) -> MustVerify:
     """Returns what must be verified after an event. A refilled copy stays one until its volume is
     verified, because its settings must not serve as the source of another copy."""
-    is_refilled = watch in (Watch.DOCUMENTS_AND_SETTINGS, Watch.REFILLED)
+    is_refilled = need in (MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.REFILLED)
     match event:
         case Event.COULD_BE_BEHIND if not is_refilled:
-            return Watch.DOCUMENTS
+            return MustVerify.DOCUMENTS
         case Event.IS_NEW if not is_refilled:
-            return Watch.DOCUMENTS_AND_SETTINGS
+            return MustVerify.DOCUMENTS_AND_SETTINGS
         case Event.HAS_SETTINGS if is_refilled:
-            return Watch.REFILLED
+            return MustVerify.REFILLED
         case Event.MISSED_WRITES if is_refilled:
-            return Watch.DOCUMENTS_AND_SETTINGS
+            return MustVerify.DOCUMENTS_AND_SETTINGS
         case Event.IS_IN_USE if is_refilled:
-            return Watch.DOCUMENTS
-        case Event.MISSED_WRITES if watch is Watch.ADOPTED:
-            return Watch.POSTPONED
-        case Event.MUST_WAIT if watch not in COMPARED:
-            return Watch.POSTPONED
-        case Event.IS_EQUAL if not is_refilled:
-            return Watch.ADOPTED
-    return watch
+            return MustVerify.DOCUMENTS
+    return need
 
 
 class Source(Struct, frozen=True, kw_only=True):

@@ -287,7 +287,7 @@ class DocumentWithHistory(Struct, rename={"history": "_revisions", "deleted": "_
     deleted: bool = False
 
 
-class MoveNote(Struct, frozen=True):
+class MoveRecord(Struct, frozen=True):
     """The local document that says when a shard map last named fewer copies on a node: the node's
     uptime then, and the Unix time of the run that wrote it. Both are in seconds."""
 
@@ -295,7 +295,7 @@ class MoveNote(Struct, frozen=True):
     time: float
 
 
-class RestartNote(Struct, frozen=True):
+class RestartRecord(Struct, frozen=True):
     """The local document that ``drain`` writes right before it restarts a node: the sequence of
     its ``_dbs`` up to which old requests have had their time, and the node's own Unix time."""
 
@@ -303,7 +303,7 @@ class RestartNote(Struct, frozen=True):
     time: float
 
 
-class BehindNote(Struct, frozen=True):
+class CatchUpRecord(Struct, frozen=True):
     """The local document that lists databases whose copies ``run`` has found behind on a node.
     With ``asks_for_pushes``, that run does not leave them to CouchDB's own synchronization."""
 
@@ -342,12 +342,12 @@ def marker_of(document: Document) -> VolumeMarker | None:
     return marker if is_valid else None
 
 
-def behind_note_of(document: Document) -> BehindNote:
-    """Parses a ``BehindNote``. Returns no database if it has another format."""
+def catch_up_record_of(document: Document) -> CatchUpRecord:
+    """Parses a ``CatchUpRecord``. Returns no database if it has another format."""
     try:
-        return convert(document, BehindNote)
+        return convert(document, CatchUpRecord)
     except ValidationError:
-        return BehindNote()
+        return CatchUpRecord()
 
 
 class SyncEntry(Struct):

@@ -58,27 +58,27 @@ CHECKPOINTS = "include_docs=true&startkey=%22_local/purge-mem3-%22&endkey=%22_lo
 VOLUME_MARKER = "_local/couchdiscover"
 """The ID of the volume marker, a local document in a node's own ``_dbs``."""
 
-BEHIND_NOTE = "_local/couchdiscover-behind"
-"""The ID of the ``BehindNote`` in a node's own ``_dbs``."""
+CATCH_UP_RECORD = "_local/couchdiscover-behind"
+"""The ID of the ``CatchUpRecord`` in a node's own ``_dbs``."""
 
 LOCAL_FILES = {"_dbs", "_nodes", "_users", "_replicator", "_metadata"}
 """Files of a node that are not shard copies (CouchDB's default.ini)."""
 
 
-MOVE_NOTE = "/_node/_local/_dbs/_local/couchdiscover-moves"
-"""The path of a node's ``MoveNote``."""
+MOVE_RECORD = "/_node/_local/_dbs/_local/couchdiscover-moves"
+"""The path of a node's ``MoveRecord``."""
 
-RESTART_NOTE = "/_node/_local/_dbs/_local/couchdiscover-restart"
-"""The path of a node's ``RestartNote``."""
+RESTART_RECORD = "/_node/_local/_dbs/_local/couchdiscover-restart"
+"""The path of a node's ``RestartRecord``."""
 
 
 class VolumeHistory(Struct, frozen=True):
     """The volume marker if there is one, the traces of internal replication, newest first, and the
-    ``BehindNote``."""
+    ``CatchUpRecord``."""
 
     marker: VolumeMarker | None
     traces: tuple[Trace, ...]
-    behind: answers.BehindNote
+    behind: answers.CatchUpRecord
 
 
 class LocalDocuments(Struct, frozen=True):
@@ -289,8 +289,10 @@ class NodeReader:
         by_id = {document.get("_id"): document for document in documents}
         traces = {trace for document in documents for trace in answers.traces_of(document)}
         newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
-        marker, note = by_id.get(VOLUME_MARKER, {}), by_id.get(BEHIND_NOTE, {})
-        return VolumeHistory(answers.marker_of(marker), tuple(newest), answers.behind_note_of(note))
+        marker, note = by_id.get(VOLUME_MARKER, {}), by_id.get(CATCH_UP_RECORD, {})
+        return VolumeHistory(
+            answers.marker_of(marker), tuple(newest), answers.catch_up_record_of(note)
+        )
 
     def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:
         """Returns the documents of shard maps by database, with their conflicts, without those of
@@ -449,19 +451,19 @@ class NodeReader:
             f"{document.history.start - 1}-{earlier[0]}" if document.deleted and earlier else None
         )
 
-    def move_note(self) -> answers.MoveNote | None:
+    def move_record(self) -> answers.MoveRecord | None:
         """Returns when a shard map last named fewer copies on this node, None if not known."""
         try:
-            return self._read(MOVE_NOTE, answers.MoveNote)
+            return self._read(MOVE_RECORD, answers.MoveRecord)
         except ErrorAnswer as failure:
             if failure.status != 404:
                 raise
             return None
 
-    def restart_note(self) -> answers.RestartNote | None:
+    def restart_record(self) -> answers.RestartRecord | None:
         """Returns when ``drain`` has last tried to restart this node, None if never."""
         try:
-            return self._read(RESTART_NOTE, answers.RestartNote)
+            return self._read(RESTART_RECORD, answers.RestartRecord)
         except ErrorAnswer as failure:
             if failure.status != 404:
                 raise

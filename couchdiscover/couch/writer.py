@@ -12,22 +12,22 @@ from msgspec import to_builtins
 
 from couchdiscover.couch.answers import (
     MARKER_FORMAT,
-    BehindNote,
+    CatchUpRecord,
     CouchFailure,
     Document,
     ErrorAnswer,
-    MoveNote,
-    RestartNote,
+    MoveRecord,
+    RestartRecord,
     Revisions,
     Written,
     local_revision,
     plain,
 )
 from couchdiscover.couch.reader import (
-    BEHIND_NOTE,
-    MOVE_NOTE,
+    CATCH_UP_RECORD,
+    MOVE_RECORD,
     PAGE,
-    RESTART_NOTE,
+    RESTART_RECORD,
     VOLUME_MARKER,
     FileSettings,
     NodeReader,
@@ -114,21 +114,21 @@ class NodeWriter(NodeReader):
         document = {"format": MARKER_FORMAT, **to_builtins(marker)}
         self._write("PUT", f"/_node/_local/_dbs/{VOLUME_MARKER}", document)
 
-    def put_behind_note(self, note: BehindNote) -> None:
+    def put_catch_up_record(self, note: CatchUpRecord) -> None:
         """Notes on this node's volume which databases are behind. Without any, deletes the note."""
-        path = f"/_node/_local/_dbs/{BEHIND_NOTE}"
+        path = f"/_node/_local/_dbs/{CATCH_UP_RECORD}"
         if note.databases:
             self._write("PUT", path, to_builtins(note))
         else:
             self.delete_local_document(path)
 
-    def put_move_note(self) -> None:
+    def put_move_record(self) -> None:
         """Notes that a shard map names fewer copies on this node from now on."""
-        self._write("PUT", MOVE_NOTE, to_builtins(MoveNote(self.uptime(), time.time())))
+        self._write("PUT", MOVE_RECORD, to_builtins(MoveRecord(self.uptime(), time.time())))
 
-    def put_restart_note(self, seq: int) -> None:
+    def put_restart_record(self, seq: int) -> None:
         """Notes that this node is about to be restarted for its shard maps up to a sequence."""
-        self._write("PUT", RESTART_NOTE, to_builtins(RestartNote(seq, self.server_time)))
+        self._write("PUT", RESTART_RECORD, to_builtins(RestartRecord(seq, self.server_time)))
 
     def try_a_write(self) -> None:
         """Deletes a local document that does not exist. CouchDB's disk monitor refuses that too."""

@@ -421,7 +421,7 @@ def files_left(observation: Observation) -> Subjects:
     sizes = Counter[str]()
     for copy, size in observation.copies.old_sizes.items():
         pod = observation.pods.get(copy.node, "")
-        if copy.node not in observation.cordoned and copy.file in observation.unnamed.get(pod, ()):
+        if copy.node not in observation.cordoned and copy.file in observation.unmapped.get(pod, ()):
             sizes[pod] += size
     return describe_sizes(sizes) if sizes.total() >= NOTABLE_BYTES else {}
 
@@ -445,7 +445,7 @@ def how_to_free(observation: Observation) -> str:
 def _databases_with(observation: Observation, select: Callable[[FileSet], FileSet]) -> Subjects:
     """Selects from the files that no shard map names. Returns their databases, each with its
     files."""
-    by_pod = {pod: select(files) for pod, files in observation.unnamed.items()}
+    by_pod = {pod: select(files) for pod, files in observation.unmapped.items()}
 
     def describe_files(database: str) -> str:
         paths = [
@@ -471,7 +471,7 @@ def _old_node_names(observation: Observation) -> Subjects:
 def node_name_changed(observation: Observation) -> Subjects:
     """Pods with a new node name, while other nodes still run under names that the shard maps have:
     a rolling change of NODENAME, which must stop at its first pod."""
-    names = observation.named.keys()
+    names = observation.mapped.keys()
     if not names & observation.names:
         return {}
     renamed = _pods_where(observation, lambda node: node.name not in names and not node.adopting)
@@ -598,8 +598,8 @@ def copies_unreadable(is_wanted: Unreadable) -> Finder:
     def find(observation: Observation) -> Subjects:
         files = dict[str, list[str]]()
         for copy, reason in observation.copies.unreadable.items():
-            is_named = observation.copies.states.get(copy) is CopyState.UNREADABLE
-            if is_named and is_wanted(observation, copy):
+            is_mapped = observation.copies.states.get(copy) is CopyState.UNREADABLE
+            if is_mapped and is_wanted(observation, copy):
                 cause = QUOTED_PATH.sub("", reason)  # the path would crowd out the cause
                 quoted = f": {clip(cause, REASON_LENGTH)}" if cause else ""
                 text = f"file {copy.file.path}.couch{quoted}"
@@ -649,12 +649,12 @@ def documents_lost(observation: Observation) -> Subjects:
 def volume_unverified(observation: Observation) -> Subjects:
     """Pods with a new volume whose copies are complete, which only ``run`` can record."""
     states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED, CopyState.LOST
-    lost = volumes.lost_volumes(observation).keys() & observation.named.keys()
+    lost = volumes.lost_volumes(observation).keys() & observation.mapped.keys()
     return _pods_where(
         observation,
         lambda node: (
             node.name in lost
-            and not (node.is_closed or observation.copies.files_on(node.name, *states))
+            and not (node.is_refilling or observation.copies.files_on(node.name, *states))
         ),
     )
 
@@ -686,7 +686,7 @@ def nodes_empty(observation: Observation) -> Subjects:
     created. Without a zone, ``rebalance`` would give a member nothing."""
     if observation.maps.keys() <= SYSTEM_DATABASES:
         return {}  # there is hardly any data
-    ignored = observation.cordoned.union(observation.named)
+    ignored = observation.cordoned.union(observation.mapped)
     pods = {node.pod for node in _members(observation) if node.name not in ignored}
     return without_details(pods - zone_missing(observation).keys())
 

@@ -340,14 +340,14 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.NODE_CLOSED,
-        pods_where(lambda node: node.is_closed),
-        "`run` has closed nodes to clients until their lost volumes are refilled: {}. Stop no "
-        "other node. Run `couchdiscover run`, unless their pods are still doing so.",
+        pods_where(lambda node: node.is_refilling),
+        "`run` keeps nodes in maintenance mode until their lost volumes are refilled: {}. "
+        "Stop no other node. Run `couchdiscover run`, unless their pods are still doing so.",
         replace(FAILS, adopt=Effect.WARNING),
     ),
     Problem(
         ProblemKey.MAINTENANCE_MODE,
-        pods_where(lambda node: node.is_in_maintenance and not node.is_closed),
+        pods_where(lambda node: node.is_in_maintenance and not node.is_refilling),
         "Maintenance mode is on: {}. CouchDB does not read the copies there. Set "
         "`maintenance_mode` to false when the work is done.",
         FAILS,
@@ -612,7 +612,7 @@ PROBLEMS = (
     Problem(
         ProblemKey.COPIES_TOO_FEW,
         finders.copies_single,
-        "Databases have only one copy of a range: {}. They are closed while its node is down, and "
+        "Databases have only one copy of a range: {}. They fail while its node is down, and "
         "lost with its volume. Add copies with `couchdiscover rebalance`, or use "
         "`--allow-one-copy`.",
         WARNS_CHECK,

@@ -49,8 +49,8 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
     incomplete = incomplete_databases(observation)
     old_names = {
         name
-        for name in observation.named.keys() - observation.names_in_use
-        if any(file.database not in incomplete for file in observation.named[name])
+        for name in observation.mapped.keys() - observation.names_in_use
+        if any(file.database not in incomplete for file in observation.mapped[name])
     }
     pods_by_name: dict[str, tuple[str, ...]] = {
         name: (pod,)
@@ -58,12 +58,12 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
         if name in old_names
     }
     unassigned = [
-        (node, observation.unnamed[node.pod])
+        (node, observation.unmapped[node.pod])
         for node in observation.nodes
         if (node.pod,) not in pods_by_name.values()
     ]
     for name in sorted(old_names - pods_by_name.keys()):
-        candidates = [node for node, files in unassigned if files & observation.named[name]]
+        candidates = [node for node, files in unassigned if files & observation.mapped[name]]
         likeliest = (
             [node for node, _ in unassigned if name in former_names_of(node)[:1]]
             or [node for node in candidates if name in former_names_of(node)]
@@ -102,7 +102,7 @@ def unmapped_databases(observation: Observation) -> ShardMaps:
     if observation.unavailable:
         return ShardMaps()
     deleted = observation.deleted.difference(observation.policy.undelete)
-    unnamed = FileSet().union(*observation.unnamed.values()) - observation.new_files
+    unmapped = FileSet().union(*observation.unmapped.values()) - observation.new_files
     empty = FileSet(
         file
         for old, has_others in observation.copies.unshared.items()
@@ -110,19 +110,19 @@ def unmapped_databases(observation: Observation) -> ShardMaps:
         if not has_others
     )
     maps = (
-        _map_with_files(observation, unnamed.of_database(database), empty)
-        for database in unnamed.databases
+        _map_with_files(observation, unmapped.of_database(database), empty)
+        for database in unmapped.databases
         if database not in deleted
     )
     return ShardMaps(filter(None, maps))
 
 
 def _map_with_files(
-    observation: Observation, unnamed: Sequence[ShardFile], empty: FileSet
+    observation: Observation, unmapped: Sequence[ShardFile], empty: FileSet
 ) -> ShardMap | None:
-    """Returns the shard map of one database with the ranges of its ``unnamed`` files, None if these
+    """Returns the shard map of one database with the ranges of its ``unmapped`` files, None if these
     files are not needed or not enough. The ``empty`` files do not count as copies."""
-    database, ranges_by_suffix = unnamed[0].database, _ranges_by_suffix(unnamed)
+    database, ranges_by_suffix = unmapped[0].database, _ranges_by_suffix(unmapped)
     newest = ShardMap(database, {}, suffix=max(ranges_by_suffix))
     shard_map = observation.maps.get(database, newest)
     ranges = ranges_by_suffix.get(shard_map.suffix, set())
@@ -131,9 +131,9 @@ def _map_with_files(
         for range_, names in shard_map.by_range.items()
         if shard_map.file(range_) not in empty
     }
-    named = replace(shard_map, by_range=served)
+    mapped = replace(shard_map, by_range=served)
     running = observation.names_in_use | observation.listed
-    if named.count_copies(running) or not named.count_copies(running, ranges):
+    if mapped.count_copies(running) or not mapped.count_copies(running, ranges):
         return None
     return replace(shard_map, by_range={**dict.fromkeys(sorted(ranges), ()), **shard_map.by_range})
 
@@ -219,8 +219,8 @@ def duplicated_volumes(observation: Observation) -> DuplicatedVolumes:
         for name, uuid in sorted(observation.others.items()):
             if uuid != node.uuid:
                 continue
-            named = observation.named
-            is_original = len(named.get(node.name, ())) > len(named.get(name, ()))
+            mapped = observation.mapped
+            is_original = len(mapped.get(node.name, ())) > len(mapped.get(name, ()))
             if node.marker is not None:
                 is_original = node.marker.node == node.name
             pods = originals if is_original else copies
@@ -250,7 +250,7 @@ def retired_names(observation: Observation) -> NodeNames:
     statefulsets = set(map(_statefulset_of, replaced))
     return frozenset(
         name
-        for name in (observation.listed | observation.named.keys()) - observation.names_in_use
+        for name in (observation.listed | observation.mapped.keys()) - observation.names_in_use
         if _statefulset_of(name) in statefulsets
     )
 

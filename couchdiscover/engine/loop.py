@@ -132,21 +132,21 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
                 return message
 
 
-def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
+def ask_kubernetes(session: Session, request: Callable[[], Answer]) -> Answer:
     """Repeats a question while it raises NotReadyYet, without asking any node. A dry run asks only
     twice, and then ends like ``inspect``.
 
     Raises TimedOut, and the other errors of the question.
     """
     if session.settings.dry_run:
-        return _ask_twice(session, question)
+        return _ask_twice(session, request)
     session.watchdog.start(session.settings.timeout)
     waiter = _Waiter(session)
     reason: NotReadyYet | None = None
     while True:
         session.stop_if_interrupted()
         try:
-            return question()
+            return request()
         except NotReadyYet as missing:
             # The last request gets hardly any time, so its failure says nothing about the API.
             is_cut_short = isinstance(missing, ApiUnavailable) and session.deadline.cuts_short
@@ -161,13 +161,13 @@ def ask_kubernetes(session: Session, question: Callable[[], Answer]) -> Answer:
             raise TimedOut(f"Timed out: {reason}")
 
 
-def _ask_twice(session: Session, question: Callable[[], Answer]) -> Answer:
+def _ask_twice(session: Session, request: Callable[[], Answer]) -> Answer:
     with suppress(NotReadyYet):
-        return question()
+        return request()
     session.deadline.sleep(SPREAD_SECONDS)
     session.stop_if_interrupted()
     try:
-        return question()
+        return request()
     except NotReadyYet as missing:
         raise _not_ready(session, _wait_for(missing)) from None
 

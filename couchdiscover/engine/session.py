@@ -6,7 +6,6 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Memory, Observation
 from couchdiscover.copies.refill_indexes import RefillIndexes
@@ -32,6 +31,7 @@ from couchdiscover.observe.observer import ActEarly, Observer
 from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.log import detail, warn_early
 from couchdiscover.output.redaction import Redactor
+from couchdiscover.parallel.readers import Readers
 from couchdiscover.settings import Settings
 
 TOPOLOGY_SECONDS = 1.0

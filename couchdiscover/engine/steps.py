@@ -16,13 +16,12 @@ class Verb(Enum):
     """The verbs of steps. The value is the past tense."""
 
     ADD = "added"
-    CLOSE = "closed"
     COPY = "copied"
     CREATE = "created"
     DELETE = "deleted"
     ENABLE = "enabled"
+    END = "ended"
     FINISH = "finished"
-    OPEN = "opened"
     REMOVE = "removed"
     RESTART = "restarted"
     RESUME = "resumed"
@@ -110,6 +109,18 @@ class Step(Struct, frozen=True):
     def remember(self, memory: Memory) -> Memory:
         """Returns what the run remembers after this step has succeeded."""
         return memory
+
+
+class SetupStep(Step, frozen=True):
+    """A step of ``run``."""
+
+    symptom: ClassVar[str]
+    """What ``check`` says while the step is needed. It continues "couchdb-1 has not"."""
+
+    @property
+    def warning(self) -> str:
+        """What the user must know once the step has succeeded, or ""."""
+        return ""
 
 
 class Outcome(Struct, frozen=True):

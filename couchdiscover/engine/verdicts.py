@@ -17,7 +17,7 @@ from couchdiscover.diagnose.problems import FoundProblem, warnings_of
 from couchdiscover.engine.steps import Step
 from couchdiscover.errors import CouchdiscoverError
 from couchdiscover.output.listing import LONGEST, clip, join_names, shorten
-from couchdiscover.progress import Progress
+from couchdiscover.output.progress import Progress
 
 AnyStep = TypeVar("AnyStep", bound=Step, covariant=True)  # noqa: PLC0105
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.output.display import ProgressDisplay
-from couchdiscover.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, Report, Work
 
 
 class Watchdog:

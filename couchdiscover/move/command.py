@@ -3,9 +3,6 @@
 from collections.abc import Sequence, Sized
 from functools import partial
 
-from couchdiscover.asking import Readers
-from couchdiscover.bootstrap.copies import copy_stalled_maps
-from couchdiscover.bootstrap.plan import restart_peruser
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.copies.search import Depth
 from couchdiscover.couch.file_sets import CopySet
@@ -26,6 +23,8 @@ from couchdiscover.move.placement import Rules, needed_moves
 from couchdiscover.move.plan import DrainScope
 from couchdiscover.move.steps import DeleteAgain, Move, MoveStep
 from couchdiscover.output.listing import counted, describe_size, join_names
+from couchdiscover.parallel.readers import Readers
+from couchdiscover.repair.plan import copy_stalled_maps, restart_peruser
 
 
 def rebalance(session: Session) -> str:

@@ -84,7 +84,7 @@ class Journal(Struct):
     """The bytes of each range."""
     filled: CopySet = field(default_factory=CopySet)
     """The new copies that this run has begun to fill."""
-    never_named: set[Copy] = field(default_factory=set)
+    never_mapped: set[Copy] = field(default_factory=set)
     """Those of them that had no file before, and that this run has not tried to name."""
     sources: dict[Copy, str] = field(default_factory=dict)
     """The sources of these fills, with the UUIDs of their files."""

@@ -20,7 +20,6 @@ from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
@@ -31,6 +30,7 @@ from couchdiscover.engine.session import Session
 from couchdiscover.errors import Incomplete, NotReadyYet
 from couchdiscover.move.goals import CancelDrain, Drain, Goal, chosen_pods
 from couchdiscover.net.deadline import Deadline
+from couchdiscover.parallel.readers import Readers
 
 LEASE_SECONDS = 20
 """Seconds after which another run can begin if this one has not renewed its lease. That happens

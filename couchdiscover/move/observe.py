@@ -5,7 +5,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from couchdiscover.asking import SECONDS_A_REQUEST, Readers
 from couchdiscover.cluster.copy_states import Reading, Seqs
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import REVISIONS, Comparison
@@ -25,7 +24,8 @@ from couchdiscover.move.journal import (
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import join_names
-from couchdiscover.progress import Report, Work, report_batches
+from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.parallel.readers import SECONDS_A_REQUEST, Readers
 
 CONNECTIONS = 2
 """Requests that a node gets at once. In a drain, most go to one node. More would slow its clients
@@ -74,7 +74,7 @@ def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Depar
     changed and not restarted."""
 
     def read(reader: NodeReader) -> Departure:
-        note = reader.move_note()
+        note = reader.move_record()
         if note is None:
             return Departure(has_restarted=False, is_recent=True)
         uptime, age = reader.uptime(), time.time() - note.time
@@ -89,7 +89,7 @@ def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
     maps = readers.observation.maps
 
     def has_restarted(reader: NodeReader, name: str) -> bool:
-        note = reader.restart_note()
+        note = reader.restart_record()
         if note is None:
             return False
         moving = maps.where(
@@ -110,7 +110,7 @@ def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
 def read_sizes(readers: Readers, sizes: dict[ShardFile, int], report: Report) -> None:
     """Adds to ``sizes`` the bytes of each range that available nodes have, unless it is known."""
     observation = readers.observation
-    files = FileSet().union(*map(observation.named_on, observation.names))
+    files = FileSet().union(*map(observation.mapped_on, observation.names))
     unknown = FileSet(file for file in files if file not in sizes)
     for some in report_batches(report, Work.MEASURING, unknown.databases, DATABASES):
         sizes |= _read_sizes(readers, [unknown.of_database(database) for database in some])
@@ -283,7 +283,7 @@ def find_unknown_file(readers: Readers, journal: Journal, names: NodeNames) -> C
         Copy(node.name, file)
         for node in observation.nodes
         if node.name in names
-        for file in node.files.difference(*observation.named.values())
+        for file in node.files.difference(*observation.mapped.values())
     }
     first_node = readers.of_node(observation.first_node.name)
     unknown = (

@@ -24,7 +24,7 @@ from couchdiscover.engine.verdicts import Stage, Wait
 from couchdiscover.kube.topology import Topology
 from couchdiscover.move.internals import MapChange
 from couchdiscover.move.steps import FinishMoves, Move, MoveStep, RestartNode
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
 
 REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""

@@ -69,7 +69,7 @@ class _Range(Struct, frozen=True):
     """A shard range: its file, the bytes that each copy counts for, and the nodes with a copy.
 
     If it ``is_planned``, these are the nodes after moves that have not begun. It gets no further
-    move: its source could be an unnamed file, or its target a copy that clients use.
+    move: its source could be an unmapped file, or its target a copy that clients use.
     """
 
     file: ShardFile

@@ -147,11 +147,11 @@ def refuse_other_drain(
 def old_copies(observation: Observation) -> CopySet:
     """Returns files that no shard map names any more, or that were never filled completely,
     although their range exists."""
-    named = FileSet().union(*observation.named.values())
+    mapped = FileSet().union(*observation.mapped.values())
     return CopySet(
         Copy(node.name, file)
         for node in observation.nodes
-        for file in observation.unnamed[node.pod] & named
+        for file in observation.unmapped[node.pod] & mapped
     )
 
 

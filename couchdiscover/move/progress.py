@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 from couchdiscover.couch.shards import ShardFile
-from couchdiscover.progress import Report, Work, report_batches
+from couchdiscover.output.progress import Report, Work, report_batches
 
 DATABASES = 100
 """Databases whose copies are read, filled, named or finished at once."""

@@ -100,7 +100,7 @@ def describe_balance(
 ) -> str:
     """Names the smallest and the largest pod, and says why if they are not within the tolerance."""
     loads = {
-        node.pod: sum(sizes.get(file, 0) + EMPTY_COPY for file in observation.named_on(node.name))
+        node.pod: sum(sizes.get(file, 0) + EMPTY_COPY for file in observation.mapped_on(node.name))
         for node in observation.nodes
         if node.name not in cordoned
     }
@@ -132,7 +132,7 @@ def _holds_for_spread(
 ) -> bool:
     """Whether other nodes could take the largest copy of a pod, but only with a narrower spread."""
     name = next(node.name for node in observation.nodes if node.pod == pod)
-    file = max(observation.named_on(name), key=lambda file: sizes.get(file, 0))
+    file = max(observation.mapped_on(name), key=lambda file: sizes.get(file, 0))
     owners = frozenset(observation.maps[file.database].by_range[file.range])
     spread, free = domains_of(observation).spread, observation.names - cordoned - owners
     others = [spread(Swap(name, target).applied_to(owners)) for target in free]

@@ -2,10 +2,10 @@
 
 from msgspec import Struct
 
-from couchdiscover.bootstrap.steps import CopyShardMaps, RestartPeruser
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer
 from couchdiscover.engine.steps import Description, Step, Verb
 from couchdiscover.output.listing import counted
+from couchdiscover.repair.steps import CopyShardMaps, RestartPeruser
 
 
 class Move(Struct, frozen=True):

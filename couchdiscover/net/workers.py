@@ -1,10 +1,8 @@
 """Calls a function for many nodes at the same time, with a time limit."""
 
-import threading
 import time
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import FIRST_EXCEPTION, Future, wait
+from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from itertools import islice
 from typing import Protocol, TypeVar
 
@@ -34,30 +32,16 @@ def for_each(
     """Calls ``work`` for each item, and returns the results in the order of the items.
 
     A result is None if its call did not return within ``seconds``. Exceptions of ``work`` are
-    raised here. Threads are daemons, so that a blocked DNS request does not delay the end of the
-    process, as it would in a pool of the standard library.
+    raised here. It does not wait for a call that is still running, and neither does the end of the
+    process (``__main__.py``).
     """
-    futures: list[Future[Result]] = [Future() for _ in items]
-    waiting = deque(zip(items, futures, strict=True))
-
-    def worker() -> None:
-        while True:
-            try:
-                item, future = waiting.popleft()
-            except IndexError:
-                return
-            try:
-                future.set_result(work(item))
-            except BaseException as error:  # noqa: BLE001 - raised in the caller's thread
-                future.set_exception(error)
-
-    for _ in range(min(LIMIT, len(items))):
-        threading.Thread(target=worker, daemon=True).start()
+    pool = ThreadPoolExecutor(LIMIT)
     try:
+        futures = [pool.submit(work, item) for item in items]
         _wait(futures, seconds)
+        return [future.result() if future.done() else None for future in futures]
     finally:
-        waiting.clear()  # no thread begins with another item
-    return [future.result() if future.done() else None for future in futures]
+        pool.shutdown(wait=False, cancel_futures=True)
 
 
 def _wait(futures: Sequence[Future[Result]], seconds: float) -> None:

@@ -8,12 +8,12 @@ from typing import NamedTuple
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import UNHEARD, Node, host_of
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.kube.topology import Topology
+from couchdiscover.parallel.readers import Readers
 
 SLOW_FAILURE_FACTOR = 10.0
 """A failed attempt to connect is repeated after so many times its duration."""

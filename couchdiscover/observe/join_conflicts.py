@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import Node, UnavailableNode
 from couchdiscover.cluster.observation import Observation, Unaware
 from couchdiscover.couch.answers import CouchFailure, Revisions
@@ -17,6 +16,7 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import DBS, ShardMap
 from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import join_names
+from couchdiscover.parallel.readers import Readers
 
 MAPS_AT_ONCE = 5000
 """The number of shard maps that are compared in one request."""

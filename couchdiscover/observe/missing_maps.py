@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct, field
 
-from couchdiscover.asking import Answers, Readers
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import StalledMaps
 from couchdiscover.couch.answers import Revisions
@@ -19,7 +18,8 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import DBS
 from couchdiscover.net.workers import batches
 from couchdiscover.observe.join_conflicts import MAPS_AT_ONCE
-from couchdiscover.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.parallel.readers import Answers, Readers
 
 MAPS_SECONDS = 600.0
 """The longest time for reading the shard maps of a node. There can be a hundred thousand."""

@@ -23,7 +23,7 @@ class NewDatabases(Struct):
         and so can a member outside the StatefulSet. Then no database counts as new."""
         files = observation.maps.files | observation.files
         has_unread_members = observation.members_without_pod & observation.connected
-        if any(node.is_closed for node in observation.nodes):
+        if any(node.is_refilling for node in observation.nodes):
             has_unread_members = frozenset()  # all databases are compared after the opening
         if self._old is None or has_unread_members or not has_same_nodes(observation, previous):
             self._old = files

@@ -8,7 +8,6 @@ from typing import NamedTuple
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import (
     SECRET,
     SYSTEM_DATABASES,
@@ -48,6 +47,7 @@ from couchdiscover.observe.logins import (
 from couchdiscover.observe.missing_maps import MAPS_SECONDS, MissingMaps
 from couchdiscover.observe.new_databases import NewDatabases, has_same_nodes
 from couchdiscover.output.log import LOGGER
+from couchdiscover.parallel.readers import Readers
 from couchdiscover.settings import Policy
 
 OLDEST = (3, 3)

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from couchdiscover.output.listing import describe_size
 from couchdiscover.output.log import LOGGER, Output, terminal_output
-from couchdiscover.progress import BYTES, Progress, Work
+from couchdiscover.output.progress import BYTES, Progress, Work
 
 if TYPE_CHECKING:
     import rich.progress

@@ -27,10 +27,10 @@ def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
 
 
 def for_terminal(report: Report, *, is_plan: bool) -> str:
-    """Like ``as_text``, but it fits the terminal."""
+    """Like ``as_text``, but it fits the terminal, where the log has shown the completed steps."""
     table = _narrow_table(report.nodes) if report.nodes else []
     lines = [_with_pod(node.pod, node.message) for node in report.nodes if node.message]
-    lines += _step_lines(report, is_plan=is_plan)
+    lines += _step_lines(report, is_plan=True) if is_plan else []
     lines += _result_lines(report, with_message=True)
     return "\n".join([*table, *map(wrap, lines)])
 

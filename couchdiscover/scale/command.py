@@ -106,7 +106,7 @@ class Scaler:
             introduce(
                 inspect(
                     part,
-                    planners.Question(part, text, partial(plan.judge_rollback, version=version)),
+                    planners.Inspection(part, text, partial(plan.judge_rollback, version=version)),
                 )
             )
         change = Change.of(statefulset, replicas)
@@ -227,12 +227,12 @@ class Scaler:
         if ask_kubernetes(self._session, read):
             part = self._session.next_part(self._settings)
             text = "Checking whether new pods of {} may use their old PVCs."
-            question = planners.Question(
+            inspection = planners.Inspection(
                 part,
                 text,
                 lambda seen: plan.wait_for_a_node(seen) or plan.judge_old_pvcs(seen, read()),
             )
-            converge(part, question, lambda *_: ())
+            converge(part, inspection, lambda *_: ())
 
     def _refuse_single_node(self) -> None:
         """If the only node is down, the upgrade could be its repair."""
@@ -240,7 +240,7 @@ class Scaler:
         try:
             inspect(
                 part,
-                planners.Question(
+                planners.Inspection(
                     part, "Checking whether {} can get more nodes.", plan.refuse_single_node
                 ),
             )
@@ -260,7 +260,9 @@ class Scaler:
             cordoned[:] = planners.read_cordoned(session, observation)
 
         try:
-            inspect(session, planners.Question(session, "Looking for earlier drains in {}.", read))
+            inspect(
+                session, planners.Inspection(session, "Looking for earlier drains in {}.", read)
+            )
             if staying := tuple(pod for pod in cordoned if pod not in change.pods):
                 self._cancel_drains(staying, min(self._settings.timeout, CANCEL_SECONDS))
         except CouchdiscoverError as error:

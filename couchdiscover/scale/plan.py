@@ -24,7 +24,7 @@ from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.statefulset import OWN_LABEL, StatefulSet
 from couchdiscover.kube.topology import Topology, Volume, volume_at
 from couchdiscover.output.listing import join_names
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
 from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
 

@@ -193,7 +193,7 @@ class Shrink(_Resize):
         return None if pods == self.session.ignored_pods else ObserveAgain(ignored_pods=pods)
 
 
-class Question(Planner[Never]):
+class Inspection(Planner[Never]):
     """Has no steps, and leaves the verdict to a function. In the ``announcement``, ``{}`` stands
     for the StatefulSet."""
 

@@ -125,7 +125,7 @@ def _with_unread_copies(
 ) -> dict[str, str]:
     """Returns, by node name, the pods that may go without having answered although shard maps name
     them. They need not be members any more."""
-    absent = sorted(observation.named.keys() - observation.names - observation.others.keys())
+    absent = sorted(observation.mapped.keys() - observation.names - observation.others.keys())
     pods = {name: observation.pods.get(name, host_of(name).partition(".")[0]) for name in absent}
     return {name: pod for name, pod in pods.items() if reasons.get(pod)}
 
@@ -138,9 +138,9 @@ def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | No
             f"These pods are removed unread: {join_names(unread)}. They could have documents that "
             "no other pod has. Keep their PVCs."
         )
-    if named := [*_with_unread_copies(observation, reasons).values()]:
+    if mapped := [*_with_unread_copies(observation, reasons).values()]:
         warnings.append(
-            f"Databases lose their copies on these pods: {join_names(named)}. Run `couchdiscover "
+            f"Databases lose their copies on these pods: {join_names(mapped)}. Run `couchdiscover "
             "rebalance` afterwards to create new copies."
         )
     return warnings
@@ -210,8 +210,8 @@ def _has_no_volume(observation: Observation, pod: str, pvcs: Sequence[Pvc] | Non
 def _is_in_use(observation: Observation, node: Node) -> bool:
     """Whether another node's shard maps name this node, or a move could be filling a copy there."""
     others = [other for other in observation.nodes if other is not node]
-    is_named = any(node.name in other.maps.files_by_node for other in others)
-    return is_named or (has_moves(observation) and not node.is_standalone)
+    is_mapped = any(node.name in other.maps.files_by_node for other in others)
+    return is_mapped or (has_moves(observation) and not node.is_standalone)
 
 
 def _members_among(observation: Observation, pods: Collection[str]) -> dict[str, str]:

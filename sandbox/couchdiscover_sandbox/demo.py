@@ -228,6 +228,10 @@ def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: fl
         echo("")
         scenario.prepare(demo)
         echo("")
+        echo("These variables lead couchdiscover to the demo. A real pod needs none of them:")
+        for key, value in demo.sandbox.environment().items():
+            echo(f"  {key}={value}")
+        echo("")
         correct = all(_call(demo, call) for call in scenario.calls)
         correct = correct and (scenario.verify is None or scenario.verify(demo))
     echo(
@@ -263,8 +267,7 @@ def _describe_nodes(count: int, home: Path | None) -> str:
 
 def _call(demo: Demo, call: Call) -> bool:
     """Calls the command and prints the result. Returns whether the exit code is as expected."""
-    variables = " ".join(f"{key}={value}" for key, value in demo.sandbox.environment().items())
-    demo.echo(f"$ {variables} couchdiscover {call.arguments}")
+    demo.echo(f"$ couchdiscover {call.arguments}")
     started = time.monotonic()
     code = demo.call(call.arguments)
     seconds = time.monotonic() - started

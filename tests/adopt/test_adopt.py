@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.copies import watch
+from couchdiscover.adopt import verification
 from couchdiscover.copies.search import SAMPLE
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File
@@ -399,7 +399,7 @@ def test_more_unequal_copies_than_fit_in_memory(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All databases are readable at once. Their copies are verified in batches."""
-    monkeypatch.setattr(watch, "ADOPTED_AT_ONCE", 2)
+    monkeypatch.setattr(verification, "ADOPTED_AT_ONCE", 2)
     sandbox = start_with_an_older_volume(make_sandbox)
     sandbox.pause_replication("couchdb-0")
     stuck = run(sandbox, "adopt", *QUICK)

@@ -66,6 +66,7 @@ class Results(Generic[Result]):
 
     this: Sequence[Result]
     other: Sequence[Result]
+    against: str = "the other version"
 
     def rows(
         self,
@@ -83,9 +84,8 @@ class Results(Generic[Result]):
         if limit is not None or not others or not all(others):  # avoid dividing by 0
             first = row(group, what, own, unit, at_most=limit)
         else:
-            against = "the other version"
-            first = row(group, what, own, unit, others=others, against=against, at_most=ratio)
-        return [first, row(group, f"{what}: other version", others, unit)] if others else [first]
+            first = row(group, what, own, unit, others=others, against=self.against, at_most=ratio)
+        return [first, row(group, f"{what}: {self.against}", others, unit)] if others else [first]
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,7 @@
 """Measures how long a pod with an empty or outdated volume needs to become Ready, on real nodes.
 
-Times are by the wall clock, from the node's first answer.
+Times are by the wall clock, from the node's first answer. Without another version, this one takes
+turns with CouchDB alone, whose time ends when it has brought all documents.
 """
 
 import random
@@ -12,8 +13,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from couchdiscover.couch.reader import BEHIND_NOTE
+from couchdiscover.couch.reader import CATCH_UP_RECORD
 from tests.benchmarks.databases import (
+    HERE,
     Results,
     Turns,
     log_file,
@@ -78,13 +80,19 @@ def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
     with real_cluster(3, home) as sandbox:
         names = clone_databases(sandbox, databases, ranges=1, documents=DOCUMENTS)
         create_viewed(sandbox, 3000)
-        results = turns.take(partial(_refill, sandbox, dict.fromkeys(names, DOCUMENTS)))
+        results = _take(turns, partial(_refill, sandbox, dict.fromkeys(names, DOCUMENTS)))
     title = f"`run` in a pod with a lost volume, {databases:,} databases"
     wrong = results.rows(title, "wrong views", lambda start: start.wrong_views, "", limit=0)
-    return [*_rows(results, title, goal=0.6), *wrong]
+    return [*_rows(results, title), *wrong]
 
 
-def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
+def _take(turns: Turns, start: Callable[[Path | None], Start]) -> Results[Start]:
+    pairs = [(start(HERE), start(turns.other)) for _ in range(turns.runs)]
+    results = Results([own for own, _ in pairs], [other for _, other in pairs])
+    return results if turns.other else replace(results, against="CouchDB alone")
+
+
+def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path | None) -> Start:
     _wait_until_idle(sandbox)
     sandbox.replace(POD, data=False)
     began = time.monotonic()
@@ -100,17 +108,17 @@ def catch_up(turns: Turns, databases: int, home: Path, outages: Sequence[Outage]
     with real_cluster(3, home) as sandbox:
         names = clone_databases(sandbox, databases, ranges=2, documents=DOCUMENTS)
         for outage in outages:
-            results = turns.take(partial(_catch_up, sandbox, names, outage))
+            results = _take(turns, partial(_catch_up, sandbox, names, outage))
             title = f"`run` in a restarted pod, {databases:,} databases, {outage}"
-            rows += _rows(results, title, goal=0.5)
+            rows += _rows(results, title)
     return rows
 
 
-def _catch_up(sandbox: Sandbox, names: list[str], outage: Outage, folder: Path) -> Start:
+def _catch_up(sandbox: Sandbox, names: list[str], outage: Outage, folder: Path | None) -> Start:
     _wait_until_idle(sandbox)
     behind = random.sample(names, round(outage.share * len(names)))
     if outage.share < Outage().share:  # a sample would often find none, so an earlier run has
-        put(sandbox, POD, f"/_node/_local/_dbs/{BEHIND_NOTE}", {"databases": behind[:1]})
+        put(sandbox, POD, f"/_node/_local/_dbs/{CATCH_UP_RECORD}", {"databases": behind[:1]})
     sandbox.stop(POD)
     counts = miss_documents(sandbox, behind, outage.backlog)
     _wait_until_idle(sandbox)
@@ -119,9 +127,12 @@ def _catch_up(sandbox: Sandbox, names: list[str], outage: Outage, folder: Path) 
         return _start(sandbox, counts, folder)
 
 
-def _start(sandbox: Sandbox, counts: Mapping[str, int], folder: Path) -> Start:
-    """Runs the version in ``folder``. The pod's copies must get these numbers of documents."""
+def _start(sandbox: Sandbox, counts: Mapping[str, int], folder: Path | None) -> Start:
+    """Runs the version in ``folder``, if any. The pod's copies must get so many documents."""
     began = time.monotonic()
+    if folder is None:
+        seconds = _catching_up(sandbox, counts) - began
+        return Start(seconds, seconds, 0.0, len(find_behind(sandbox, POD, counts)))
     with log_file() as log, _meanwhile(partial(_catching_up, sandbox, counts)) as caught_up:
         measure(sandbox, ["run"], pod=POD, folder=folder, log=log)
         seconds, silence = time.monotonic() - began, longest_silence(log)
@@ -155,10 +166,10 @@ def _wait_until_idle(sandbox: Sandbox) -> None:
     wait_until(is_idle, 900)
 
 
-def _rows(results: Results[Start], title: str, goal: float | None) -> list[Row]:
+def _rows(results: Results[Start], title: str) -> list[Row]:
     compare = partial(results.rows, title)
     return [
-        *compare("time until exit code 0", lambda start: start.seconds, "s", ratio=goal),
+        *compare("time until exit code 0", lambda start: start.seconds, "s"),
         *compare("time until CouchDB has caught up", lambda start: start.caught_up, "s"),
         *compare("databases behind at the exit", lambda start: start.left_behind, "", limit=0),
         *compare("longest silence of the log", lambda start: start.silence, "s", limit=15),

@@ -8,7 +8,7 @@ from hypothesis import given, note
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from couchdiscover.adopt.plan import AdoptionNotes, remaining_adoption
+from couchdiscover.adopt.plan import AdoptionRecord, remaining_adoption
 from couchdiscover.bootstrap.plan import plan_statefulset, remaining_stages
 from couchdiscover.bootstrap.start import may_start
 from couchdiscover.bootstrap.steps import (
@@ -273,6 +273,6 @@ def test_whatever_is_seen_can_be_told(changes: list[dict[str, Any]], more: dict[
             assert len(told.text) <= LONGEST
     for stage in (
         *remaining_stages(seen),
-        *remaining_adoption(seen, AdoptionNotes(begun=True)),
+        *remaining_adoption(seen, AdoptionRecord(begun=True)),
     ):
         assert all(seen.node(step.pod) for step in stage.steps), "it is silent"

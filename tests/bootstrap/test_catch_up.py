@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from couchdiscover.copies import search
-from couchdiscover.couch.reader import BEHIND_NOTE
+from couchdiscover.couch.reader import CATCH_UP_RECORD
 from tests.support.copies import write
 from tests.support.nodes import Make, intercept, put
 from tests.support.orders import FIRST, POD, file_on
@@ -45,7 +45,7 @@ def with_databases(make: Make, nodes: int = 3) -> Sandbox:
 
 def miss_writes(sandbox: Sandbox, names: Sequence[str]) -> Sandbox:
     """With a record of an earlier run, the test does not depend on what the sample finds."""
-    put(sandbox, POD, f"/_node/_local/_dbs/{BEHIND_NOTE}", {"databases": ["_users"]})
+    put(sandbox, POD, f"/_node/_local/_dbs/{CATCH_UP_RECORD}", {"databases": ["_users"]})
     sandbox.stop(POD)
     for name in names:
         write(sandbox, name, [0])
@@ -83,7 +83,7 @@ def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> No
 
     def push_as_another_run() -> None:
         record = {"databases": [LAST], "asks_for_pushes": True}
-        sandbox.ask(POD, "PUT", f"/_node/_local/_dbs/{BEHIND_NOTE}", record)
+        sandbox.ask(POD, "PUT", f"/_node/_local/_dbs/{CATCH_UP_RECORD}", record)
         sandbox.ask(FIRST, "POST", f"/{LAST}/_sync_shards")
 
     if cause == "write before":

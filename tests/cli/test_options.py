@@ -26,7 +26,9 @@ Parse = Callable[..., Settings]
 def parse(monkeypatch: pytest.MonkeyPatch) -> Parse:
     """Returns the settings for a command line, without running the command."""
     found = list[Settings]()
-    monkeypatch.setattr(command, "run_command", lambda _, settings, *__: found.append(settings))
+    monkeypatch.setattr(
+        command, "run_command", lambda _name, _work, settings, **_: found.append(settings)
+    )
 
     def parse_words(*words: str, **variables: str) -> Settings:
         with patch.dict(os.environ, variables, clear=True):

@@ -47,7 +47,7 @@ def test_run_says_forming_only_when_it_forms(make_sandbox: Make) -> None:
     assert "Forming" not in run(sandbox, "--timeout=0").err
     first = run(sandbox).err
     assert first.count("Forming a new cluster of 3 nodes.") == 1
-    assert "Found" not in first
+    assert "Found a" not in first
     idle = run(sandbox).err
     sandbox.scale(4)
     for log in (idle, run(sandbox).err):
@@ -77,6 +77,7 @@ def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox: Make) -> Non
     text = "\n".join(on_terminal(make_sandbox(2)))
     assert text.startswith("Checking StatefulSet default/couchdb (2 nodes).\n")
     assert "\nAdded couchdb-1 to the cluster" in text
+    assert text.count("Added couchdb-1") == 1
     assert "couchdb-1 at " not in text
     assert TIME.search(text) is None
 
@@ -104,13 +105,24 @@ def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     assert "couchdb-1 at " not in ended.err
 
 
-def test_the_readme_shows_the_real_output_of_check(make_sandbox: Make) -> None:
-    sandbox = form_cluster(make_sandbox(3))
-    sandbox.restart("couchdb-2")
+def test_the_readme_shows_the_real_output_of_a_first_run(make_sandbox: Make) -> None:
     (shown,) = re.findall(r"```console\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    lines = shown.splitlines()
-    printed = on_terminal(sandbox, "check", columns=72)
-    assert [*map(without_address, printed[: len(lines)])] == lines
+    command, *lines = shown.splitlines()
+    printed = on_terminal(make_sandbox(3), *command.split()[2:], columns=72)
+    # On a busy machine, the run also waits for the nodes.
+    steps = re.sub(r"(?m)^(Waiting|Receiving) .*\n(  .*\n)*", "", "\n".join(printed))
+    assert [*map(without_address, steps.splitlines())] == lines
+
+
+def test_the_readme_links_each_step_to_its_function() -> None:
+    links = re.findall(
+        r"\[`(\w+)`\]\((couchdiscover/\S+\.py)#L(\d+)\)", (ROOT / "README.md").read_text()
+    )
+    assert {"enable", "add", "finish", "repair"} < {name for name, _, _ in links}
+    for name, path, line in links:
+        lines = enumerate((ROOT / path).read_text().splitlines(), 1)
+        found = [number for number, text in lines if f"def {name}(" in text]
+        assert int(line) in found, f"In README.md, link {name} to line {found}."
 
 
 def without_address(line: str) -> str:

@@ -83,7 +83,7 @@ def close(sandbox: Sandbox) -> Sandbox:
     ended = run(lose_volume(sandbox), "--timeout=1s", pod=POD)
     ended.expect(4)
     assert is_closed(sandbox) is True
-    assert "stays closed" in ended.last_line
+    assert "stays in maintenance mode" in ended.last_line
     return sandbox
 
 
@@ -351,7 +351,7 @@ def test_the_second_comparison_with_a_second_fault(make_sandbox: Make, trouble: 
 def test_many_copies_are_read_once_and_get_no_extra_push(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch, "WATCHED", 4)
+    monkeypatch.setattr(watch, "COMPARED_AT_ONCE", 4)
     monkeypatch.setattr(watch, "BATCH", 2)
     sandbox = form_cluster(make_sandbox(3))
     for number in range(12):
@@ -376,7 +376,9 @@ def test_on_real_nodes_with_writers_and_a_kill(real_sandbox: Make) -> None:
     sandbox.replace(POD, data=False)
     with using_views(sandbox, sandbox.pods[:2], writes=True) as clients:
         killed = start(sandbox, pod=POD)
-        wait_until(lambda: f"Closed {POD}" in killed.read("err") or killed.poll() is not None)
+        wait_until(
+            lambda: f"maintenance mode of {POD}" in killed.read("err") or killed.poll() is not None
+        )
         closed_at = time.monotonic()
         killed.kill()
         assert run(sandbox, "check").reason == "node_closed"

@@ -4,22 +4,20 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import CopyState
-from couchdiscover.copies.states import Event, Facts, Source, Watch, judge, next_watch
-from couchdiscover.copies.watch_list import WatchList
+from couchdiscover.copies.checklist import Checklist
+from couchdiscover.copies.states import Event, Facts, MustVerify, Source, judge, must_verify_after
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy, ShardFile
 
-NOTHING, DOCUMENTS, BOTH, REFILLED, POSTPONED, ADOPTED = Watch
+NOTHING, DOCUMENTS, BOTH, REFILLED = MustVerify
 
 TRANSITIONS = {
-    # before:               NOTHING, DOCUMENTS, BOTH, REFILLED, POSTPONED, ADOPTED
-    Event.COULD_BE_BEHIND: (DOCUMENTS, DOCUMENTS, BOTH, REFILLED, DOCUMENTS, DOCUMENTS),
-    Event.IS_NEW: (BOTH, BOTH, BOTH, REFILLED, BOTH, BOTH),
-    Event.HAS_SETTINGS: (NOTHING, DOCUMENTS, REFILLED, REFILLED, POSTPONED, ADOPTED),
-    Event.MISSED_WRITES: (NOTHING, DOCUMENTS, BOTH, BOTH, POSTPONED, POSTPONED),
-    Event.IS_IN_USE: (NOTHING, DOCUMENTS, DOCUMENTS, DOCUMENTS, POSTPONED, ADOPTED),
-    Event.MUST_WAIT: (POSTPONED, DOCUMENTS, BOTH, REFILLED, POSTPONED, POSTPONED),
-    Event.IS_EQUAL: (ADOPTED, ADOPTED, BOTH, REFILLED, ADOPTED, ADOPTED),
+    # before:               NOTHING, DOCUMENTS, BOTH, REFILLED
+    Event.COULD_BE_BEHIND: (DOCUMENTS, DOCUMENTS, BOTH, REFILLED),
+    Event.IS_NEW: (BOTH, BOTH, BOTH, REFILLED),
+    Event.HAS_SETTINGS: (NOTHING, DOCUMENTS, REFILLED, REFILLED),
+    Event.MISSED_WRITES: (NOTHING, DOCUMENTS, BOTH, BOTH),
+    Event.IS_IN_USE: (NOTHING, DOCUMENTS, DOCUMENTS, DOCUMENTS),
 }
 
 WHOLE, HALF = "00000000-ffffffff", "00000000-7fffffff"
@@ -27,23 +25,23 @@ WHOLE, HALF = "00000000-ffffffff", "00000000-7fffffff"
 
 @pytest.mark.parametrize("event", Event)
 def test_transitions(event: Event) -> None:
-    assert tuple(next_watch(watch, event) for watch in Watch) == TRANSITIONS[event]
+    assert tuple(must_verify_after(need, event) for need in MustVerify) == TRANSITIONS[event]
 
 
 @pytest.mark.parametrize("event", Event)
 def test_sets_of_copies_follow_the_same_transitions(event: Event) -> None:
-    copies = [Copy("node", ShardFile(f"db{number}", WHOLE, ".1")) for number in range(len(Watch))]
-    watched = WatchList()
-    watched.note(Event.COULD_BE_BEHIND, copies[1:2])
-    watched.note(Event.IS_NEW, copies[2:4])
-    watched.note(Event.HAS_SETTINGS, copies[3:4])
-    watched.note(Event.MUST_WAIT, copies[4:5])
-    watched.note(Event.IS_EQUAL, copies[5:])
-    assert [*map(watched.watch_of, copies)] == [*Watch]
-    watched.note_many(event, CopySet(copies))
-    assert tuple(map(watched.watch_of, copies)) == TRANSITIONS[event]
-    assert sum(len(watched[watch]) for watch in Watch if watch is not NOTHING) == sum(
-        watch is not NOTHING for watch in TRANSITIONS[event]
+    copies = [
+        Copy("node", ShardFile(f"db{number}", WHOLE, ".1")) for number in range(len(MustVerify))
+    ]
+    checklist = Checklist()
+    checklist.note(Event.COULD_BE_BEHIND, copies[1:2])
+    checklist.note(Event.IS_NEW, copies[2:4])
+    checklist.note(Event.HAS_SETTINGS, copies[3:4])
+    assert [*map(checklist.must_verify, copies)] == [*MustVerify]
+    checklist.note_many(event, CopySet(copies))
+    assert tuple(map(checklist.must_verify, copies)) == TRANSITIONS[event]
+    assert sum(len(checklist[need]) for need in MustVerify if need is not NOTHING) == sum(
+        need is not NOTHING for need in TRANSITIONS[event]
     )
 
 

@@ -119,7 +119,7 @@ def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) 
 def test_checkpoints_that_lag_need_no_step(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copy_watch, "WATCHED", 1)
+    monkeypatch.setattr(copy_watch, "COMPARED_AT_ONCE", 1)
     sandbox = form_cluster(make_sandbox(3))
     sandbox.network.skip(60)
     for pod in sandbox.pods:

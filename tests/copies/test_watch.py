@@ -31,7 +31,7 @@ def test_a_lost_volume_with_more_copies_than_are_watched(
         return states
 
     monkeypatch.setattr(Evidence, "judge_all", judge_each_too)
-    monkeypatch.setattr(copy_watch, "WATCHED", 4)
+    monkeypatch.setattr(copy_watch, "COMPARED_AT_ONCE", 4)
     monkeypatch.setattr(comparison, "FEW_GOALS", 0)
     monkeypatch.setattr(comparison, "MANY_GOALS", 2)
     sandbox = form_cluster(make_sandbox(3))

@@ -9,8 +9,8 @@ from couchdiscover.engine.watchdog import Watchdog
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
 from couchdiscover.output.display import ProgressDisplay
+from couchdiscover.output.progress import Progress, Work
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.progress import Progress, Work
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
 from tests.support.runs import form_cluster, run

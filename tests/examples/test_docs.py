@@ -12,10 +12,10 @@ from typer.core import TyperGroup
 
 from couchdiscover import errors
 from couchdiscover.adopt.steps import AdoptStep
-from couchdiscover.bootstrap.steps import MarkChecksums, MarkVolume, NoteBehind
 from couchdiscover.cli.app import app
 from couchdiscover.cli.options import PREFIX
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
+from couchdiscover.repair.steps import CreateChecksumMarker, WriteCatchUpRecord, WriteVolumeMarker
 from couchdiscover.scale.plan import SAFE_PROBE
 from couchdiscover.scale.steps import ScaleStep
 from couchdiscover.settings import RELEASE_VARIABLE
@@ -129,7 +129,7 @@ def test_problems_and_their_effects() -> None:
 
 def test_steps() -> None:
     steps = {step for union in (AdoptStep, ScaleStep) for step in get_args(union)}
-    steps -= {MarkChecksums, MarkVolume, NoteBehind}
+    steps -= {CreateChecksumMarker, WriteVolumeMarker, WriteCatchUpRecord}
     assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
 
 
@@ -167,7 +167,7 @@ def test_links_and_files(path: Path) -> None:
         name, _, anchor = link.partition("#")
         target = path.parent / name if name else path
         assert target.exists(), link
-        assert not anchor or anchor in anchors(target.read_text()), link
+        assert not anchor or target.suffix == ".py" or anchor in anchors(target.read_text()), link
     folders = r"(?:examples|charts|couchdiscover|sandbox|tests|docs|\.ci|\.github)"
     # A name before "=" is a label, not a file.
     for name in re.findall(rf"(?<![\w/.-]){folders}/[\w./-]++(?!=)", " ".join(code(text))):

@@ -49,3 +49,9 @@ def test_the_workflow_waits_until_a_job_ends(tmp_path: Path, condition: str, cod
     subprocess.run(["bash", "-ec", script], env=environment, check=True)
     ended = subprocess.run([tmp_path / "bin" / "ended", "a", "60s"], env=environment, check=False)
     assert ended.returncode == code
+
+
+def test_the_end_to_end_tests_get_the_history() -> None:
+    """In a shallow clone, they would skip the upgrade from an earlier chart."""
+    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "e2e.yml").read_text())
+    assert workflow["jobs"]["e2e"]["steps"][0]["with"]["fetch-depth"] == 0

@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
-from couchdiscover.bootstrap import copies, plan
+from couchdiscover.bootstrap import plan
 from couchdiscover.copies.file_settings import Refill
 from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
+from couchdiscover.repair import plan as repairs
 from couchdiscover_sandbox.http import Request
 from tests.support.guard import DRAWS
 from tests.support.nodes import Make, ask, create_documents, intercept, pretend_uptime, put
@@ -79,7 +80,7 @@ Event = Callable[[Sandbox], str]
         ("wait_for_shard_maps", miss_deletions, "still has the deleted database"),
         ("complete_copies", miss_writes, r"lacks \d+ documents"),
         ("sync_settings", restart, "refuses a session from"),
-        ("open_nodes", lose_volume, "is in maintenance mode"),
+        ("end_refill_maintenance", lose_volume, "is in maintenance mode"),
     ],
 )
 def test_the_check_objects_without_a_stage(
@@ -93,10 +94,10 @@ def test_the_check_objects_without_a_stage(
     """Without the table of problems, too: a reported problem is an excuse."""
     sandbox = with_data(make_sandbox(3))
     pod = event(sandbox)
-    if stage == "open_nodes":
+    if stage == "end_refill_maintenance":
         assert run(sandbox, "--timeout=0.5s", pod=pod).code == 4
     nothing: Any = () if stage in ("complete_copies", "sync_settings") else Stage()
-    for module in (plan, copies):
+    for module in (plan, repairs):
         monkeypatch.setattr(module, stage, lambda *_: nothing, raising=False)
     monkeypatch.setattr(problems, "PROBLEMS", ())
     with pytest.raises(AssertionError, match=f"(?s)Exit code 0 is not true.*{objection}"):

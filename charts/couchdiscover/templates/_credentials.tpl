@@ -1,6 +1,6 @@
 {{/*
 The hook that creates CouchDB's Secret and its UUID once. Takes `chart`, and the `variables` of
-couchdiscover/credentials.py.
+couchdiscover/credentials/job.py.
 
 No release contains these two objects, so neither an uninstallation nor pruning deletes them. Kubernetes cannot limit
 `create` to certain names, so the permissions go when the hooks have succeeded.

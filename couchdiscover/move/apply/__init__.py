@@ -9,10 +9,6 @@ and ``finish.py`` gives up the old copies. ``maps.py`` edits shard maps, ``files
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
-from couchdiscover.bootstrap.apply import copy_shard_maps
-from couchdiscover.bootstrap.apply.listeners import restart_peruser
-from couchdiscover.bootstrap.apply.maintenance import end_maintenance
-from couchdiscover.bootstrap.steps import CopyShardMaps, RestartPeruser
 from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure
@@ -33,7 +29,11 @@ from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.move.observe import move_readers
 from couchdiscover.move.steps import MoveStep
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
+from couchdiscover.repair.apply import copy_shard_maps
+from couchdiscover.repair.apply.listeners import restart_peruser
+from couchdiscover.repair.apply.maintenance import end_maintenance
+from couchdiscover.repair.steps import CopyShardMaps, RestartPeruser
 
 
 def apply_moves(

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure
@@ -20,7 +19,8 @@ from couchdiscover.move.apply.room import Probes, VolumeFull, probe_volumes
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.net.deadline import Clock
-from couchdiscover.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.parallel.readers import Readers
 
 PROBE_SECONDS = 3.0
 """Seconds between two tests whether the targets still have room."""

@@ -21,7 +21,7 @@ from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.file_settings import copy_settings
 from couchdiscover.move.apply.fills import Fill, fill, fill_again
-from couchdiscover.move.apply.finish import complete_named_copies
+from couchdiscover.move.apply.finish import complete_mapped_copies
 from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now
 from couchdiscover.move.apply.maps import edit_maps
 from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
@@ -34,7 +34,7 @@ from couchdiscover.move.phases import rounds_of
 from couchdiscover.move.progress import DATABASES, group_by_database
 from couchdiscover.move.steps import CopyShard
 from couchdiscover.net.workers import batches
-from couchdiscover.progress import BYTES, Progress, Work
+from couchdiscover.output.progress import BYTES, Progress, Work
 
 LAST_BATCHES = 3
 """So many batches at the end are filled early. Then they wait while the others are named."""
@@ -54,7 +54,7 @@ def create_copies(work: MoveContext, steps: Sequence[CopyShard]) -> Iterator[Cop
     """Fills all new copies, and has the shard maps name at most one of each range. Yields the steps
     that are done."""
     journal, total = work.journal, _size_of(steps)
-    unfilled = unnamed = total
+    unfilled = unmapped = total
     first, *later = map(set, rounds_of((step.move for step in steps), work.observation.cordoned))
     waiting = {move.file for moves in later for move in moves}
     journal.planned = [step.move for step in steps if step.move.file in waiting]
@@ -71,9 +71,9 @@ def create_copies(work: MoveContext, steps: Sequence[CopyShard]) -> Iterator[Cop
         else:
             oldest = filled.popleft()
             _wait_for_indexes(work, oldest, indexes)
-            work.report(Progress(Work.NAMING, unnamed, total, BYTES))
+            work.report(Progress(Work.NAMING, unmapped, total, BYTES))
             yield from _name_batch(work, oldest)
-            unnamed -= oldest.size
+            unmapped -= oldest.size
 
 
 def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
@@ -143,7 +143,7 @@ def _fill(
     targets = [transfer.target for transfer in transfers]
     files = {node.name: node.files for node in work.observation.nodes}
     new = [transfer for transfer in transfers if transfer.file not in files[transfer.target.node]]
-    work.journal.never_named.update(transfer.target for transfer in new)
+    work.journal.never_mapped.update(transfer.target for transfer in new)
     work.journal.single_source |= dict.fromkeys(new, False)
     remember_validation(work, [transfer.target for transfer in new])
     indexes.add(targets)
@@ -197,10 +197,10 @@ def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
         for move in (step.move for step in steps)
     }
     by_file = {transfer.file: note for transfer, note in notes.items()}
-    work.journal.never_named.difference_update(targets)  # also if the edit seems to fail
+    work.journal.never_mapped.difference_update(targets)  # also if the edit seems to fail
     with work.watching({copy.node: None for copy in targets}):
         edit_maps(work, _databases_of(steps), partial(with_new_copies, notes=by_file))
-        complete_named_copies(work, notes)
+        complete_mapped_copies(work, notes)
         begin_checkpoints(work, states)
     return steps
 

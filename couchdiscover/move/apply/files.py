@@ -17,7 +17,7 @@ from couchdiscover.move.plan import is_deleted
 from couchdiscover.move.progress import in_batches
 from couchdiscover.move.steps import DeleteFile
 from couchdiscover.output.listing import counted
-from couchdiscover.progress import Work
+from couchdiscover.output.progress import Work
 
 PUSH_SECONDS = 5.0
 """Seconds in which a push that is still running creates a deleted file again."""
@@ -45,7 +45,7 @@ def _delete_some(work: MoveContext, steps: Sequence[DeleteFile]) -> Iterator[Del
             continue
         work.renew_lease()
         if copy in moved:
-            _refuse_named(writer, copy)
+            _refuse_mapped(writer, copy)
         writer.delete_file(copy)
         yield step
 
@@ -58,7 +58,7 @@ def give_up_copies(work: MoveContext, full: VolumeFull) -> Iterator[DeleteFile]:
     that their databases were deleted.
     """
     pod = work.observation.pods[full.node]
-    begun = {copy for copy in work.journal.never_named if copy.node == full.node}
+    begun = {copy for copy in work.journal.never_mapped if copy.node == full.node}
     deleted = set[Copy]()
     may_delete = "_global_changes" not in work.observation.maps
     with contextlib.suppress(CouchFailure):  # old releases would fill the volume again and again
@@ -89,7 +89,7 @@ def _clean_up(work: MoveContext, node: str, copies: Collection[Copy], deleted: s
         present = [copy for copy in sorted(copies) if copy.file in files]
         for copy in present:
             work.lease.confirm_if_due()
-            _refuse_named(writer, copy)
+            _refuse_mapped(writer, copy)
             writer.delete_file(copy)
             deleted.add(copy)
         return bool(present)
@@ -108,7 +108,7 @@ def _clean_up(work: MoveContext, node: str, copies: Collection[Copy], deleted: s
     raise CouchFailure("CouchDB keeps creating the files again")
 
 
-def _refuse_named(reader: NodeReader, copy: Copy) -> None:
+def _refuse_mapped(reader: NodeReader, copy: Copy) -> None:
     if copy.node in reader.shards(copy.file.database).get(copy.file.range, ()):
         raise CouchFailure(f"the shard map of {copy.file.database} has changed")
 

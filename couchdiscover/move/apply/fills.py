@@ -11,7 +11,7 @@ from couchdiscover.couch.shards import Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.outdated import purge_outdated
-from couchdiscover.move.apply.pushes import push_to_unnamed
+from couchdiscover.move.apply.pushes import push_to_unmapped
 from couchdiscover.move.apply.room import noticing_full_volume
 from couchdiscover.move.journal import TransferState
 from couchdiscover.move.observe import FEW, read_states
@@ -105,7 +105,7 @@ def _push_until_short(work: MoveContext, states: States) -> None:
     previous_seconds = math.inf
     while True:
         started = work.clock.now()
-        push_to_unnamed(work, states)
+        push_to_unmapped(work, states)
         seconds = work.clock.now() - started
         if not SHORT_PUSH_SECONDS < seconds < previous_seconds / 2:
             return

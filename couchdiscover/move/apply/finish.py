@@ -5,10 +5,6 @@ from contextlib import suppress
 from functools import partial
 from itertools import product
 
-from couchdiscover.asking import Answers
-from couchdiscover.bootstrap.apply.listeners import (
-    wake_replicators,
-)
 from couchdiscover.copies.file_settings import DEFAULT_PURGE_LIMIT
 from couchdiscover.couch.answers import CouchFailure, shard_map_of
 from couchdiscover.couch.file_sets import CopySet
@@ -18,7 +14,7 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.file_settings import assume_last_copy, copy_changed_settings
 from couchdiscover.move.apply.maps import edit_maps
-from couchdiscover.move.apply.pushes import push_to_named
+from couchdiscover.move.apply.pushes import push_to_mapped
 from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.internals import with_new_copies
 from couchdiscover.move.observe import find_changed, find_restarted, find_unchanged_files
@@ -27,17 +23,21 @@ from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.move.results import warn_of_purges
 from couchdiscover.move.steps import DropCopy
 from couchdiscover.net.workers import batches
-from couchdiscover.progress import Progress, Work, report_batches
+from couchdiscover.output.progress import Progress, Work, report_batches
+from couchdiscover.parallel.readers import Answers
+from couchdiscover.repair.apply.listeners import (
+    wake_replicators,
+)
 
 TELLING_SECONDS = 0.2
 """Seconds in which all nodes have told each other of a change."""
 
 
-def complete_named_copies(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> None:
+def complete_mapped_copies(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> None:
     """Gives copies that the shard maps name what their sources got since they were last equal."""
     changed = find_changed(work.readers, work.journal, notes)
     work.warn(warn_of_purges(notes, changed))
-    push_to_named(work, changed)
+    push_to_mapped(work, changed)
     assume_last_copy(work, changed, _dropped(notes))
     copy_changed_settings(work, changed)
     work.journal.note_copied(changed)
@@ -48,15 +48,15 @@ def copy_before_restart(work: MoveContext, name: str) -> None:
     """Copies the settings of all files on this node, also of those that leave it in a later round.
     Afterwards, whatever differs is a write that the node has missed during its restart."""
     observation, journal = work.observation, work.journal
-    for databases in batches(observation.named_on(name).databases, DATABASES):
+    for databases in batches(observation.mapped_on(name).databases, DATABASES):
         work.renew_lease()
-        notes = _read_named_copies(work, databases)
+        notes = _read_mapped_copies(work, databases)
         moving = {transfer for transfer in notes if transfer.source.node == name}
         moving_files = {transfer.file for transfer in moving}
         later = {
             Transfer.of(file, name, other)
             for database in databases
-            for file in observation.named_on(name).of_database(database)
+            for file in observation.mapped_on(name).of_database(database)
             if file not in moving_files
             for other in observation.names.intersection(
                 observation.maps[database].by_range[file.range]
@@ -98,7 +98,7 @@ def finish_moves(work: MoveContext, databases: Sequence[str]) -> None:
     work.restarted = find_restarted(work.readers, find_sources(work.observation))
     work.report(Progress(Work.FINISHING, len(databases), len(databases)))
     for batch in report_batches(work.report, Work.FINISHING, databases, DATABASES):
-        notes = _read_named_copies(work, batch)
+        notes = _read_mapped_copies(work, batch)
         with work.watching({transfer.target.node: None for transfer in notes}):
             _finish(work, batch, notes)
         old_copies.update(
@@ -120,25 +120,25 @@ def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer
     for copy in {target for _, target in notes if target.file.database in limits}:
         work.renew_lease()
         work.writer(copy.node).touch(copy.file)  # only the next write saves the limit
-    complete_named_copies(work, notes)
+    complete_mapped_copies(work, notes)
     sources = {
         note.source for note in notes.values() if note.removes_source
     } & work.observation.names
 
-    def put_move_notes() -> None:
+    def put_move_records() -> None:
         work.readers.ask_nodes(
-            sources, lambda reader: NodeWriter(reader).put_move_note()
+            sources, lambda reader: NodeWriter(reader).put_move_record()
         ).complete()
 
     redirect_placeholders(work, databases)
     # Each source stores when a copy last left it. If the edit is interrupted, an older time would
     # let the next run take the old files for unused.
-    put_move_notes()
+    put_move_records()
     dead, cordoned = work.observation.dead_names, work.observation.cordoned
     edit_maps(work, databases, partial(without_old_copies, dead_names=dead, cordoned=cordoned))
     work.journal.note_finished(databases, work.clock.now())
     work.clock.sleep(TELLING_SECONDS)
-    put_move_notes()
+    put_move_records()
     for transfer in notes:
         work.journal.copied_values.pop(transfer, None)
     _set_purge_limits(work, {name: limits[name] for name in limits.keys() - confirmed}).complete()
@@ -171,7 +171,7 @@ def _set_purge_limits(work: MoveContext, limits: Mapping[str, int]) -> Answers[s
     )
 
 
-def _read_named_copies(work: MoveContext, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
+def _read_mapped_copies(work: MoveContext, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
     """Returns the new copies that the shard maps name now, each with a source and its note."""
     running, notes = work.observation.names, dict[Transfer, NewCopy]()
     for shard_map in map(shard_map_of, work.first_node.map_documents(databases).values()):

@@ -28,7 +28,7 @@ from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.journal import Digest, digest
 from couchdiscover.move.progress import group_by_database
 from couchdiscover.net.workers import batches
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
 
 ASKED_AT_ONCE = 10
 """Databases that are asked for their indexes before the answers are judged."""

@@ -3,10 +3,6 @@
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
-from couchdiscover.bootstrap.apply.listeners import (
-    announce_edits,
-    restart_peruser,
-)
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
 from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
@@ -15,6 +11,10 @@ from couchdiscover.move.internals import MapChange
 from couchdiscover.move.journal import map_digest
 from couchdiscover.move.observe import find_undeleted
 from couchdiscover.observe.missing_maps import RING_SECONDS
+from couchdiscover.repair.apply.listeners import (
+    announce_edits,
+    restart_peruser,
+)
 
 LEARN = "to use the new shard maps"
 

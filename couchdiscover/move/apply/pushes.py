@@ -48,7 +48,7 @@ def copy_documents(work: MoveContext, transfer: Transfer, since: int) -> None:
     work.wait(copy_page)
 
 
-def push_to_named(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
+def push_to_mapped(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
     """Has sources push what they have now to copies that the shard maps name, until that is
     verified. ``states`` tell how much this is."""
     if states:
@@ -63,7 +63,7 @@ def begin_checkpoints(work: MoveContext, states: Mapping[Transfer, TransferState
         _sync(work, large, 0)
 
 
-def push_to_unnamed(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
+def push_to_unmapped(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
     """Waits for pushes to files that no shard map names. CouchDB never starts these by itself."""
     if states:
         work.wait(_Push(work, states, _redirect, last_seqs=dict.fromkeys(states, 0)).poll)

@@ -7,8 +7,6 @@ tells the next one that the mode is not an operator's.
 
 from contextlib import ExitStack, suppress
 
-from couchdiscover.asking import Readers
-from couchdiscover.bootstrap.apply.maintenance import begin_maintenance, end_maintenance
 from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
@@ -17,6 +15,8 @@ from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.finish import copy_before_restart
 from couchdiscover.move.phases import seconds_to_leave
 from couchdiscover.net.deadline import Deadline
+from couchdiscover.parallel.readers import Readers
+from couchdiscover.repair.apply.maintenance import begin_maintenance, end_maintenance
 
 
 def restart(work: MoveContext, name: str) -> None:
@@ -29,7 +29,7 @@ def restart(work: MoveContext, name: str) -> None:
             _leave_service(work, name, seconds)
         copy_before_restart(work, name)
         with suppress(CouchFailure):  # without the note, a later run restarts it again
-            writer.put_restart_note(seq)
+            writer.put_restart_record(seq)
         with suppress(NoAnswer):  # the connection can end before the answer comes
             writer.restart()
         after_failure.pop_all()

@@ -9,13 +9,13 @@ it has, which needs one block on the disk.
 import contextlib
 from collections.abc import Iterator, Mapping
 
-from couchdiscover.asking import Readers
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.errors import Incomplete
 from couchdiscover.output.listing import join_names
+from couchdiscover.parallel.readers import Readers
 
 FULL = ("enospc", "edquot")
 """The error codes of the system, as CouchDB passes them on."""

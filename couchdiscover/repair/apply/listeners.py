@@ -7,13 +7,13 @@ import secrets
 from collections.abc import Collection, Iterable
 from itertools import count
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.nodes import PERUSER_MAP
 from couchdiscover.couch.answers import Document
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, ShardFile, has_hash, is_replicator
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.config import config_of
+from couchdiscover.parallel.readers import Readers
 
 
 def announce_edits(readers: Readers, shard_maps: Iterable[Document]) -> Collection[str]:

@@ -16,7 +16,6 @@ from collections.abc import Set as AbstractSet
 
 from msgspec import Struct
 
-from couchdiscover.asking import Readers
 from couchdiscover.cluster.copy_states import Readings, pushed_seq, spread_sample
 from couchdiscover.cluster.nodes import SYSTEM_DATABASES, Node
 from couchdiscover.cluster.observation import Observation
@@ -24,7 +23,8 @@ from couchdiscover.copies.comparison import Comparison, read_copy
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, count_copies
 from couchdiscover.diagnose.volumes import could_be_lost
-from couchdiscover.progress import Report, Work, report_batches
+from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.parallel.readers import Readers
 
 FILES_AT_ONCE = 500
 """The number of files whose readings are in memory at once."""
@@ -33,7 +33,7 @@ NEGLIGIBLE_BYTES = 10_000
 """Sizes below this are not remembered: a cluster can have 100,000 such files."""
 
 
-class UnnamedFiles(Struct, frozen=True):
+class UnmappedFiles(Struct, frozen=True):
     """The result for ``Copies``, which describes the fields. Other copies have everything that is
     in the ``shared`` files, so these need not be read again."""
 
@@ -43,13 +43,13 @@ class UnnamedFiles(Struct, frozen=True):
     old_sizes: Mapping[Copy, int] = {}
 
 
-def read_unnamed_files(
+def read_unmapped_files(
     readers: Readers,
     comparison: Comparison,
-    previous: UnnamedFiles,
+    previous: UnmappedFiles,
     sample: int | None,
     report: Report,
-) -> UnnamedFiles:
+) -> UnmappedFiles:
     """Reads and judges the files that no shard map names: at most ``sample``, or all."""
     nodes = readers.observation.nodes
     candidates = {node: _candidates(readers.observation, node) for node in nodes}
@@ -63,19 +63,19 @@ def read_unnamed_files(
         unverified.update(found.unverified)
         shared.update(found.shared)
         sizes |= found.old_sizes
-    return UnnamedFiles(unshared, unverified, shared, sizes)
+    return UnmappedFiles(unshared, unverified, shared, sizes)
 
 
-def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]) -> UnnamedFiles:
+def _read_some(readers: Readers, comparison: Comparison, unmapped: Sequence[Copy]) -> UnmappedFiles:
     observation = readers.observation
     running = observation.names_in_use | observation.listed
-    named_instead = {
+    mapped_instead = {
         copy: [other for other in observation.copies_near(copy.file) if other.node in running]
-        for copy in unnamed
+        for copy in unmapped
     }
-    copies = [*named_instead, *(other for others in named_instead.values() for other in others)]
+    copies = [*mapped_instead, *(other for others in mapped_instead.values() for other in others)]
     readings = readers.ask_copies(copies, read_copy).values
-    read = {copy: others for copy, others in named_instead.items() if copy in readings}
+    read = {copy: others for copy, others in mapped_instead.items() if copy in readings}
     transfers = [
         Transfer(copy, other)
         for copy, others in read.items()
@@ -101,14 +101,14 @@ def _read_some(readers: Readers, comparison: Comparison, unnamed: Sequence[Copy]
     sizes = {
         copy: info.size for copy, info in infos.items() if info and info.size >= NEGLIGIBLE_BYTES
     }
-    unverified = frozenset(named_instead.keys() - shared)
-    return UnnamedFiles(unshared, unverified, frozenset(shared), sizes)
+    unverified = frozenset(mapped_instead.keys() - shared)
+    return UnmappedFiles(unshared, unverified, frozenset(shared), sizes)
 
 
 def _candidates(observation: Observation, node: Node) -> FileSet:
-    """Returns a node's unnamed files of system databases that were deleted, and of databases that
+    """Returns a node's unmapped files of system databases that were deleted, and of databases that
     available nodes serve."""
-    files, maps = observation.unnamed[node.pod] - observation.new_files, observation.maps
+    files, maps = observation.unmapped[node.pod] - observation.new_files, observation.maps
     deleted = observation.deleted & SYSTEM_DATABASES
 
     def is_served(layout: ShardMap) -> bool:

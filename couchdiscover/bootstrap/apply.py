@@ -1,34 +1,26 @@
-"""Sends the steps of ``run``. Only the next observation shows their effect."""
+"""Sends the steps that form a cluster. Only the next observation shows their effect."""
 
 import secrets
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
 from typing import assert_never
 
-from msgspec.structs import replace
-
-from couchdiscover.asking import Readers
 from couchdiscover.bootstrap import steps as run_steps
-from couchdiscover.bootstrap.apply.listeners import announce_edits, restart_peruser
-from couchdiscover.bootstrap.apply.maintenance import begin_maintenance, end_maintenance
 from couchdiscover.bootstrap.steps import BootstrapStep
-from couchdiscover.cluster.nodes import SECRET, UNSAVED, MaintenanceOwner, Node
+from couchdiscover.cluster.nodes import SECRET, UNSAVED
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.file_settings import BATCH, Refill, read_refills
-from couchdiscover.copies.watch import CONNECTIONS, CopyWatch
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, shard_map_of, update_document
+from couchdiscover.copies.watch import CopyWatch
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.shards import CHECKSUM_MARKER, Copy, ShardMap
+from couchdiscover.couch.shards import ShardMap
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.diagnose.checksums import writes_xxhash
 from couchdiscover.engine.planner import Waiter
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.kube.topology import Topology
-from couchdiscover.net.deadline import Clock
-from couchdiscover.net.workers import batches
 from couchdiscover.observe.config import config_of
+from couchdiscover.parallel.readers import Readers
+from couchdiscover.repair.apply import send_repair
 from couchdiscover.settings import DEFAULT_DATABASES
 
 NODE_COUNT = 3
@@ -38,7 +30,7 @@ lower number as n for ever, and a node with 1 counts as a single node (src/setup
 SECRET_BYTES = 16
 """The length of a new session secret, as CouchDB generates it (couch_httpd_auth.erl)."""
 
-TURN_SECONDS, TURNS = 0.3, 8
+STAGGER_SECONDS, STAGGER_SLOTS = 0.3, 8
 """Pods that start at the same time create a database in turns of so many seconds. Two requests
 within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
 
@@ -47,12 +39,6 @@ SECONDS_A_SUBJECT = 5.0
 
 LAST_WRITES_SECONDS = 1.0
 """Seconds for writes to end that began before a shard map was deleted."""
-
-COPY_ROUNDS = 3
-"""How often one step writes the settings of a copy if clients keep changing them."""
-
-PUSH_SECONDS = 0.5
-"""Seconds in which CouchDB pushes a few changes, if it is told to."""
 
 FIRST_POD_SECONDS, FIRST_POD_POLL = 3.0, 0.1
 """How long a pod leaves finishing the cluster to the first pod, and how often it looks."""
@@ -100,18 +86,6 @@ def apply_steps(
     _let_settle(steps, readers)
 
 
-def mark_unobserved_node(reader: NodeReader) -> list[str]:
-    """Does what ``MarkChecksums`` does, for a node that was not observed because the
-    Kubernetes API has never answered. Returns a warning if that fails."""
-    try:
-        is_needed = writes_xxhash(reader.version, config_of(reader.config()).xxhash)
-        if is_needed and CHECKSUM_MARKER not in reader.files():
-            NodeWriter(reader).create_file(CHECKSUM_MARKER)
-    except CouchFailure as failure:
-        return [f"Failed to create the checksum marker: {failure}. The next run tries again."]
-    return []
-
-
 def _first_pod_has_finished(steps: Sequence[BootstrapStep], readers: Readers) -> bool:
     """Pods that wait for each other all see the last one join. If all finished the cluster at once,
     they could leave shard maps in conflict. So the first pod gets some time, then each in turn."""
@@ -121,7 +95,8 @@ def _first_pod_has_finished(steps: Sequence[BootstrapStep], readers: Readers) ->
     if finish is None or pod is None or pod.name == topology.first or not topology.starts_together:
         return False
     seconds = min(
-        FIRST_POD_SECONDS + TURN_SECONDS * (pod.ordinal % TURNS), deadline.seconds_left / 4
+        FIRST_POD_SECONDS + STAGGER_SECONDS * (pod.ordinal % STAGGER_SLOTS),
+        deadline.seconds_left / 4,
     )
     for _ in range(round(seconds / FIRST_POD_POLL)):
         deadline.sleep(FIRST_POD_POLL)
@@ -171,7 +146,7 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
         ):
             _change_settings(step, writer, readers)
         case run_steps.AddNode(coordinator=pod) | run_steps.IntroduceMember(member=pod):
-            name = _node_of(observation, pod).name
+            name = readers.node(pod).name
             writer.add_member(name, readers.of_pod(pod).node_documents().get(name, {}))
         case run_steps.SetZone():
             _set_zone(step, readers)
@@ -179,49 +154,20 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
             _remove_old_name(writer, step)
         case run_steps.DeleteEmptyDatabases():
             for database in step.databases:
-                shard_map = _node_of(observation, step.pod).maps[database]
+                shard_map = readers.node(step.pod).maps[database]
                 _delete_empty_database(writer, shard_map, readers)
         case run_steps.FinishCluster():
             _finish(writer, step, readers)
         case run_steps.CreateDatabase():
-            _wait_for_turn(readers)
+            _stagger(readers)
             writer.create_database(step.database)
-        case run_steps.AddCopies():
-            _add_copies(writer, step.database, step.nodes, readers)
-        case run_steps.RestartPeruser():
-            restart_peruser(writer)
-        case run_steps.CopyShardMaps():
-            copy_shard_maps(step, readers)
-        case run_steps.RefillCopies():
-            for database in step.databases:
-                writer.sync_shards(database)
-        case run_steps.CopyFileSettings():
-            _copy_file_settings(writer, step, readers, watch)
-        case run_steps.CloseNode():
-            begin_maintenance(writer, MaintenanceOwner.REFILL)
-        case run_steps.OpenNode():
-            _open(writer, step, readers.pool.runtime.clock)
-        case run_steps.NoteBehind():
-            writer.put_behind_note(step.note)
-        case run_steps.MarkVolume():
-            time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-            writer.put_marker(replace(step.marker, at=time))
-        case run_steps.MarkChecksums():
-            writer.create_file(CHECKSUM_MARKER)
         case _:
-            assert_never(step)
-
-
-def copy_shard_maps(step: run_steps.CopyShardMaps, readers: Readers) -> None:
-    """Sends a step that moves have, too. Raises CouchFailure."""
-    writer = NodeWriter(readers.of_pod(step.pod))
-    for source in step.sources:
-        writer.copy_maps(readers.of_pod(source), step.stalled.databases)
+            send_repair(step, writer, readers, watch)
 
 
 def _set_zone(step: run_steps.SetZone, readers: Readers) -> None:
     writer = NodeWriter(readers.of_pod(step.coordinator))
-    name = _node_of(readers.observation, step.pod).name
+    name = readers.node(step.pod).name
     document = writer.node_documents().get(name)
     if document is None:  # a new document would add the node without the checks of a join
         raise CouchFailure(f"{step.coordinator} does not list it as a member")
@@ -250,13 +196,6 @@ def _change_settings(
             assert_never(step)
 
 
-def _node_of(observation: Observation, pod: str) -> Node:
-    node = observation.node(pod)
-    if node is None:
-        raise CouchFailure(f"{pod} is not available any more")
-    return node
-
-
 def _enable(writer: NodeWriter, action: str, topology: Topology) -> None:
     """Makes a node listen on all addresses of the family that the nodes use."""
     is_ipv6 = topology.ipv6_only or ":" in writer.address.host
@@ -264,10 +203,10 @@ def _enable(writer: NodeWriter, action: str, topology: Topology) -> None:
     writer.set_up(action, node_count=max(NODE_COUNT, len(topology.expected)), bind_address=address)
 
 
-def _wait_for_turn(readers: Readers) -> None:
+def _stagger(readers: Readers) -> None:
     observation = readers.observation
     if observation.own_pod and (pod := observation.topology.pod(observation.own_pod)):
-        readers.pool.runtime.clock.sleep(TURN_SECONDS * (pod.ordinal % TURNS))
+        readers.pool.runtime.clock.sleep(STAGGER_SECONDS * (pod.ordinal % STAGGER_SLOTS))
 
 
 def _set_session_secret(writer: NodeWriter) -> None:
@@ -285,7 +224,7 @@ def _sync_settings(writer: NodeWriter, step: run_steps.SyncSettings, readers: Re
     """Copies settings, unless the source was restarted since the observation: it has new values
     then, and a copy would give them a majority."""
     config = readers.of_pod(step.source).config()
-    if config_of(config).identity != _node_of(readers.observation, step.source).config.identity:
+    if config_of(config).identity != readers.node(step.source).config.identity:
         raise CouchFailure(f"the settings of {step.source} have changed")
     user = readers.observation.user
     if f"admins/{user}" in step.keys:
@@ -302,7 +241,7 @@ def _sync_settings(writer: NodeWriter, step: run_steps.SyncSettings, readers: Re
 def _restore_uuid(writer: NodeWriter, step: run_steps.RestoreUuid, readers: Readers) -> None:
     """Sets the former UUID, unless the node has got another one since the observation."""
     uuid = config_of(writer.config()).uuid
-    if uuid not in (step.uuid, _node_of(readers.observation, step.pod).config.uuid):
+    if uuid not in (step.uuid, readers.node(step.pod).config.uuid):
         raise CouchFailure(f"the UUID of {step.pod} has changed")
     _set(writer, "couchdb", "uuid", step.uuid)
 
@@ -323,18 +262,6 @@ def _set(writer: NodeWriter, section: str, key: str, value: str) -> None:
         writer.set_config(section, key, value, persist=False)
 
 
-def _open(writer: NodeWriter, step: run_steps.OpenNode, clock: Clock) -> None:
-    """A closed node gets writes only with CouchDB's next push, up to 8 s late. Pushes right before
-    and after the opening shorten the time in which a view can lack them."""
-    for database in step.busy:
-        writer.sync_shards(database)
-    if step.busy:
-        clock.sleep(PUSH_SECONDS)
-    end_maintenance(writer, MaintenanceOwner.REFILL)
-    for database in step.busy:
-        writer.sync_shards(database)
-
-
 def _finish(writer: NodeWriter, step: run_steps.FinishCluster, readers: Readers) -> None:
     """Finishes the cluster. Without ``copies_settings``, it only creates the system databases. That
     fails, like ``finish_cluster``, if a member is not connected: the member could have them."""
@@ -345,7 +272,7 @@ def _finish(writer: NodeWriter, step: run_steps.FinishCluster, readers: Readers)
     membership = writer.membership()
     if not membership.members <= membership.connected:
         raise CouchFailure("not all members are connected")
-    _wait_for_turn(readers)
+    _stagger(readers)
     for database in DEFAULT_DATABASES:
         if database not in readers.observation.maps:
             writer.create_database(database)
@@ -394,61 +321,6 @@ def _shares_file_names(observation: Observation, duplicate: ShardMap) -> bool:
         for node in observation.nodes
         if database in node.maps and database not in observation.duplicates.get(node.pod, ())
     )
-
-
-def _add_copies(writer: NodeWriter, database: str, nodes: Sequence[str], readers: Readers) -> None:
-    """Names more nodes for each range in a shard map, and has CouchDB fill their copies.
-
-    Raises CouchFailure if the database is not empty any more: until the copies are filled,
-    documents would be missing.
-    """
-    document = writer.map_documents([database])[database]
-    ranges = {
-        range_: list(dict.fromkeys((*names, *nodes)))
-        for range_, names in shard_map_of(document).by_range.items()
-    }
-    new_document = update_document(document, ranges)
-    if new_document is None or "_conflicts" in document:
-        return
-    if writer.holds_documents(database):
-        raise CouchFailure(f"{database} is not empty any more")
-    announce_edits(readers, [new_document])
-    writer.put_maps([new_document])
-    writer.sync_shards(database)
-
-
-def _copy_file_settings(
-    writer: NodeWriter, step: run_steps.CopyFileSettings, readers: Readers, watch: CopyWatch
-) -> None:
-    """Reads the settings right before it writes them, and again afterwards: a client could have
-    changed them in between, and a revoked permission must not come back.
-
-    In maintenance mode, a node misses each new local document. So it gets them only once.
-    """
-    observation, readers = readers.observation, replace(readers, connections=CONNECTIONS)
-    node = _node_of(observation, step.pod)
-
-    def is_done(refill: Refill, *, was_written: bool) -> bool:
-        if was_written and node.is_in_maintenance:
-            missed = refill.wanted.local_documents
-            refill = replace(refill, present=replace(refill.present, local_documents=missed))
-        return refill.is_done
-
-    for files in batches([*step.files], BATCH):
-        copies = [Copy(node.name, file) for file in files]
-        for number in range(COPY_ROUNDS):
-            refills = read_refills(
-                readers, copies, observation.copies.not_sources, watch.seen_documents
-            )
-            copies = [
-                copy for copy in refills if not is_done(refills[copy], was_written=number > 0)
-            ]
-            watch.note_settings(refills.keys() - copies)
-            for copy in copies:
-                refill = refills[copy]
-                writer.put_file_settings(copy.file, refill.wanted, refill.present, expires=False)
-                if refill.purge_limit is not None:
-                    writer.set_purge_limit(copy.file.database, refill.purge_limit)
 
 
 def _let_settle(steps: Sequence[BootstrapStep], readers: Readers) -> None:

@@ -7,63 +7,65 @@ one or two requests, and comparing again fifteen.
 
 from msgspec import Struct, field
 
-from couchdiscover.asking import Readers
 from couchdiscover.copies.file_settings import Refill
 from couchdiscover.copies.local_documents import LocalDocuments
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, FileInfo
-from couchdiscover.progress import Report, Work, report_batches
+from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.parallel.readers import Readers
 
 FILES_AT_ONCE = 500
 """The witnesses that are asked between two reports of the progress."""
 
 
-class Witnesses(Struct):
+class ReferenceCopies(Struct):
     """Hashes of what the witnesses had. Documents and settings raise a file's update sequence.
     Local documents only make the file longer, and so do CouchDB's own checkpoints."""
 
-    _witnesses: dict[str, CopySet] = field(default_factory=dict)
+    _references: dict[str, CopySet] = field(default_factory=dict)
     """By the name of the closed node."""
     _hashes: set[int] = field(default_factory=set)
 
     def note(self, copy: Copy, refill: Refill) -> None:
         """Notes a witness of a copy. From now on, the copy must get what these readings show."""
-        witness = min(
+        reference = min(
             (source for source in refill.by_source if source.file == copy.file), default=None
         )
-        if witness is not None and (info := refill.readings[witness].info):
-            self._witnesses.setdefault(copy.node, CopySet()).add(witness)
-            self._hashes.add(_hash_of_size(copy.node, witness, info))
+        if reference is not None and (info := refill.readings[reference].info):
+            self._references.setdefault(copy.node, CopySet()).add(reference)
+            self._hashes.add(_hash_of_size(copy.node, reference, info))
             if refill.is_done:  # otherwise the copy gets the local documents of a later reading
                 self._hashes.add(
-                    _hash_of_content(copy.node, witness, info, refill.by_source[witness])
+                    _hash_of_content(copy.node, reference, info, refill.by_source[reference])
                 )
 
     def has_any(self, node: str) -> bool:
         """Whether ``find_unchanged`` can tell anything about a node."""
-        return node in self._witnesses
+        return node in self._references
 
     def find_unchanged(self, readers: Readers, node: str, report: Report) -> FileSet:
         """Returns the files of a node whose witnesses have answered, and have got no write."""
 
-        def is_unchanged(reader: NodeReader, witness: Copy) -> bool:
-            info = reader.file_info(witness.file)
-            if _hash_of_size(node, witness, info) in self._hashes:
+        def is_unchanged(reader: NodeReader, reference: Copy) -> bool:
+            info = reader.file_info(reference.file)
+            if _hash_of_size(node, reference, info) in self._hashes:
                 return True
-            local_documents = reader.local_documents(witness.file).clients
-            return _hash_of_content(node, witness, info, local_documents) in self._hashes
+            local_documents = reader.local_documents(reference.file).clients
+            return _hash_of_content(node, reference, info, local_documents) in self._hashes
 
-        witnesses, unchanged = self._witnesses.pop(node), FileSet()
-        for batch in report_batches(report, Work.READING, witnesses, FILES_AT_ONCE, "shard copies"):
-            answers = readers.ask(batch, lambda witness: witness.node, is_unchanged).values
-            unchanged.update(witness.file for witness in answers if answers[witness])
+        references, unchanged = self._references.pop(node), FileSet()
+        for batch in report_batches(
+            report, Work.READING, references, FILES_AT_ONCE, "shard copies"
+        ):
+            answers = readers.ask(batch, lambda reference: reference.node, is_unchanged).values
+            unchanged.update(reference.file for reference in answers if answers[reference])
         return unchanged
 
 
-def _hash_of_size(node: str, witness: Copy, info: FileInfo) -> int:
-    return hash((node, witness, info.uuid, info.update_seq, info.sizes.get("file")))
+def _hash_of_size(node: str, reference: Copy, info: FileInfo) -> int:
+    return hash((node, reference, info.uuid, info.update_seq, info.sizes.get("file")))
 
 
-def _hash_of_content(node: str, witness: Copy, info: FileInfo, local: LocalDocuments) -> int:
-    return hash((node, witness, info.uuid, info.update_seq, str(local)))
+def _hash_of_content(node: str, reference: Copy, info: FileInfo, local: LocalDocuments) -> int:
+    return hash((node, reference, info.uuid, info.update_seq, str(local)))

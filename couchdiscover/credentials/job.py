@@ -8,10 +8,8 @@ It is the first hook of the chart couchdb-cluster, so it also refuses what would
 starting, or start them beside existing data.
 """
 
-import os
 import re
 import secrets
-import sys
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from functools import partial
@@ -20,7 +18,6 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.cli.process import catch_signals
 from couchdiscover.engine.history import History
 from couchdiscover.engine.loop import ask_kubernetes
 from couchdiscover.engine.session import Run, Session
@@ -242,8 +239,3 @@ def main(environment: Mapping[str, str], runtime: Runtime) -> int:
         LOGGER.error(str(error))
         return error.exit_code
     return 0
-
-
-if __name__ == "__main__":
-    catch_signals()  # the first process of a container ignores SIGTERM otherwise
-    sys.exit(main(os.environ, Runtime()))

@@ -4,19 +4,34 @@ A node with a lost volume is *closed* meanwhile. CouchDB would let its empty cop
 requests to the other nodes: views then return 200 with too few rows.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
-from couchdiscover.bootstrap import steps as run_steps
-from couchdiscover.bootstrap.steps import BootstrapStep
+from msgspec.structs import replace
+
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import MaintenanceOwner, Node
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import BehindNote
+from couchdiscover.couch.answers import CatchUpRecord
 from couchdiscover.couch.file_sets import CopySet, FileSet, FrozenFileSet
-from couchdiscover.diagnose.volumes import lost_volumes
-from couchdiscover.engine.verdicts import TRY_AGAIN, Stage, Wait
+from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.diagnose.checksums import needs_checksum_marker
+from couchdiscover.diagnose.identity import (
+    uuid_to_keep,
+)
+from couchdiscover.diagnose.volumes import former_names_of, lost_volumes
+from couchdiscover.engine.verdicts import (
+    TRY_AGAIN,
+    Stage,
+    Wait,
+    waiting_for,
+)
 from couchdiscover.output.listing import join_names
-from couchdiscover.progress import Progress, Work
+from couchdiscover.output.progress import Progress, Work
+from couchdiscover.repair import steps as repair_steps
+from couchdiscover.repair.steps import RepairStep
+
+KEPT_UUIDS = 8
+"""The number of former uuids of a member's ``_dbs`` that a volume marker keeps."""
 
 MANY_MAPS = 500
 """So many shard maps need over a second to arrive."""
@@ -27,14 +42,14 @@ LONG_PAUSE = 2.0
 COUCHDB_PAUSE = 1.0
 """Seconds between two observations while CouchDB synchronizes a node, or builds its indexes."""
 
-NOTED_DATABASES = 1000
+RECORDED_DATABASES = 1000
 """The most databases in a node's note. With a note, the next run goes beyond its sample anyway."""
 
 BUSY_DATABASES = 200
 """The most databases that are synchronized right before a node is opened."""
 
 
-def close_node(observation: Observation) -> list[run_steps.CloseNode]:
+def begin_refill_maintenance(observation: Observation) -> list[repair_steps.BeginMaintenance]:
     """Closes the node of this pod if its volume was lost. It needs no files or shard maps.
 
     Only this run will wait until it can open the node again, and Kubernetes repeats it until then.
@@ -46,10 +61,10 @@ def close_node(observation: Observation) -> list[run_steps.CloseNode]:
         return []
     has_maintenance = node.config.maintenance in ("true", "nolb")
     is_refilled = node.config.maintenance_owner is MaintenanceOwner.ENDED_REFILL
-    return [] if has_maintenance or is_refilled else [run_steps.CloseNode(node.pod)]
+    return [] if has_maintenance or is_refilled else [repair_steps.BeginMaintenance(node.pod)]
 
 
-def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
+def wait_for_shard_maps(observation: Observation) -> Stage[RepairStep]:
     """Waits until the nodes of this run have the shard maps of the other members."""
     missing = observation.missing_maps
     nodes = [node for node in observation.target_nodes if node.pod in missing]
@@ -58,7 +73,7 @@ def wait_for_shard_maps(observation: Observation) -> Stage[BootstrapStep]:
     return Stage(steps) if (steps := copy_stalled_maps(observation)) else stage
 
 
-def copy_stalled_maps(observation: Observation) -> list[run_steps.CopyShardMaps]:
+def copy_stalled_maps(observation: Observation) -> list[repair_steps.CopyShardMaps]:
     """Copies the shard maps that CouchDB's replication has stopped bringing to a member."""
     steps = []
     for node in observation.target_nodes:
@@ -66,24 +81,24 @@ def copy_stalled_maps(observation: Observation) -> list[run_steps.CopyShardMaps]
         sources = tuple(other.pod for other in members if node.name in other.members - {other.name})
         if sources and node.name in observation.stalled_maps:
             steps.append(
-                run_steps.CopyShardMaps(node.pod, sources, observation.stalled_maps[node.name])
+                repair_steps.CopyShardMaps(node.pod, sources, observation.stalled_maps[node.name])
             )
     return steps
 
 
-def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Stage[BootstrapStep]]:
+def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Stage[RepairStep]]:
     """Completes the copies of nodes that were away or have lost their volumes, and waits until that
     is verified. CouchDB serves clients from incomplete copies."""
     copies, policy = observation.copies, observation.policy
     nodes = [node for node in observation.target_nodes if copies.incomplete.on(node.name)]
     yield wait_for_shard_maps(observation)
     if nodes and (databases := _databases_to_refill(observation)):
-        yield Stage([run_steps.RefillCopies(coordinator.pod, databases, copies.stalls)])
+        yield Stage([repair_steps.RefillCopies(coordinator.pod, databases, copies.stalls)])
     if policy.wait_for_copies or not observation.memory.has_copied_settings:
         for node in nodes:  # one after the other, because each step reads from all nodes
             lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
             yield Stage(
-                [run_steps.CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else []
+                [repair_steps.CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else []
             )
     if copies.is_searching:
         unread = copies.tally.unread
@@ -115,7 +130,7 @@ def _databases_to_refill(observation: Observation) -> tuple[str, ...]:
 
 def _wait_for(
     observation: Observation, nodes: list[Node], what: str, pause: float | None
-) -> Stage[BootstrapStep]:
+) -> Stage[RepairStep]:
     def task(node: Node) -> str:
         """Without a connection, a node gets nothing."""
         for name in sorted(node.connection_errors.keys() & observation.names):
@@ -123,16 +138,16 @@ def _wait_for(
             return f"to connect to {peer} and get {what}: {error}"
         return f"to have {what}"
 
-    is_closed = any(node.is_closed for node in nodes)
-    advice = f"The node stays closed to clients. {TRY_AGAIN}" if is_closed else TRY_AGAIN
+    is_refilling = any(node.is_refilling for node in nodes)
+    advice = f"The node stays in maintenance mode. {TRY_AGAIN}" if is_refilling else TRY_AGAIN
     wait = Wait({node.pod: task(node) for node in nodes}, pause=pause, advice=advice)
     return Stage(wait=wait if nodes else None)
 
 
-def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
+def end_refill_maintenance(observation: Observation) -> Stage[RepairStep]:
     """Opens the nodes that a run has closed, once their copies are complete and indexed. Then they
     are compared again, because they have missed what clients wrote meanwhile."""
-    steps = list[BootstrapStep]()
+    steps = list[RepairStep]()
     for node in observation.target_nodes:
         is_incomplete = observation.copies.incomplete.on(node.name)
         if node.config.maintenance_owner is not MaintenanceOwner.REFILL or is_incomplete:
@@ -141,14 +156,14 @@ def open_nodes(observation: Observation) -> Stage[BootstrapStep]:
             return _wait_for(observation, [node], "its indexes built", COUCHDB_PAUSE)
         if not (absent := _absent_sources(observation, node)):
             busy = observation.copies.busy.on(node.name) | observation.new_files
-            files = busy & observation.named_on(node.name)
+            files = busy & observation.mapped_on(node.name)
             databases = tuple(files.databases[:BUSY_DATABASES])
             warning = observation.indexing.warnings.get(node.name, "")
-            steps.append(run_steps.OpenNode(node.pod, databases, warning))
+            steps.append(repair_steps.EndMaintenance(node.pod, databases, warning))
         elif observation.policy.wait_for_copies:
             reason = (
-                f"{node.pod} stays closed to clients, because the other copies of some ranges are "
-                f"on unavailable nodes: {join_names(absent, shown=2)}."
+                f"{node.pod} stays in maintenance mode, because the other copies of some ranges "
+                f"are on unavailable nodes: {join_names(absent, shown=2)}."
             )
             return Stage(wait=Wait(reason=reason, advice=_how_to_start(observation, absent)))
     return Stage(steps)
@@ -167,7 +182,7 @@ def _absent_owners(observation: Observation, node: Node, files: FileSet) -> list
     """Returns the unavailable pods and members that have any of a node's files."""
     absent = node.members - observation.names - observation.others.keys()
     return [
-        observation.pods.get(name, name) for name in absent if files & observation.named_on(name)
+        observation.pods.get(name, name) for name in absent if files & observation.mapped_on(name)
     ]
 
 
@@ -188,7 +203,7 @@ def refill_warnings(observation: Observation) -> Iterator[str]:
                 f"in maintenance mode: {join_names(databases, shown=2)}. When all nodes are back, "
                 "send the limit to `PUT /DATABASE/_purged_infos_limit`."
             )
-        absent = _absent_owners(observation, node, observation.named_on(node.name))
+        absent = _absent_owners(observation, node, observation.mapped_on(node.name))
         if absent and node.name in lost_volumes(observation):
             yield (
                 f"{node.pod} was refilled without unavailable nodes: {join_names(absent, shown=2)}."
@@ -197,26 +212,107 @@ def refill_warnings(observation: Observation) -> Iterator[str]:
             )
 
 
-def note_behind(observation: Observation) -> list[run_steps.NoteBehind]:
+def write_catch_up_records(observation: Observation) -> list[repair_steps.WriteCatchUpRecord]:
     """Notes the incomplete copies on their volumes, so that they stay incomplete for the next run.
     A lost volume needs no note: each run verifies all its copies."""
     copies, steps = observation.copies, []
     for node in observation.target_nodes:
         if copies.incomplete.on(node.name) and node.name not in lost_volumes(observation):
             files = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
-            databases = tuple(files.databases[:NOTED_DATABASES])
+            databases = tuple(files.databases[:RECORDED_DATABASES])
             before = node.behind
-            note = BehindNote(databases, before.asks_for_pushes or copies.reads_all)
+            note = CatchUpRecord(databases, before.asks_for_pushes or copies.reads_all)
             if {*databases} - {*before.databases} or note.asks_for_pushes > before.asks_for_pushes:
-                steps.append(run_steps.NoteBehind(node.pod, note))
+                steps.append(repair_steps.WriteCatchUpRecord(node.pod, note))
     return steps
 
 
-def delete_notes(observation: Observation) -> list[run_steps.NoteBehind]:
+def delete_catch_up_records(observation: Observation) -> list[repair_steps.WriteCatchUpRecord]:
     """Deletes the notes of the nodes whose copies have caught up."""
     unverified = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
     return [
-        run_steps.NoteBehind(node.pod)
+        repair_steps.WriteCatchUpRecord(node.pod)
         for node in observation.target_nodes
         if node.behind.databases and not observation.copies.files_on(node.name, *unverified)
     ]
+
+
+def spread_system_databases(observation: Observation, coordinator: Node) -> Stage[RepairStep]:
+    """Adds copies to each empty system database that is on only one node, as after a scale-up from
+    one node."""
+    steps = list[RepairStep]()
+    nodes = observation.joined_nodes
+    members = sorted(node.name for node in nodes)
+    copies = min(coordinator.config.copies, len(members))
+    if copies < 2 or coordinator.config.placement:
+        return Stage(steps)
+    blank = frozenset().union(*(node.blank for node in nodes))
+    for name in sorted(observation.maps.keys() & blank):
+        shard_map = observation.maps[name]
+        has_single = any(len(names) < 2 for names in shard_map.by_range.values())
+        if has_single and not shard_map.conflicting:
+            chosen = list(dict.fromkeys([*shard_map.names, *members]))[:copies]
+            steps.append(repair_steps.AddCopies(coordinator.pod, name, tuple(sorted(chosen))))
+    return Stage(steps)
+
+
+def restart_peruser(observation: Observation) -> Stage[repair_steps.RestartPeruser]:
+    """Restarts ``couch_peruser`` where a run has announced an edit of the users' shard map, and the
+    edit has arrived. Otherwise some new users would never get their databases."""
+    steps, waits = list[repair_steps.RestartPeruser](), dict[str, str]()
+    for node in (node for node in observation.nodes if node.config.peruser_map):
+        latest, own = observation.maps.get(node.config.users), node.maps.get(node.config.users)
+        if own is not None and own.revision != node.config.peruser_map:
+            steps.append(repair_steps.RestartPeruser(node.pod))
+        elif latest and latest.revision != node.config.peruser_map and not observation.own_pod:
+            waits[node.pod] = f"to have the new shard map of {node.config.users}"
+    return Stage(steps) if steps else waiting_for(waits)
+
+
+def create_checksum_markers(observation: Observation) -> list[repair_steps.CreateChecksumMarker]:
+    """Notes on volumes that CouchDB 3.3 cannot read them. A run for the whole StatefulSet does so
+    once a node is in use. A run in a pod does so at once, because it may end before that."""
+    return [
+        repair_steps.CreateChecksumMarker(node.pod, node.uuid)
+        for node in observation.target_nodes
+        if needs_checksum_marker(node)
+        and (observation.own_pod or node.finished or node.has_databases)
+    ]
+
+
+def write_volume_markers(
+    observation: Observation, nodes: Iterable[Node]
+) -> list[repair_steps.WriteVolumeMarker]:
+    """Notes on the volumes of these nodes that they belong to them, unless this is known.
+
+    A lost volume is reported until its successor gets a marker. So none is written while copies are
+    not verified, or while a loss of data is not accepted. A volume that is not known to be lost
+    gets none while a member is absent, which could remember a former volume.
+    """
+    uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
+    copies = observation.copies
+    is_unaccepted = copies.lost and not observation.policy.accept_data_loss
+    steps = []
+    for node in nodes:
+        is_lost = node.name in lost_volumes(observation)
+        if is_unaccepted and is_lost:
+            continue
+        unverified = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
+        is_verified = node.finished and (is_lost or node.members <= uuids.keys()) and not unverified
+        if node.marker is None and not is_verified:
+            continue
+        marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
+        if node.marker is None or node.adopting or marker != replace(node.marker, at=""):
+            steps.append(repair_steps.WriteVolumeMarker(node.pod, marker))
+    return steps
+
+
+def _new_marker(node: Node, uuids: Mapping[str, str]) -> VolumeMarker:
+    """Returns a node's marker without a time. ``uuids`` identify the members' present volumes."""
+    old, seen = node.marker.seen if node.marker else {}, {}
+    for name in sorted(node.members):
+        known = filter(None, (uuids.get(name), *old.get(name, ())))
+        if newest_first := tuple(dict.fromkeys(known)):
+            seen[name] = newest_first[:KEPT_UUIDS]
+    was = former_names_of(node) if node.marker is not None else ()
+    return VolumeMarker(node.name, node.uuid, seen, was=was)

@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
@@ -78,6 +79,13 @@ class Readers(Struct, frozen=True):
         }
         return replace(self, relays=relays)
 
+    def node(self, pod: str) -> Node:
+        """Returns what was observed of a pod's node. Raises CouchFailure if it is unavailable."""
+        node = self.observation.node(pod)
+        if node is None:
+            raise CouchFailure(f"{pod} is not available any more")
+        return node
+
     def of_pod(self, name: str, member: str = "", connection: int = 0) -> NodeReader:
         """Returns the reader of a pod's node. Raises CouchFailure if it is unavailable."""
         pod, node = self.observation.topology.pod(name), self.observation.node(name)
@@ -95,24 +103,24 @@ class Readers(Struct, frozen=True):
         return reader
 
     def ask_nodes(
-        self, names: Iterable[str], question: Callable[[NodeReader], Answer]
+        self, names: Iterable[str], request: Callable[[NodeReader], Answer]
     ) -> Answers[str, Answer]:
         """Asks the nodes with these names one question."""
-        return self.ask(names, lambda name: name, lambda reader, _: question(reader))
+        return self.ask(names, lambda name: name, lambda reader, _: request(reader))
 
     def ask_copies(
-        self, copies: Iterable[Copy], question: Callable[[NodeReader, ShardFile], Answer]
+        self, copies: Iterable[Copy], request: Callable[[NodeReader, ShardFile], Answer]
     ) -> Answers[Copy, Answer]:
         """Asks the node of each copy about its file."""
         return self.ask(
-            copies, lambda copy: copy.node, lambda reader, copy: question(reader, copy.file)
+            copies, lambda copy: copy.node, lambda reader, copy: request(reader, copy.file)
         )
 
     def ask(
         self,
         items: Iterable[Item],
         node_of: Callable[[Item], str],
-        question: Callable[[NodeReader, Item], Answer],
+        request: Callable[[NodeReader, Item], Answer],
         seconds: float = SECONDS_A_REQUEST,
     ) -> Answers[Item, Answer]:
         """Asks a question about each item. ``node_of`` returns the name of the node to ask.
@@ -133,7 +141,7 @@ class Readers(Struct, frozen=True):
             if refusal := self.pool.refusals.get(queue.node):
                 return Answers({}, dict.fromkeys(queue.items, refusal))
             reader = self.of_node(queue.node, queue.connection)
-            return _ask_in_turn(reader, queue.items, question, given_up, partial(note, queue.node))
+            return _ask_one_node(reader, queue.items, request, given_up, partial(note, queue.node))
 
         longest = max((len(queue.items) for queue in asked), default=0)
         limit = max(self.pool.patience, seconds * longest)
@@ -170,10 +178,10 @@ def _is_refusal(failure: CouchFailure) -> bool:
     return isinstance(failure, ErrorAnswer) and failure.status in (401, 403)
 
 
-def _ask_in_turn(
+def _ask_one_node(
     reader: NodeReader,
     items: Sequence[Item],
-    question: Callable[[NodeReader, Item], Answer],
+    request: Callable[[NodeReader, Item], Answer],
     given_up: threading.Event,
     note: Callable[[CouchFailure], None],
 ) -> Answers[Item, Answer]:
@@ -183,7 +191,7 @@ def _ask_in_turn(
         if given_up.is_set():
             break  # nothing waits for this thread any more, and other threads use the connection
         try:
-            answers.values[item] = question(reader, item)
+            answers.values[item] = request(reader, item)
         except CouchFailure as failure:
             note(failure)
             if not isinstance(failure, ErrorAnswer | BrokenAnswer) or _is_refusal(failure):

@@ -1,0 +1,1 @@
+"""The Job that creates CouchDB's Secret before the first pod starts."""

@@ -1,0 +1,1 @@
+"""Sends requests to all nodes of an observation in parallel."""
