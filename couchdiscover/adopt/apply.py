@@ -38,19 +38,19 @@ MAPS = 100
 
 def apply_adoption(
     session: Session,
-    notes: AdoptionRecord,
+    record: AdoptionRecord,
     steps: Sequence[AdoptStep],
     observation: Observation,
     waiter: Waiter,
 ) -> Iterator[Outcome]:
-    """Applies the steps of one stage, and updates the notes. Raises CouchFailure."""
-    adopter = _Adopter(session, session.readers(observation), notes)
+    """Applies the steps of one stage, and updates the ``AdoptionRecord``. Raises CouchFailure."""
+    adopter = _Adopter(session, session.readers(observation), record)
     is_end = all(isinstance(step, CreateChecksumMarker | WriteVolumeMarker) for step in steps)
     if not is_end:
         adopter.write_volume_markers()
     steps_of_run = list[BootstrapStep]()
     for step in steps:
-        notes.begun |= not isinstance(step, EqualizeCopies)
+        record.begun |= not isinstance(step, EqualizeCopies)
         match step:
             case UpdateShardMaps():
                 adopter.update_shard_maps(step)
@@ -78,30 +78,31 @@ class _ReadCopies(Struct, frozen=True):
 class _Adopter(Struct, frozen=True):
     session: Session
     readers: Readers
-    notes: AdoptionRecord
+    record: AdoptionRecord
 
     def write_volume_markers(self) -> None:
-        """Writes each volume's old node name into its marker, before anything else is written.
+        """Writes each volume's old node name into its volume marker, before anything else is
+        written.
 
-        A join can overwrite the other evidence of that name. The marker has no time yet, which
-        tells a later run that the copies are not verified.
+        A join can overwrite the other evidence of that name. The volume marker has no time yet,
+        which tells a later run that the copies are not verified.
         """
         observation = self.readers.observation
         for node in observation.nodes:
             had = [old for old, new in volumes.new_names(observation).items() if new == node.name]
-            if had and not node.adopting and node.pod not in self.notes.marked:
+            if had and not node.adopting and node.pod not in self.record.marked:
                 latest, *earlier = dict.fromkeys((*volumes.former_names_of(node), *had))
                 seen = node.marker.seen if node.marker is not None else {}
                 marker = VolumeMarker(latest, node.uuid, seen, was=tuple(earlier))
                 NodeWriter(self.readers.of_pod(node.pod)).put_marker(marker)
-                self.notes.marked.add(node.pod)
+                self.record.marked.add(node.pod)
 
     def update_shard_maps(self, step: UpdateShardMaps) -> None:
         """Writes shard maps that name the nodes with the files. If a database cannot be read, it
         updates the other ones first, and then raises CouchFailure."""
         writer, problems = NodeWriter(self.readers.of_pod(step.pod)), list[str]()
         left = len(step.databases)
-        total = left + len(self.notes.documents)
+        total = left + len(self.record.documents)
         for databases in batches(step.databases, MAPS):
             failed = self._update_some(writer, databases)
             problems += failed.values()
@@ -152,14 +153,14 @@ class _Adopter(Struct, frozen=True):
         if updates:
             announce_edits(self.readers, updates)
             writer.put_maps(updates)
-        self.notes.documents |= counts
+        self.record.documents |= counts
         return failed
 
     def equalize_copies(self, step: EqualizeCopies) -> None:
         """Has CouchDB make copies equal. Those of adopted databases were read before."""
         maps = self.readers.observation.maps
         unread = [
-            name for name in step.databases if name in maps and name not in self.notes.documents
+            name for name in step.databases if name in maps and name not in self.record.documents
         ]
         report = self.session.watchdog.report
         for databases in report_batches(report, Work.PREPARING, unread, MAPS):
@@ -172,7 +173,7 @@ class _Adopter(Struct, frozen=True):
         count = len(step.databases)
         for done, name in enumerate(step.databases, 1):
             writer.sync_shards(name)
-            self.notes.synced.add(name)
+            self.record.synced.add(name)
             report(Progress(Work.SYNCHRONIZING, count - done, count))
 
     def start_replications(self, step: StartReplications) -> None:
@@ -185,7 +186,7 @@ class _Adopter(Struct, frozen=True):
             for file in observation.mapped_on(name).of_database(database)
         )
         wake_replicators(self.readers, copies)
-        self.notes.started.update(step.databases)
+        self.record.started.update(step.databases)
 
     def _read_copies(self, maps: Iterable[ShardMap]) -> _ReadCopies:
         """Reads all copies of databases on the available nodes, without older files that no shard

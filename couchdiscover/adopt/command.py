@@ -26,7 +26,7 @@ def adopt(session: Session) -> str:
     planner = Adoption(session)
     if session.settings.dry_run:
         return inspect(session, planner)
-    return converge(session, planner, partial(apply_adoption, session, planner.notes))
+    return converge(session, planner, partial(apply_adoption, session, planner.record))
 
 
 class Adoption(Planner[AdoptStep]):
@@ -34,7 +34,7 @@ class Adoption(Planner[AdoptStep]):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self.notes = plan.AdoptionRecord()
+        self.record = plan.AdoptionRecord()
         self._has_read_all_copies = False
         self._replications = dict[str, int]()
 
@@ -43,7 +43,7 @@ class Adoption(Planner[AdoptStep]):
 
     def plan(self, observation: Observation) -> Verdict[AdoptStep]:
         observation = self.session.history.observation = self._read_more(observation)
-        if not self.notes.begun and (error := plan.find_wrong_former_name(observation)):
+        if not self.record.begun and (error := plan.find_wrong_former_name(observation)):
             return Refuse(InvalidConfig(error, ProblemKey.VOLUME_UNIDENTIFIED))
         problems = find_problems(observation, Role.ADOPT)
         if verdict := refusal(observation, problems):
@@ -58,7 +58,7 @@ class Adoption(Planner[AdoptStep]):
         return (
             plan.refuse_older_files(observation)
             or self._hold_replications(observation)
-            or plan.plan_adoption(observation, problems, self.notes, self.session.elapsed)
+            or plan.plan_adoption(observation, problems, self.record, self.session.elapsed)
         )
 
     def at_timeout(self, wait: Wait) -> Refuse | None:
@@ -79,9 +79,9 @@ class Adoption(Planner[AdoptStep]):
         reads all copies once: some could be older than their peers remember."""
         if not observation.topology.expected:
             return observation
-        self.notes.begun |= any(node.adopting for node in observation.nodes)
+        self.record.begun |= any(node.adopting for node in observation.nodes)
         readers = self.session.readers(observation)
-        has_other_work = self.notes.begun or new_names(observation) or observation.unavailable
+        has_other_work = self.record.begun or new_names(observation) or observation.unavailable
         if not has_other_work and not self._has_read_all_copies:
             observation = replace(
                 observation, copies=self.session.observer.copies.read_all(readers)
@@ -90,12 +90,12 @@ class Adoption(Planner[AdoptStep]):
         return replace(observation, join_conflicts=find_conflicts(readers))
 
     def _hold_replications(self, observation: Observation) -> Refuse | None:
-        """Keeps replicator databases closed whose replications would start, unless the user wants
-        that. Refuses if the user has not chosen."""
+        """Keeps replicator databases unavailable if their replications would start, unless the user
+        wants them to start. Refuses if the user has not chosen."""
         choice = self.session.settings.replications
         if choice is ReplicationChoice.START:
             return None
-        for database in sorted(plan.replicators_to_open(observation, self.notes)):
+        for database in sorted(plan.replicators_to_open(observation, self.record)):
             if database not in self._replications:
                 self._replications[database] = count_replications(
                     self.session.readers(observation), database
@@ -104,9 +104,9 @@ class Adoption(Planner[AdoptStep]):
             if count and choice is None:
                 text = (
                     f"{database} has {counted(count, 'replication')} that would start. Choose "
-                    "`--replications start`, or `--replications hold` to keep the database closed."
+                    "`--replications start`, or `--replications hold` to keep them stopped."
                 )
                 return Refuse(InvalidConfig(text, ProblemKey.REPLICATIONS_UNDECIDED))
             if count:
-                self.notes.held.add(database)
+                self.record.held.add(database)
         return None

@@ -51,7 +51,7 @@ class AdoptionRecord(Struct):
     synced: set[str] = set()
     """Databases whose copies CouchDB was asked to make equal."""
     held: set[str] = set()
-    """Replicator databases that stay closed."""
+    """Replicator databases that stay unavailable, so that their replications do not start."""
     started: set[str] = set()
     """Replicator databases that the nodes were told to read."""
     marked: set[str] = set()
@@ -61,12 +61,12 @@ class AdoptionRecord(Struct):
 def plan_adoption(
     observation: Observation,
     problems: Sequence[FoundProblem],
-    notes: AdoptionRecord,
+    record: AdoptionRecord,
     seconds: float,
 ) -> Verdict[AdoptStep]:
     """Decides what an adoption does next if no problem forbids it. It has taken ``seconds``."""
     closing = list[AdoptStep]()
-    if notes.begun:
+    if record.begun:
         closing += [
             *create_checksum_markers(observation),
             *write_volume_markers(observation, observation.nodes),
@@ -75,21 +75,21 @@ def plan_adoption(
     if observation.nodes and not any(node.has_databases for node in observation.nodes):
         warnings += ("The volumes have no data. If you restored some, check the PVCs' names.",)
     return (
-        next_stage(remaining_adoption(observation, notes), problems)
+        next_stage(remaining_adoption(observation, record), problems)
         or final_check(observation, problems)
-        or Done(_describe_result(notes, seconds), warnings, closing, verified)
+        or Done(_describe_result(record, seconds), warnings, closing, verified)
     )
 
 
-def _describe_result(notes: AdoptionRecord, seconds: float) -> str:
-    if notes.documents:
+def _describe_result(record: AdoptionRecord, seconds: float) -> str:
+    if record.documents:
         return (
             f"Made databases readable again in {seconds:.0f} s (databases: "
-            f"{len(notes.documents)}, documents: {sum(notes.documents.values())}). Run "
+            f"{len(record.documents)}, documents: {sum(record.documents.values())}). Run "
             "`couchdiscover check` next."
         )
-    if notes.synced:
-        return f"All copies of these databases are equal again: {join_names(notes.synced)}."
+    if record.synced:
+        return f"All copies of these databases are equal again: {join_names(record.synced)}."
     return "There is nothing to adopt."
 
 
@@ -121,15 +121,15 @@ def refuse_older_files(observation: Observation) -> Refuse | None:
     return None
 
 
-def replicators_to_open(observation: Observation, notes: AdoptionRecord) -> list[str]:
+def replicators_to_open(observation: Observation, record: AdoptionRecord) -> list[str]:
     """Returns the replicator databases that the remaining steps would make readable."""
-    steps = (step for stage in remaining_adoption(observation, notes) for step in stage.steps)
+    steps = (step for stage in remaining_adoption(observation, record) for step in stage.steps)
     updates = (step for step in steps if isinstance(step, UpdateShardMaps))
     return [database for step in updates for database in step.databases if is_replicator(database)]
 
 
 def remaining_adoption(
-    observation: Observation, notes: AdoptionRecord
+    observation: Observation, record: AdoptionRecord
 ) -> Iterator[Stage[AdoptStep]]:
     """Yields everything that is left to do. Each stage assumes that those before it succeeded."""
     coordinator = observation.coordinator
@@ -146,9 +146,9 @@ def remaining_adoption(
         yield waiting_for(unknown)
         return
     writer = observation.first_node
-    update = _update_shard_maps(observation, notes, writer)
-    sync = _equalize_copies(observation, notes, writer)
-    if update or notes.begun:
+    update = _update_shard_maps(observation, record, writer)
+    sync = _equalize_copies(observation, record, writer)
+    if update or record.begun:
         yield run_plan.add_nodes(observation, coordinator)
         yield run_plan.introduce_members(observation)
         yield run_plan.wait_for_connections(observation)
@@ -170,17 +170,17 @@ def remaining_adoption(
         reason = f"Not all shard copies are compared yet ({postponed:,} left)."
         yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, postponed)))
     yield restart_peruser(observation)
-    yield _start_replications(observation, notes, writer)
+    yield _start_replications(observation, record, writer)
 
 
 def _start_replications(
-    observation: Observation, notes: AdoptionRecord, writer: Node
+    observation: Observation, record: AdoptionRecord, writer: Node
 ) -> Stage[AdoptStep]:
     """Starts the replications in the databases that this run has made readable."""
     adopted = {
-        name for name, documents in notes.documents.items() if documents and is_replicator(name)
+        name for name, documents in record.documents.items() if documents and is_replicator(name)
     }
-    databases = sorted((adopted - notes.started) & observation.maps.keys())
+    databases = sorted((adopted - record.started) & observation.maps.keys())
     if not databases:
         return Stage()
     behind = [
@@ -199,7 +199,7 @@ def _revisions(node: Node) -> dict[str, str]:
 
 
 def _update_shard_maps(
-    observation: Observation, notes: AdoptionRecord, writer: Node
+    observation: Observation, record: AdoptionRecord, writer: Node
 ) -> Stage[AdoptStep]:
     """Corrects shard maps that name nodes without the files, or whose copies were not verified when
     an adoption was interrupted. Creates those that are missing.
@@ -208,10 +208,10 @@ def _update_shard_maps(
     (src/mem3/src/mem3_db_doc_updater.erl): two writers would leave conflicts.
     """
     interrupted = {
-        node.name for node in observation.nodes if node.adopting and node.pod not in notes.marked
+        node.name for node in observation.nodes if node.adopting and node.pod not in record.marked
     }
     names = volumes.new_names(observation).keys() | volumes.retired_names(observation) | interrupted
-    finished = notes.documents.keys() | notes.held | volumes.incomplete_databases(observation)
+    finished = record.documents.keys() | record.held | volumes.incomplete_databases(observation)
     unmapped = volumes.unmapped_databases(observation)
     outdated = {
         *observation.maps.where(lambda layout: layout.names & names and not layout.conflicting),
@@ -227,12 +227,12 @@ def adoption_order(database: str) -> list[int | str]:
 
 
 def _equalize_copies(
-    observation: Observation, notes: AdoptionRecord, writer: Node
+    observation: Observation, record: AdoptionRecord, writer: Node
 ) -> Stage[AdoptStep]:
     """Has CouchDB make copies equal that differ, as snapshots of different moments do, or that are
     older than their peers remember."""
     unequal = {copy.file.database for copy in observation.copies.incomplete}
-    databases = sorted((unequal | observation.copies.older) - notes.synced, key=adoption_order)
+    databases = sorted((unequal | observation.copies.older) - record.synced, key=adoption_order)
     return Stage([EqualizeCopies(writer.pod, tuple(databases))] if databases else [])
 
 

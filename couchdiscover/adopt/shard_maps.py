@@ -32,7 +32,7 @@ def new_ranges(
     keeps nodes with ``lost`` copies, whose documents could have been on an earlier volume.
 
     A copy that never had a document does not count if another one had: CouchDB creates missing
-    files. Files that the shard map does not name are only used if no named copy is left, since
+    files. Files that the shard map does not name are only used if no mapped copy is left, since
     purged documents could come back from them.
     """
     served, found = dict[str, tuple[str, ...]](), dict[str, tuple[str, ...]]()

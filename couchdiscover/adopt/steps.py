@@ -33,7 +33,7 @@ class EqualizeCopies(Step, frozen=True):
 
 
 class StartReplications(Step, frozen=True):
-    """Has the nodes read replicator databases, which were closed when the nodes started."""
+    """Has the nodes read replicator databases, which were unavailable when the nodes started."""
 
     key = "start_replications"
     words = Verb.START, "the replications in {0.databases:names}"

@@ -31,7 +31,7 @@ SECRET_BYTES = 16
 """The length of a new session secret, as CouchDB generates it (couch_httpd_auth.erl)."""
 
 STAGGER_SECONDS, STAGGER_SLOTS = 0.3, 8
-"""Pods that start at the same time create a database in turns of so many seconds. Two requests
+"""Pods that start at the same time try to create a database this many seconds apart. Two requests
 within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
 
 SECONDS_A_SUBJECT = 5.0
@@ -247,8 +247,8 @@ def _restore_uuid(writer: NodeWriter, step: run_steps.RestoreUuid, readers: Read
 
 
 def _set(writer: NodeWriter, section: str, key: str, value: str) -> None:
-    """Changes a setting. If CouchDB cannot write its ini file, a note in the node's memory says so
-    until the restart that loses the setting.
+    """Changes a setting. If CouchDB cannot write its ini file, an entry in the node's memory
+    records the failure until the restart that loses the setting.
 
     CouchDB then answers 400 and shows the new value, but does not tell its own processes of the
     change (src/config/src/config.erl). So the value is set again, without the file.

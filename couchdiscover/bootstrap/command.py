@@ -21,6 +21,7 @@ from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
 from couchdiscover.errors import CouchdiscoverError
+from couchdiscover.kube.topology import Topology
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.observer import finds_rollback
 from couchdiscover.output.listing import counted
@@ -80,6 +81,8 @@ class Bootstrap(Planner[BootstrapStep]):
             self._has_observed = True
             _log_clusters(observation)
             self._awaits_new_nodes = not any(node.finished for node in observation.nodes)
+            if self._awaits_new_nodes:
+                _log_pods(observation.topology)
         if self._awaits_new_nodes and observation.nodes and not observation.unavailable:
             self._awaits_new_nodes = False
             _log_new_nodes(observation, has_enabled=self._has_enabled)
@@ -153,15 +156,19 @@ def _log_clusters(observation: Observation) -> None:
         introduce(f"Found {kind} with {counted(len(cluster.names), 'member')}.")
 
 
+def _log_pods(topology: Topology) -> None:
+    """Logs how many of the expected pods have an address, if the Endpoints can tell."""
+    if any(pod.may_be_unlisted for pod in topology.expected):
+        return
+    found, expected = sum(bool(pod.addresses) for pod in topology.expected), len(topology.expected)
+    pods = f"{'' if found == expected else f'{found} of '}{counted(expected, 'pod')}"
+    statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
+    introduce(f"Found {pods} in {statefulset} and its Endpoints.")
+
+
 def _log_new_nodes(observation: Observation, *, has_enabled: bool) -> None:
-    """Names the steps that change nothing. A pod in its postStart hook is not in the Endpoints."""
-    topology, count = observation.topology, len(observation.nodes)
-    could_be_hidden = observation.own_pod is not None and not topology.starts_together
-    is_listed = not could_be_hidden and not any(pod.may_be_unlisted for pod in topology.expected)
-    source = (
-        f"{topology.namespace}/{topology.statefulset}{' and its Endpoints' if is_listed else ''}"
-    )
-    introduce(f"Found {counted(count, 'pod')} in StatefulSet {source}.")
+    """Logs that all nodes answer, and whether they need to be enabled."""
+    count = len(observation.nodes)
     answer, are = ("The node answers", "is") if count == 1 else (f"All {count} nodes answer", "are")
     if not has_enabled and all(node.state is SetupState.ENABLED for node in observation.nodes):
         answer += f", and {are} enabled for clustering already"

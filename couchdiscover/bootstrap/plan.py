@@ -35,7 +35,7 @@ from couchdiscover.engine.verdicts import (
     waiting_for,
 )
 from couchdiscover.output.listing import join_names
-from couchdiscover.repair import plan as repairs
+from couchdiscover.repair import plan as repair_plan
 from couchdiscover.settings import DEFAULT_DATABASES
 
 RECONNECT_SECONDS = 50.0
@@ -62,8 +62,8 @@ def plan_statefulset(observation: Observation) -> Verdict[BootstrapStep]:
 def success(
     observation: Observation, message: str, problems: Sequence[FoundProblem]
 ) -> Done[BootstrapStep]:
-    """Ends a run that has verified its nodes, and marks their volumes."""
-    warnings = [*warnings_of(problems), *repairs.refill_warnings(observation)]
+    """Ends a run that has verified its nodes, and writes their volume markers."""
+    warnings = [*warnings_of(problems), *repair_plan.refill_warnings(observation)]
     done: Done[BootstrapStep] = Done(message, warnings, verified=verified_nodes(observation))
     if observation.policy.dry_run:
         return replace(done, message=NO_CHANGES)
@@ -72,8 +72,8 @@ def success(
     )
     verified = [node for node in nodes if not node.adopting]  # else copies could be missing
     closing: list[BootstrapStep] = [
-        *repairs.write_volume_markers(observation, verified),
-        *repairs.delete_catch_up_records(observation),
+        *repair_plan.write_volume_markers(observation, verified),
+        *repair_plan.delete_catch_up_records(observation),
     ]
     return replace(done, closing=closing)
 
@@ -95,7 +95,7 @@ def remaining_stages(
 
 
 def enable(observation: Observation) -> Iterator[SetupStage]:
-    """Prepares each node for a cluster."""
+    """Enables clustering on each node, and removes members whose names no node uses."""
     yield enable_nodes(observation)
     yield remove_old_names(observation.target_nodes, observation.unused_names)
 
@@ -113,26 +113,26 @@ def add(
 
 
 def finish(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
-    """Finishes the setup once. Later, it gives each member what the setup has given to the first
-    ones: the system databases and the shared settings."""
+    """Finishes a new cluster. In a finished one, it gives all members the system databases and the
+    shared settings."""
     if not _is_finished(observation):
-        yield repairs.wait_for_shard_maps(observation)
+        yield repair_plan.wait_for_shard_maps(observation)
         yield finish_cluster(observation, coordinator)
         return
-    yield Stage(repairs.copy_stalled_maps(observation))  # they could include those of _users
+    yield Stage(repair_plan.copy_stalled_maps(observation))  # they could include those of _users
     yield wait_for_system_databases(observation)
     yield create_databases(observation, coordinator)
-    yield repairs.spread_system_databases(observation, coordinator)
+    yield repair_plan.spread_system_databases(observation, coordinator)
     yield enable_peruser(observation)
-    yield repairs.restart_peruser(observation)
+    yield repair_plan.restart_peruser(observation)
     yield from sync_settings(observation, coordinator)
 
 
 def repair(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
     """Completes the shard copies of members that were away or have lost their volumes."""
     if _is_finished(observation):
-        yield from repairs.complete_copies(observation, coordinator)
-    yield repairs.end_refill_maintenance(observation)
+        yield from repair_plan.complete_copies(observation, coordinator)
+    yield repair_plan.end_refill_maintenance(observation)
 
 
 def _is_finished(observation: Observation) -> bool:
@@ -392,25 +392,25 @@ def sync_settings(observation: Observation, coordinator: Node) -> Iterator[Setup
     secretless = {node.pod for node in observation.nodes if SECRET not in node.config.identity}
     yield Stage(
         [
-            _copy_settings(observation, repair)
-            for repair in differences.repairs
+            _copy_settings(observation, difference)
+            for difference in differences.repairs
             if repairs_all
-            or repair.pod == observation.own_pod
-            or (repair.pod in secretless and repair.keys == (SECRET,))
+            or difference.pod == observation.own_pod
+            or (difference.pod in secretless and difference.keys == (SECRET,))
         ]
     )
 
 
-def _copy_settings(observation: Observation, repair: Repair) -> run_steps.SyncSettings:
-    """Returns the step for a repair. If a former member has another UUID or secret, either CouchDB
+def _copy_settings(observation: Observation, difference: Repair) -> run_steps.SyncSettings:
+    """Returns the step that copies. If a former member has another UUID or secret, either CouchDB
     has generated it after a restart, or the user has changed it."""
-    node, replaced = observation.node(repair.pod), list[str]()
+    node, replaced = observation.node(difference.pod), list[str]()
     if node is not None and observation.policy.sync_settings_from is None:
         keys = [SECRET] if node.name in observation.prior else []
         keys = [SECRET, UUID] if node.kept_uuid else keys  # else this run may have generated it
-        replaced = [key for key in keys if key in repair.keys and key in node.config.identity]
+        replaced = [key for key in keys if key in difference.keys and key in node.config.identity]
     return run_steps.SyncSettings(
-        repair.pod, repair.source, repair.keys, repair.agreed, tuple(replaced)
+        difference.pod, difference.source, difference.keys, difference.agreed, tuple(replaced)
     )
 
 

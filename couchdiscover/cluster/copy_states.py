@@ -92,7 +92,7 @@ class Copies(Struct, frozen=True, dict=True):
     unverified_files: AbstractSet[Copy] = frozenset()
     """Files that no shard map names, and that could have documents of their own."""
     old_sizes: Mapping[Copy, int] = {}
-    """The bytes of those unmapped files that were read, are not tiny, and have named copies."""
+    """The bytes of those unmapped files that were read, are not tiny, and have mapped copies."""
     not_sources: AbstractSet[Copy] = frozenset()
     """Refilled and unreadable copies. Their settings do not count."""
     lack_settings: frozenset[Copy] = frozenset()
@@ -102,7 +102,8 @@ class Copies(Struct, frozen=True, dict=True):
     to_refill: AbstractSet[Copy] | None = None
     """The incomplete copies that need a push, None for all. Other ones may only be unread."""
     busy: CopySet = field(default_factory=CopySet)
-    """Copies that lacked the latest changes after a push. On a closed node, they keep lagging."""
+    """Copies that lacked the latest changes after a push. On a node in maintenance mode, they keep
+    lagging."""
     awaits_couchdb: bool = False
     """Whether CouchDB has not begun to fill many copies, so that another reading can wait."""
     indexed: CopySet = field(default_factory=CopySet)

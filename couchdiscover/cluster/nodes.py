@@ -31,7 +31,8 @@ UUID = "couchdb/uuid"
 """The key of the UUID. Replications use the UUID to find their checkpoints."""
 
 UNSAVED = ("couchdiscover", "unsaved")
-"""Section and key of a note in a node's memory: why CouchDB could not write its ini file."""
+"""Section and key of the entry in a node's memory that says why CouchDB could not write its ini
+file."""
 
 PERUSER_MAP = ("couchdiscover", "peruser_map")
 """A setting in a node's memory: the revision of the users' shard map before a run began to edit it.
@@ -207,7 +208,8 @@ class Node(Struct, frozen=True, eq=False):
 
     @property
     def has_verified_volume(self) -> bool:
-        """Whether a run has verified the copies on its volume, and has written the marker."""
+        """Whether a run has verified the copies on its volume, and has written the volume
+        marker."""
         return self.marker is not None and bool(self.marker.at)
 
     @property

@@ -86,7 +86,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     # --- what was read ---
     topology: Topology
     nodes: tuple[Node, ...]
-    """The nodes that have answered all questions."""
+    """The nodes that have answered all requests."""
     unavailable: Mapping[str, UnavailableNode]
     """The other nodes, by pod."""
     others: Mapping[str, str] = {}

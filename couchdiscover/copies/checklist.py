@@ -20,7 +20,8 @@ class Checklist:
         """Copies that were verified, and whose details are forgotten to save memory."""
 
     def __getitem__(self, need: MustVerify) -> CopySet:
-        """Returns the copies with a watch other than ``NOTHING``. Do not change them."""
+        """Returns the copies of which ``need`` must be verified. Do not pass ``NOTHING``, and do
+        not change the result."""
         return self._copies[need]
 
     def must_verify(self, copy: Copy) -> MustVerify:
@@ -37,6 +38,8 @@ class Checklist:
 
     def note_many(self, event: Event, copies: CopySet) -> None:
         """Applies an event to a whole set of copies at once."""
+        if event is Event.MISSED_WRITES:
+            self.released = self.released - copies
         groups = {need: copies & present for need, present in self._copies.items()}
         groups[MustVerify.NOTHING] = copies - self._with(self._copies)
         for before, group in groups.items():
@@ -46,7 +49,7 @@ class Checklist:
                 self._copies[after].update(group)
 
     def release(self, copy: Copy) -> None:
-        """Stops comparing a copy whose documents are verified, until the next event."""
+        """Stops comparing a copy whose documents are verified, until it could be behind again."""
         self[MustVerify.DOCUMENTS].discard(copy)
         self.released.add(copy)
 
@@ -67,7 +70,7 @@ class Checklist:
         return copies
 
     def next_batch(self, observation: Observation, incomplete: CopySet, size: int) -> list[Copy]:
-        """Returns at most ``size`` copies to compare now. All take turns, in the order in which
+        """Returns at most ``size`` copies to compare now. Batches follow the order in which
         CouchDB usually fills them. Those of this run's nodes come first."""
         own = CopySet()
         for node in observation.target_nodes:
@@ -82,5 +85,5 @@ class Checklist:
         return batch
 
     def restart_batches(self) -> None:
-        """Has the next turn begin with the first copies again."""
+        """Makes the next batch begin with the first copies again."""
         self._taken = CopySet()

@@ -74,8 +74,8 @@ def read_refills(
     """Returns what these copies lack. A copy is left out if it or an available source was not read.
 
     All ranges of a database decide on its permissions: with two copies, a range has only one
-    source. ``seen`` collects hashes of the local documents that the sources of closed copies have
-    had.
+    source. ``seen`` collects hashes of the local documents that the sources of copies in
+    maintenance mode have had.
     """
     observation = readers.observation
 
@@ -192,8 +192,9 @@ def _confirm_local_documents(
     """Reads the sources again where a copy has other local documents. Clients change some all the
     time, so only a difference that lasts counts. Leaves a copy out if a source is not read.
 
-    A closed copy misses deletions, and writes that keep the revision. So its document is outdated
-    if no source has it any more, and either it came from a source, or two sources override it.
+    A copy in maintenance mode misses deletions, and writes that keep the revision. So its document
+    is outdated if no source has it any more, and either it came from a source, or two sources
+    override it.
     """
     differing = [
         copy
@@ -236,7 +237,7 @@ def _wanted_local_documents(
     for name in own.keys() | after.keys():
         document = after.get(name)
         if document != before.get(name):
-            continue  # a client has just written it, to all copies that are open
+            continue  # a client has just written it, to all copies not in maintenance mode
         if document is None:
             if name in outdated:
                 del wanted[name]

@@ -1,14 +1,14 @@
 """Follows the synchronization that CouchDB itself begins when a node returns.
 
 Each other node then pushes all shards that it shares with this node, in the order of the databases'
-names (src/mem3/src/mem3_sync.erl, ``initial_sync``). So when a source has pushed a copy *in turn*,
-it has begun to push all databases with earlier names. A push that needs several batches goes back
-into the queue, and counts in ``internal_replication_jobs`` from then on.
+names (src/mem3/src/mem3_sync.erl, ``initial_sync``). So when a source has pushed a copy in this
+order, it has begun to push all databases with earlier names. A push that needs several batches goes
+back into the queue, and counts in ``internal_replication_jobs`` from then on.
 
 CouchDB documents none of this, and only this module relies on it. It was tested with 3.3.1 and
 3.5.2 (tests/bootstrap/test_catch_up.py).
 
-A write also causes a push, out of turn. So a push is evidence only if all of this is true:
+A write also causes a push, out of order. So a push is evidence only if all of this is true:
 
 * The target lacked the source's *last* change. So no client has written since the node returned.
 * The source has not changed since.
@@ -58,7 +58,7 @@ class _Position(Struct):
     """How far a source has come."""
 
     reached: str = ""
-    """The last database that it has pushed in turn."""
+    """The last database that it has pushed in the order of the names."""
     expected: Seqs = field(default_factory=dict)
     """Later pushes that could become evidence, each with the source's update sequence."""
     overdue: set[Transfer] = field(default_factory=set)

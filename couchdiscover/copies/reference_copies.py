@@ -1,8 +1,9 @@
-"""Tells which copies of a closed node must be compared again once it is open.
+"""Tells which copies of a node must be compared again after its maintenance mode ends.
 
-A closed node misses what clients write. But each write reaches all open copies. So if one of them,
-the *witness*, is as it was at the first comparison, no second one is needed. Asking a witness takes
-one or two requests, and comparing again fifteen.
+A node in maintenance mode misses what clients write. But each write reaches the copies on all nodes
+that serve clients. One of these copies is the *reference copy*. If it has not changed since the
+first comparison, no second comparison is needed. Reading a reference copy takes one or two
+requests, and comparing again takes fifteen.
 """
 
 from msgspec import Struct, field
@@ -16,19 +17,19 @@ from couchdiscover.output.progress import Report, Work, report_batches
 from couchdiscover.parallel.readers import Readers
 
 FILES_AT_ONCE = 500
-"""The witnesses that are asked between two reports of the progress."""
+"""The number of reference copies that are read between two reports of the progress."""
 
 
 class ReferenceCopies(Struct):
-    """Hashes of what the witnesses had. Documents and settings raise a file's update sequence.
-    Local documents only make the file longer, and so do CouchDB's own checkpoints."""
+    """Hashes of what the reference copies had. Documents and settings raise a file's update
+    sequence. Local documents only make the file longer, and so do CouchDB's own checkpoints."""
 
     _references: dict[str, CopySet] = field(default_factory=dict)
-    """By the name of the closed node."""
+    """By the name of the node in maintenance mode."""
     _hashes: set[int] = field(default_factory=set)
 
     def note(self, copy: Copy, refill: Refill) -> None:
-        """Notes a witness of a copy. From now on, the copy must get what these readings show."""
+        """Records a reference copy for ``copy``, which must then get what these readings show."""
         reference = min(
             (source for source in refill.by_source if source.file == copy.file), default=None
         )
@@ -45,7 +46,8 @@ class ReferenceCopies(Struct):
         return node in self._references
 
     def find_unchanged(self, readers: Readers, node: str, report: Report) -> FileSet:
-        """Returns the files of a node whose witnesses have answered, and have got no write."""
+        """Returns the files of a node whose reference copies have answered, and have got no
+        write."""
 
         def is_unchanged(reader: NodeReader, reference: Copy) -> bool:
             info = reader.file_info(reference.file)

@@ -54,7 +54,7 @@ class RefillIndexes:
             if reason := _reason_to_skip(observation, node):
                 warnings[node.name] = (
                     f"Did not wait for the indexes of {node.pod}, because {reason}. {TOO_FEW_ROWS} "
-                    "MustVerify the builds in /_active_tasks."
+                    "Watch the builds in /_active_tasks."
                 )
             elif not readers.pool.deadline.allows_waiting or not wait.is_over(readers):
                 awaited.add(node.name)

@@ -50,11 +50,11 @@ SHORTEST_SEARCH = 1.0
 
 
 class Depth(Enum):
-    """What a command reads beyond the questions that every node gets. Each depth includes the
-    copies on lost volumes, those whose files are missing, and a sample of the unmapped files."""
+    """What a command reads beyond the requests that every node gets. Each depth includes the copies
+    on lost volumes, those whose files are missing, and a sample of the unmapped files."""
 
     NEW_VOLUMES = auto()
-    """A sample of the copies on volumes without a marker."""
+    """A sample of the copies on volumes without a volume marker."""
     COPIES_BEHIND = auto()
     """A sample of the copies on the nodes of this run, with their security objects. If a copy is
     behind, the search goes on (``Scope``)."""

@@ -1,12 +1,12 @@
 """Why a shard copy keeps a pod from becoming Ready. Pure. Two questions decide this:
 
-1. Is there a reason to verify the copy? A run remembers that as the copy's ``MustVerify``, which only
-   ``must_verify_after`` changes. Other copies keep no pod out.
+1. Is there a reason to verify the copy? A run remembers that as the copy's ``MustVerify``, which
+   only ``must_verify_after`` changes. Other copies keep no pod out.
 2. Does it have everything now? ``judge`` answers that again after each observation. The pod waits
-   while a copy is ``CopyState.INCOMPLETE`` (``repair/plan.py``). A closed node also waits
-   while a copy is ``NOT_CHECKED`` because its source is unavailable.
+   while a copy is ``CopyState.INCOMPLETE`` (``repair/plan.py``). A node in maintenance mode also
+   waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
 
-``watch.py`` notes the events. tests/copies/test_states.py has a table for each question.
+``watch.py`` records the events. tests/copies/test_states.py has a table for each question.
 """
 
 from collections.abc import Iterable
@@ -35,8 +35,9 @@ class Event(Enum):
     """What a run can find out about a copy."""
 
     COULD_BE_BEHIND = auto()
-    """The search has found it behind or could not read it, an earlier run has left a note on it, a
-    shard map has just begun to name it, or a command wants it verified."""
+    """The search has found it behind or could not read it, an earlier run has listed its database
+    in the catch-up record, a shard map has just begun to name it, or a command wants it
+    verified."""
     IS_NEW = auto()
     """Its volume was lost, or its file is missing. Only the first is still evident once CouchDB has
     created the file."""

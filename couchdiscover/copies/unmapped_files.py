@@ -128,7 +128,7 @@ def _candidates(observation: Observation, node: Node) -> FileSet:
 
 
 def _to_compare(copy: Copy, others: Sequence[Copy], readings: Readings) -> list[Copy]:
-    """Returns the named copies whose purges do not explain why they could lack documents."""
+    """Returns the mapped copies whose purges do not explain why they could lack documents."""
     own = readings[copy].counts
     counts = {other: readings[other].counts for other in others if other in readings}
     total = sum({other.file.range: sum(counts[other]) for other in counts}.values())

@@ -1,7 +1,7 @@
 """Reads shard copies until those that could be incomplete are verified.
 
-Each observation does the same three things: it notes the events of ``states.py``, compares some of
-the incomplete copies with their sources, and judges all copies again.
+Each observation does the same three things: it records the events of ``states.py``, compares some
+of the incomplete copies with their sources, and judges all copies again.
 """
 
 import math
@@ -86,7 +86,7 @@ class CopyWatch(Struct, dict=True):
 
     report: Report
     seen_documents: set[int] = field(default_factory=set)
-    """Hashes of the local documents that the sources of closed copies have had."""
+    """Hashes of the local documents that the sources of copies in maintenance mode have had."""
     backlog: Backlog | None = None
     checklist: Checklist = field(default_factory=Checklist)
     _search: Search = field(default_factory=Search)
@@ -192,13 +192,12 @@ class CopyWatch(Struct, dict=True):
                 self.comparison.forget(name)
             self.comparison.begin_again(name)
             refilled = CopySet.on_node(name, self.checklist[MustVerify.REFILLED].on(name))
-            self.checklist.note_many(Event.MISSED_WRITES, refilled)
-            self.checklist.released = CopySet()
+            self.checklist.note_many(Event.MISSED_WRITES, refilled | self.checklist.released)
             self._search.begin(frozenset(), readers)
 
     def _note_end_of_maintenance(self, readers: Readers, name: str) -> None:
         """Forgets what was verified of the copies that clients could have changed while their node
-        was closed."""
+        was in maintenance mode."""
         observation = readers.observation
         unchanged = self._references.find_unchanged(readers, name, self.report)
         changed = CopySet.on_node(name, observation.mapped_on(name) - unchanged)
@@ -280,7 +279,7 @@ class CopyWatch(Struct, dict=True):
     # --- comparing and judging ---
 
     def _verify(self, readers: Readers, unmapped_sample: int | None) -> Copies:
-        """Reads the unmapped files, compares the incomplete copies, and judges all of them again."""
+        """Reads the unmapped files, compares the incomplete copies, and judges all copies again."""
         observation, checklist = readers.observation, self.checklist
         self._unmapped = read_unmapped_files(
             readers, self.comparison, self._unmapped, unmapped_sample, self.report
@@ -321,7 +320,7 @@ class CopyWatch(Struct, dict=True):
         )
 
     def _compare(self, readers: Readers, incomplete: CopySet) -> _Batch:
-        """Compares the copies whose turn it is with their sources."""
+        """Compares the next batch of copies with their sources."""
         observation, comparison = readers.observation, self.comparison
         copies = self.checklist.next_batch(observation, incomplete, COMPARED_AT_ONCE)
         batch = self._compare_settings(readers, copies, is_many=len(incomplete) > COMPARED_AT_ONCE)

@@ -48,8 +48,8 @@ MARKER_FORMAT = 1
 """The format of the volume marker's document."""
 
 MOVING, MOVING_VERSION = "couchdiscover", 1
-"""The key for notes on moves in a shard map's document, and the version of their format. CouchDB
-keeps unknown keys."""
+"""The key for the ``NewCopy`` entries in a shard map's document, and the version of their format.
+CouchDB keeps unknown keys."""
 
 
 class CouchFailure(Exception):
@@ -288,8 +288,8 @@ class DocumentWithHistory(Struct, rename={"history": "_revisions", "deleted": "_
 
 
 class MoveRecord(Struct, frozen=True):
-    """The local document that says when a shard map last named fewer copies on a node: the node's
-    uptime then, and the Unix time of the run that wrote it. Both are in seconds."""
+    """The local document that says when a shard map last stopped naming some copies of a node: the
+    node's uptime then, and the Unix time of the run that wrote it. Both are in seconds."""
 
     uptime: float
     time: float
@@ -461,7 +461,7 @@ class _MapDocument(Struct):
             conflicting=bool(self.conflicts),
             suffix=_suffix(self.shard_suffix),
             revision=plain(self.revision, 128),
-            moving=_notes(self.moving),
+            moving=_parse_new_copies(self.moving),
         )
 
 
@@ -493,9 +493,9 @@ class _StoredMoves(Struct):
     moves: dict[str, NewCopy]
 
 
-def _notes(value: object) -> NewCopies | None:
-    """Returns the notes on copies that are being moved, None if there are none. Notes in an unknown
-    format become empty ones: some copies are being moved, but it is unknown which."""
+def _parse_new_copies(value: object) -> NewCopies | None:
+    """Returns a shard map's ``NewCopy`` entries, None if it has none. An unknown format gives an
+    empty result: some copies are being moved, but it is unknown which."""
     if value is None:
         return None
     with suppress(ValidationError):
@@ -508,19 +508,19 @@ def _notes(value: object) -> NewCopies | None:
 def update_document(
     document: Document, ranges: Mapping[str, Sequence[str]], moving: NewCopies | None = None
 ) -> Document | None:
-    """Returns a shard map's document with other nodes, and with notes on what is being moved. None
-    if the document has these already. Unknown keys are kept."""
+    """Returns a shard map's document with other nodes and ``NewCopy`` entries. None if the document
+    has these already. Unknown keys are kept."""
     by_range = {range_: list(names) for range_, names in ranges.items()}
-    notes = None if moving is None else to_builtins(_StoredMoves(MOVING_VERSION, {**moving}))
-    if by_range == document.get("by_range") and notes == document.get(MOVING):
+    stored_moves = None if moving is None else to_builtins(_StoredMoves(MOVING_VERSION, {**moving}))
+    if by_range == document.get("by_range") and stored_moves == document.get(MOVING):
         return None
     by_node: dict[str, list[str]] = {}
     for range_, names in by_range.items():
         for name in names:
             by_node.setdefault(name, []).append(range_)
     kept = {key: value for key, value in document.items() if key not in ("_conflicts", MOVING)}
-    noted = {} if notes is None else {MOVING: notes}
-    return {**kept, "by_node": by_node, "by_range": by_range, **noted}
+    moving_field = {} if stored_moves is None else {MOVING: stored_moves}
+    return {**kept, "by_node": by_node, "by_range": by_range, **moving_field}
 
 
 @lru_cache(1024)

@@ -176,9 +176,9 @@ _NONE = BitMap()
 
 
 class FileGroup:
-    """Files of one range that have given the same answer to each question so far.
+    """Files of one range that have had the same result in each test so far.
 
-    A question returns the answer for ``file``, and sets aside the files with another answer.
+    A test returns the result for ``file``, and sets aside the files with another result.
     """
 
     def __init__(self, numbers: BitMap, range_: str) -> None:
@@ -199,10 +199,10 @@ class FileGroup:
         """Whether a set has the file, or else the file of the same database with ``range_``."""
         return self._is_among(files.numbers(self.file.range if range_ is None else range_))
 
-    def is_true(self, question: Callable[[ShardFile], object]) -> bool:
-        """Asks any question. It is slow, because it asks about each file."""
+    def is_true(self, predicate: Callable[[ShardFile], object]) -> bool:
+        """Applies any test. This method is slow, because it tests each file."""
         range_ = self.file.range
-        return self._is_among(BitMap(n for n in self._numbers if question(file_of(n, range_))))
+        return self._is_among(BitMap(n for n in self._numbers if predicate(file_of(n, range_))))
 
     def _is_among(self, numbers: BitMap) -> bool:
         answer = self._first in numbers

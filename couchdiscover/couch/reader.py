@@ -289,9 +289,9 @@ class NodeReader:
         by_id = {document.get("_id"): document for document in documents}
         traces = {trace for document in documents for trace in answers.traces_of(document)}
         newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
-        marker, note = by_id.get(VOLUME_MARKER, {}), by_id.get(CATCH_UP_RECORD, {})
+        marker, record = by_id.get(VOLUME_MARKER, {}), by_id.get(CATCH_UP_RECORD, {})
         return VolumeHistory(
-            answers.marker_of(marker), tuple(newest), answers.catch_up_record_of(note)
+            answers.marker_of(marker), tuple(newest), answers.catch_up_record_of(record)
         )
 
     def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:
@@ -452,7 +452,7 @@ class NodeReader:
         )
 
     def move_record(self) -> answers.MoveRecord | None:
-        """Returns when a shard map last named fewer copies on this node, None if not known."""
+        """Returns this node's move record, None if it is not known."""
         try:
             return self._read(MOVE_RECORD, answers.MoveRecord)
         except ErrorAnswer as failure:

@@ -120,7 +120,8 @@ Connecting to this address fails at once."""
 
 
 class NewCopy(Struct, frozen=True):
-    """The note in a shard map on a new copy that is not verified yet. Nodes have their node names.
+    """The entry in a shard map for a new copy that is not verified yet. Nodes have their node
+    names.
 
     ``removes_source`` is false if the source keeps its copy, because the range gets one more.
     ``purge_limit`` is the number of purges that the new copy must remember. With ``drops``, no
@@ -137,7 +138,7 @@ class NewCopy(Struct, frozen=True):
 
 
 NewCopies = Mapping[str, NewCopy]
-"""The notes on new copies by range."""
+"""The entries for new copies by range."""
 
 
 class ShardMap(Struct, frozen=True, dict=True):
@@ -145,7 +146,7 @@ class ShardMap(Struct, frozen=True, dict=True):
 
     ``suffix`` is the end of the shard files' names. ``revision`` is the document's revision.
     ``conflicting`` is true if the document has conflicts: CouchDB ignores copies that only a losing
-    revision names. ``moving`` has the notes on new copies by range, None if no copies are moved.
+    revision names. ``moving`` has the entries for new copies by range, None if no copies are moved.
     ``by_range`` leaves out placeholder names (``GHOST``).
     """
 

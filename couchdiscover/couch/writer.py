@@ -110,24 +110,25 @@ class NodeWriter(NodeReader):
         self._write("POST", "/_node/_local/_restart")
 
     def put_marker(self, marker: VolumeMarker) -> None:
-        """Writes or replaces the marker on this node's volume."""
+        """Writes or replaces this node's volume marker."""
         document = {"format": MARKER_FORMAT, **to_builtins(marker)}
         self._write("PUT", f"/_node/_local/_dbs/{VOLUME_MARKER}", document)
 
-    def put_catch_up_record(self, note: CatchUpRecord) -> None:
-        """Notes on this node's volume which databases are behind. Without any, deletes the note."""
+    def put_catch_up_record(self, record: CatchUpRecord) -> None:
+        """Writes this node's catch-up record, or deletes the record if it lists no database."""
         path = f"/_node/_local/_dbs/{CATCH_UP_RECORD}"
-        if note.databases:
-            self._write("PUT", path, to_builtins(note))
+        if record.databases:
+            self._write("PUT", path, to_builtins(record))
         else:
             self.delete_local_document(path)
 
     def put_move_record(self) -> None:
-        """Notes that a shard map names fewer copies on this node from now on."""
+        """Writes the move record: a shard map names fewer copies on this node from now on."""
         self._write("PUT", MOVE_RECORD, to_builtins(MoveRecord(self.uptime(), time.time())))
 
     def put_restart_record(self, seq: int) -> None:
-        """Notes that this node is about to be restarted for its shard maps up to a sequence."""
+        """Writes the restart record: this node is about to be restarted for its shard maps up to a
+        sequence."""
         self._write("PUT", RESTART_RECORD, to_builtins(RestartRecord(seq, self.server_time)))
 
     def try_a_write(self) -> None:

@@ -539,8 +539,8 @@ def databases_unavailable(observation: Observation) -> Subjects:
     """Databases that exist, or are named by ``--ensure-db``, and cannot be opened."""
     nodes = observation.target_nodes
     databases = {name for node in nodes for name in node.unreadable}
-    closed = any(node.finished and not node.state.finished for node in nodes)
-    if closed and not replications_held(observation):
+    is_unusable = any(node.finished and not node.state.finished for node in nodes)
+    if is_unusable and not replications_held(observation):
         databases |= {"_users", "_replicator"}
     return without_details(databases)
 
@@ -660,8 +660,8 @@ def volume_unverified(observation: Observation) -> Subjects:
 
 
 def copies_unavailable(observation: Observation) -> Subjects:
-    """Databases with several copies of each range, which depend on one node or are closed, because
-    members without a pod do not answer."""
+    """Databases with several copies of each range, which depend on one node or are unavailable,
+    because members without a pod do not answer."""
     if not (stale := members_stale(observation).keys()):
         return {}
     listed = observation.listed

@@ -528,8 +528,8 @@ PROBLEMS = (
     Problem(
         ProblemKey.REPLICATIONS_HELD,
         finders.replications_held,
-        "Replicator databases are still closed after an adoption: {}. Run `couchdiscover adopt "
-        "--replications start` to open them and start their replications.",
+        "Replicator databases are still on hold after an adoption: {}. Run `couchdiscover adopt "
+        "--replications start` to start their replications.",
         replace(FAILS_EXCEPT_WAIT, adopt=Effect.WARNING),
     ),
     Problem(
@@ -612,7 +612,7 @@ PROBLEMS = (
     Problem(
         ProblemKey.COPIES_TOO_FEW,
         finders.copies_single,
-        "Databases have only one copy of a range: {}. They fail while its node is down, and "
+        "Databases have only one copy of a range: {}. They fail while its node is down, and are "
         "lost with its volume. Add copies with `couchdiscover rebalance`, or use "
         "`--allow-one-copy`.",
         WARNS_CHECK,

@@ -3,8 +3,8 @@ running node's volume. Pure.
 
 A volume keeps its files when its node gets another name; the shard maps then contain names of nodes
 that no longer exist. The volume marker, which ``run`` leaves, tells the name that a volume had.
-Without a marker, CouchDB's own history does: it has the node's name for each ``_dbs`` by its UUID
-(src/mem3/src/mem3_rpc.erl, ``save_checkpoint_rpc``). Without both, the files tell, if only one
+Without a volume marker, CouchDB's own history does: it has the node's name for each ``_dbs`` by its
+UUID (src/mem3/src/mem3_rpc.erl, ``save_checkpoint_rpc``). Without both, the files tell, if only one
 volume has them. Ordinals are not evidence.
 """
 
@@ -31,8 +31,8 @@ def names_in_history(node: Node) -> list[str]:
 
 
 def former_names_of(node: Node) -> tuple[str, ...]:
-    """Returns the old node names of a volume, the most certain first: from its marker, or else from
-    the history."""
+    """Returns the old node names of a volume, the most certain first: from its volume marker, or
+    else from the history."""
     marker = node.marker
     names = (marker.node, *marker.was) if marker is not None else names_in_history(node)
     return tuple(dict.fromkeys(name for name in names if name != node.name))
@@ -120,8 +120,8 @@ def unmapped_databases(observation: Observation) -> ShardMaps:
 def _map_with_files(
     observation: Observation, unmapped: Sequence[ShardFile], empty: FileSet
 ) -> ShardMap | None:
-    """Returns the shard map of one database with the ranges of its ``unmapped`` files, None if these
-    files are not needed or not enough. The ``empty`` files do not count as copies."""
+    """Returns the shard map of one database with the ranges of its ``unmapped`` files, None if
+    these files are not needed or not enough. The ``empty`` files do not count as copies."""
     database, ranges_by_suffix = unmapped[0].database, _ranges_by_suffix(unmapped)
     newest = ShardMap(database, {}, suffix=max(ranges_by_suffix))
     shard_map = observation.maps.get(database, newest)
@@ -184,9 +184,9 @@ def lost_volumes(observation: Observation) -> Mapping[str, str]:
     """Returns the names of the nodes whose volume was lost, each with the last time at which
     another node saw the old volume, "" if not known.
 
-    Such a node's volume has no marker, and another node remembers its node name with another
-    ``_dbs``, or did so when ``run`` closed the node. A volume that had another name before was not
-    lost, but moved.
+    Such a node has no volume marker, and another node remembers its node name with another
+    ``_dbs``, or did so when ``run`` put the node into maintenance mode. A volume that had another
+    name before was not lost, but moved.
     """
     last_seen = replaced_volumes(observation)
     return {
@@ -209,9 +209,9 @@ class DuplicatedVolumes(NamedTuple):
 def duplicated_volumes(observation: Observation) -> DuplicatedVolumes:
     """Finds running nodes with the same volume: an original and its copy.
 
-    The volume marker tells which is which. Without a marker, the node from which the shard maps
-    expect more files has the original. CouchDB's history does not tell: once the two nodes have
-    connected, it has both names.
+    The volume marker tells which is which. Without a volume marker, the node from which the shard
+    maps expect more files has the original. CouchDB's history does not tell: once the two nodes
+    have connected, it has both names.
     """
     copies: dict[str, str] = {}
     originals: dict[str, str] = {}

@@ -60,7 +60,7 @@ EFFECT_SECONDS = 1.5
 """Seconds in which the effect of a step becomes visible."""
 
 SHORTEST_POLL, LONGEST_POLL = 0.1, 5.0
-"""Seconds between two questions of an applier. The pause grows to a twentieth of the wait."""
+"""Seconds between two requests of an applier. The pause grows to a twentieth of the wait."""
 
 REPEAT_SECONDS = 60.0
 """Seconds after which the log says again what the run waits for."""
@@ -133,10 +133,10 @@ def converge(session: Session, planner: Planner[OwnStep], applier: Applier[OwnSt
 
 
 def ask_kubernetes(session: Session, request: Callable[[], Answer]) -> Answer:
-    """Repeats a question while it raises NotReadyYet, without asking any node. A dry run asks only
+    """Repeats a request while it raises NotReadyYet, without asking any node. A dry run asks only
     twice, and then ends like ``inspect``.
 
-    Raises TimedOut, and the other errors of the question.
+    Raises TimedOut, and the other errors of the request.
     """
     if session.settings.dry_run:
         return _ask_twice(session, request)

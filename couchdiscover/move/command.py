@@ -166,8 +166,8 @@ class Mover(Planner[MoveStep]):
 
     def _age_of_moves(self, observation: Observation) -> float:
         """Returns how long the shard maps with moves have certainly been as they are. Another run
-        could have named a new copy right before this observation. An edit that failed has changed
-        no revision, so it starts no new wait, and causes no second restart."""
+        could have added a new copy to a shard map right before this observation. An edit that
+        failed has changed no revision, so it starts no new wait, and causes no second restart."""
         now = self.session.runtime.clock.now()
         journal, maps = self._journal, observation.maps
         moving = {

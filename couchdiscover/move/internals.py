@@ -36,7 +36,7 @@ answers any read or write needs (src/mem3/src/mem3.erl, ``n``)."""
 
 
 class MapChange(Struct, frozen=True):
-    """A shard map's new node names by range, and its notes on new copies."""
+    """A shard map's new node names by range, and its entries for new copies."""
 
     by_range: dict[str, list[str]]
     moving: NewCopies | None = None
@@ -64,19 +64,25 @@ def _quorum_placeholder(owners: Iterable[str]) -> str:
     return _placeholder("quorum", sorted(owners))
 
 
-def _needs_quorum_placeholder(range_: str, notes: NewCopies) -> bool:
+def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
     """A fill needs none: its placeholder never answers, so the majorities stay as they are."""
-    has_new_copy = any(not (note.target.endswith(GHOST) or note.drops) for note in notes.values())
-    return has_new_copy and range_ not in notes and overlap(range_, QUORUM_RANGE)
+    has_new_copy = any(
+        not (entry.target.endswith(GHOST) or entry.drops) for entry in new_copies.values()
+    )
+    return has_new_copy and range_ not in new_copies and overlap(range_, QUORUM_RANGE)
 
 
-def with_new_copies(shard_map: ShardMap, notes: Mapping[ShardFile, NewCopy]) -> MapChange:
-    """Returns a map that also names the targets of these notes.
+def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]) -> MapChange:
+    """Returns a map that also names the targets of these ``NewCopy`` entries.
 
     With one copy more, one answer more is needed, so that no read misses what was written before.
     If ``QUORUM_RANGE`` gets no new copy, a placeholder is added to its range for this.
     """
-    own = {file.range: note for file, note in notes.items() if file == shard_map.file(file.range)}
+    own = {
+        file.range: entry
+        for file, entry in new_copies.items()
+        if file == shard_map.file(file.range)
+    }
     by_range = {}
     for range_, names in shard_map.by_range.items():
         added = []
@@ -94,18 +100,18 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
     The source of a fill pushes to its target, and the other copies push to the source. For the
     quorum's placeholder, each copy pushes to the next one. A single copy pushes to itself.
     """
-    notes, redirects = shard_map.moving or {}, dict[Copy, Redirect]()
+    new_copies, redirects = shard_map.moving or {}, dict[Copy, Redirect]()
     for range_, names in shard_map.by_range.items():
-        owners, note = sorted(name for name in names if name in running), notes.get(range_)
-        if _needs_quorum_placeholder(range_, notes):
+        owners, entry = sorted(name for name in names if name in running), new_copies.get(range_)
+        if _needs_quorum_placeholder(range_, new_copies):
             placeholder = _quorum_placeholder(names)
             to = dict(zip(owners, owners[1:] + owners[:1], strict=True))
-        elif note and note.source in owners and note.target.endswith(GHOST):
-            placeholder = note.target
-            to = {name: note.source for name in owners if name != note.source}
+        elif entry and entry.source in owners and entry.target.endswith(GHOST):
+            placeholder = entry.target
+            to = {name: entry.source for name in owners if name != entry.source}
             for name in running:
-                if fill_placeholder(note.source, name) == placeholder:
-                    to[note.source] = name
+                if fill_placeholder(entry.source, name) == placeholder:
+                    to[entry.source] = name
         else:
             continue
         for name, other in to.items():

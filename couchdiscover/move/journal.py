@@ -97,7 +97,7 @@ class Journal(Struct):
     get other copies before they leave."""
     single_source: dict[Transfer, bool] = field(default_factory=dict)
     """The fills whose targets have got all revisions from this source, and whether they have the
-    mark that says so (``apply/outdated.py``)."""
+    fill marker that says so (``apply/outdated.py``)."""
     indexed: dict[tuple[str | None, ...], int] = field(default_factory=dict)
     """The most changes that a build of each index has done."""
     validation: dict[Copy, Digest] = field(default_factory=dict)

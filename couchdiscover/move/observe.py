@@ -70,15 +70,15 @@ def warn_of_lost_work(readers: Readers, pods: Collection[str]) -> list[str]:
 
 
 def read_departures(readers: Readers, names: Collection[str]) -> dict[str, Departure]:
-    """Returns the ``Departure`` of each named node. A node without a note counts as recently
-    changed and not restarted."""
+    """Returns the ``Departure`` of each of these nodes. A node without a move record counts as
+    recently changed and not restarted."""
 
     def read(reader: NodeReader) -> Departure:
-        note = reader.move_record()
-        if note is None:
+        record = reader.move_record()
+        if record is None:
             return Departure(has_restarted=False, is_recent=True)
-        uptime, age = reader.uptime(), time.time() - note.time
-        has_restarted = uptime < note.uptime or uptime + CLOCK_SECONDS < age
+        uptime, age = reader.uptime(), time.time() - record.time
+        has_restarted = uptime < record.uptime or uptime + CLOCK_SECONDS < age
         return Departure(has_restarted, is_recent=age < CLOCK_SECONDS)
 
     return readers.ask_nodes(names, read).complete()
@@ -89,18 +89,18 @@ def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
     maps = readers.observation.maps
 
     def has_restarted(reader: NodeReader, name: str) -> bool:
-        note = reader.restart_record()
-        if note is None:
+        record = reader.restart_record()
+        if record is None:
             return False
         moving = maps.where(
             lambda layout: any(copy.source == name for copy in (layout.moving or {}).values())
         )
         for databases in batches(moving, PAGE):
             revisions = {database: maps[database].revision for database in databases}
-            if reader.map_revisions_until(databases, note.seq) != revisions:
+            if reader.map_revisions_until(databases, record.seq) != revisions:
                 return False
         uptime = reader.uptime()
-        return reader.server_time - uptime >= note.time - 1  # all three are rounded down
+        return reader.server_time - uptime >= record.time - 1  # all three are rounded down
 
     seconds = SECONDS_A_REQUEST * (1 + len(maps) // PAGE)
     answers = readers.ask(names, lambda name: name, has_restarted, seconds).complete()

@@ -4,9 +4,9 @@ Only one copy of a range moves at a time, so the old and the new shard map share
 copies. Requests with either map see every acknowledged write. The old copy leaves the map only
 after requests with the old map have ended. docs/moves-design.md has the whole argument.
 
-The shard map stores the move in a *note* (``NewCopy``), so any run can continue it. The note has no
-time: the clocks of two runs can differ, and a map can reach a node long after it was written. So
-each run measures the wait itself, from the moment at which it has first seen the map.
+The shard map stores the move in a ``NewCopy`` entry, so any run can continue the move. The entry
+has no time: the clocks of two runs can differ, and a map can reach a node long after it was
+written. So each run measures the wait itself, from the moment at which it has first seen the map.
 """
 
 import math
@@ -42,7 +42,7 @@ class Phase(IntEnum):
 
     FILLING = auto()
     """A file on the target is filled. No shard map names it, so no client uses it. If this is
-    interrupted, the note is removed from the map, and the move is planned again."""
+    interrupted, the ``NewCopy`` entry is removed from the map, and the move is planned again."""
     WAITING_FOR_REQUESTS = auto()
     """The map names both copies. Requests that began before write to the old copies only."""
     RESTARTING_SOURCE = auto()
@@ -57,7 +57,7 @@ class Phase(IntEnum):
 class BegunMove(Struct, frozen=True):
     """A move that a shard map stores."""
 
-    note: NewCopy
+    new_copy: NewCopy
     phase: Phase
 
 
@@ -84,21 +84,21 @@ def find_begun_moves(
     not_restarted = (to_restart & observation.names) - restarted
     leaves_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
 
-    def phase_of(note: NewCopy, owners: Collection[str]) -> Phase:
-        if note.target not in owners:
+    def phase_of(new_copy: NewCopy, owners: Collection[str]) -> Phase:
+        if new_copy.target not in owners:
             return Phase.FILLING
-        if not note.removes_source:
+        if not new_copy.removes_source:
             return Phase.FINISHING  # no copy leaves the map, so no request can miss one
-        if note.source in not_restarted and seconds_since_change >= leaves_after:
+        if new_copy.source in not_restarted and seconds_since_change >= leaves_after:
             return Phase.RESTARTING_SOURCE
         if seconds_since_change < REQUEST_SECONDS:
             return Phase.WAITING_FOR_REQUESTS
         return Phase.FINISHING
 
     return [
-        BegunMove(note, phase_of(note, shard_map.by_range.get(range_, ())))
+        BegunMove(new_copy, phase_of(new_copy, shard_map.by_range.get(range_, ())))
         for shard_map in observation.maps.values()
-        for range_, note in (shard_map.moving or {}).items()
+        for range_, new_copy in (shard_map.moving or {}).items()
     ]
 
 
@@ -108,11 +108,11 @@ def continue_moves(
     """Yields what is left of the moves that have begun. All of them go through a phase together."""
     moves = find_begun_moves(observation, to_restart, seconds_since_change)
     waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
-    sources = {move.note.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
+    sources = {move.new_copy.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
     if waiting and not sources:
         yield Stage(wait=wait_for_requests(seconds_since_change))
         # These are not due yet. They are listed so that a dry run shows their restart.
-        sources = {move.note.source for move in waiting} & to_restart
+        sources = {move.new_copy.source for move in waiting} & to_restart
     nodes = [node for node in observation.nodes if node.name in sources]
     for number, node in enumerate(nodes, 1):  # one after the other
         yield Stage([RestartNode(node.pod, node.name, following=len(nodes) - number)])
@@ -163,10 +163,10 @@ def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
 def find_sources(observation: Observation) -> NodeNames:
     """Returns the running nodes whose copies will leave shard maps that name the new copies."""
     return observation.names.intersection(
-        note.source
+        new_copy.source
         for shard_map in observation.maps.values()
-        for range_, note in (shard_map.moving or {}).items()
-        if note.removes_source and note.target in shard_map.by_range.get(range_, ())
+        for range_, new_copy in (shard_map.moving or {}).items()
+        if new_copy.removes_source and new_copy.target in shard_map.by_range.get(range_, ())
     )
 
 
@@ -181,9 +181,12 @@ def accept_moving_copies(observation: Observation) -> Observation:
     moving = {
         Copy(name, shard_map.file(range_))
         for shard_map in observation.maps.values()
-        for range_, note in (shard_map.moving or {}).items()
-        if note.target in shard_map.by_range.get(range_, ()) and note.target in observation.names
-        for name in ([note.target, note.source] if note.removes_source else [note.target])
+        for range_, new_copy in (shard_map.moving or {}).items()
+        if new_copy.target in shard_map.by_range.get(range_, ())
+        and new_copy.target in observation.names
+        for name in (
+            [new_copy.target, new_copy.source] if new_copy.removes_source else [new_copy.target]
+        )
     } - copies.not_sources
     states = {
         copy: state
@@ -222,10 +225,16 @@ def without_old_copies(
         range_: [name for name in names if name not in removed]
         for range_, names in shard_map.by_range.items()
     }
-    for range_, note in (shard_map.moving or {}).items():
-        has_new_copy = note.target in by_range.get(range_, ()) and note.target not in dead_names
-        if note.removes_source and has_new_copy and (note.source in cordoned or not note.drops):
-            by_range[range_] = [name for name in by_range[range_] if name != note.source]
+    for range_, new_copy in (shard_map.moving or {}).items():
+        has_new_copy = (
+            new_copy.target in by_range.get(range_, ()) and new_copy.target not in dead_names
+        )
+        if (
+            new_copy.removes_source
+            and has_new_copy
+            and (new_copy.source in cordoned or not new_copy.drops)
+        ):
+            by_range[range_] = [name for name in by_range[range_] if name != new_copy.source]
     return MapChange({range_: names for range_, names in by_range.items() if names})
 
 

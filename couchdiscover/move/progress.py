@@ -7,7 +7,7 @@ from couchdiscover.couch.shards import ShardFile
 from couchdiscover.output.progress import Report, Work, report_batches
 
 DATABASES = 100
-"""Databases whose copies are read, filled, named or finished at once."""
+"""Databases whose copies are read, filled, added to the shard map or finished at once."""
 
 Item = TypeVar("Item")
 

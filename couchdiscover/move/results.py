@@ -51,7 +51,7 @@ def warn_of_drops(moves: Iterable[Move]) -> list[str]:
 
 
 def warn_of_purges(
-    notes: Mapping[Transfer, NewCopy], states: Mapping[Transfer, TransferState]
+    new_copies: Mapping[Transfer, NewCopy], states: Mapping[Transfer, TransferState]
 ) -> list[str]:
     """Warns of the databases whose sources have had purges since their new copies were filled.
 
@@ -62,7 +62,8 @@ def warn_of_purges(
     databases = {
         transfer.file.database
         for transfer, state in states.items()
-        if not notes[transfer].drops and state.source.counts.purges != notes[transfer].purge_seq
+        if not new_copies[transfer].drops
+        and state.source.counts.purges != new_copies[transfer].purge_seq
     }
     return [
         f"Documents were purged while these databases moved: {names}. CouchDB can bring such "

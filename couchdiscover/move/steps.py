@@ -62,7 +62,7 @@ class CopyShard(Step, frozen=True):
 
 
 class DropCopy(Step, frozen=True):
-    """Notes in the shard map that the copy on this pod goes, without a new one in its place."""
+    """Records in the shard map that the copy on this pod goes, without a new one in its place."""
 
     key = "drop_copy"
     words = Verb.START, "to drop {0.move.file.path} on {0.pod}", "all pods that stay have a copy"

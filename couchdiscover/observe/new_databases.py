@@ -1,8 +1,8 @@
 """Tells which databases clients have created during a run.
 
-The nodes are asked one question after the other, so such a database can seem to lack files, a shard
-map, or documents. But all nodes were there when it was created, and clients could create one for
-each observation. So it needs no verification.
+Each node gets one request after the other, so such a database can seem to lack files, a shard map,
+or documents. But all nodes were there when it was created, and clients could create one for each
+observation. So it needs no verification.
 """
 
 from msgspec import Struct
@@ -24,7 +24,7 @@ class NewDatabases(Struct):
         files = observation.maps.files | observation.files
         has_unread_members = observation.members_without_pod & observation.connected
         if any(node.is_refilling for node in observation.nodes):
-            has_unread_members = frozenset()  # all databases are compared after the opening
+            has_unread_members = frozenset()  # all databases are compared after maintenance mode
         if self._old is None or has_unread_members or not has_same_nodes(observation, previous):
             self._old = files
         new = files.without_databases_of(self._old)

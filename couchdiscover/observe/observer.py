@@ -1,4 +1,4 @@
-"""Asks all nodes the same questions at once. A node that does not answer one is unavailable."""
+"""Sends the same requests to all nodes at once. A node that fails to answer is unavailable."""
 
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
@@ -261,7 +261,7 @@ class Observer(Struct):
     def _read(
         self, reader: NodeReader, known: Node | None, pod: Pod, policy: Policy, depth: Depth
     ) -> Node:
-        """Asks a node the questions whose time does not depend on the number of databases. Raises
+        """Sends a node the requests whose time does not depend on the number of databases. Raises
         CouchFailure if one is not answered."""
         membership = reader.membership()
         connected, members = membership.connected, membership.members
@@ -424,7 +424,7 @@ class Observer(Struct):
         return None
 
     def _find_overdue(self, observation: Observation) -> frozenset[Unaware]:
-        """Returns ``Observation.overdue``, and notes since when each node has been unaware."""
+        """Returns ``Observation.overdue``, and records since when each node has been unaware."""
         now = self.pool.runtime.clock.now()
         unaware = [
             Unaware(node.pod, observation.pods[name])
@@ -483,8 +483,8 @@ def _first_to_ask(blank: Observation, credentials: Credentials) -> Pod | None:
 def finds_rollback(reader: NodeReader) -> bool:
     """Whether a node cannot read its volume. Raises CouchFailure.
 
-    Ask this right after ``greet``. Other questions open files, and CouchDB 3.3 empties a
-    file for good if it opens one that 3.5 has created or compacted.
+    Ask this right after ``greet``. Other requests open files, and CouchDB 3.3 empties a file for
+    good if it opens one that 3.5 has created or compacted.
     """
     return reads_only_md5(reader.version) and CHECKSUM_MARKER in reader.files()
 

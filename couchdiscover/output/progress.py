@@ -33,7 +33,7 @@ class Work(Enum):
     PREPARING = "Preparing to synchronize"
     UPDATING = "Updating"
     SYNCHRONIZING = "Synchronizing"
-    QUEUING = "Waiting for a turn to compare copies"
+    QUEUING = "Waiting to compare more copies"
     # rebalance, drain and scale
     MEASURING = "Measuring"
     COPYING = "Copying"

@@ -1,4 +1,4 @@
-"""Asks many questions: all nodes at once, and each node one question after the other."""
+"""Sends many requests: to all nodes at once, and to each node one request after the other."""
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -16,11 +16,11 @@ from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
 from couchdiscover.couch.wire import Server
 
 SECONDS_A_REQUEST = 8.0
-"""The average time for a request, in seconds, after which a node's questions are given up. If
+"""The average time for a request, in seconds, after which a node's requests are given up. If
 packets are dropped, CouchDB needs 7 s to report that a member is down."""
 
 FEWEST_ITEMS = 10
-"""The questions for which another connection to a node is worthwhile."""
+"""The number of requests for which another connection to a node is worthwhile."""
 
 Item = TypeVar("Item")
 Answer = TypeVar("Answer")
@@ -105,7 +105,7 @@ class Readers(Struct, frozen=True):
     def ask_nodes(
         self, names: Iterable[str], request: Callable[[NodeReader], Answer]
     ) -> Answers[str, Answer]:
-        """Asks the nodes with these names one question."""
+        """Sends one request to each of the nodes with these names."""
         return self.ask(names, lambda name: name, lambda reader, _: request(reader))
 
     def ask_copies(
@@ -123,7 +123,7 @@ class Readers(Struct, frozen=True):
         request: Callable[[NodeReader, Item], Answer],
         seconds: float = SECONDS_A_REQUEST,
     ) -> Answers[Item, Answer]:
-        """Asks a question about each item. ``node_of`` returns the name of the node to ask.
+        """Sends a request for each item. ``node_of`` returns the name of the node to ask.
 
         Raises no CouchFailure: failures are part of the result. A timeout names the last one, even
         if the caller ignores them.
@@ -173,7 +173,7 @@ class Readers(Struct, frozen=True):
 
 
 def _is_refusal(failure: CouchFailure) -> bool:
-    """Whether a node has refused the credentials. It gets no more questions until the next
+    """Whether a node has refused the credentials. It gets no more requests until the next
     observation: five refused logins would lock the account."""
     return isinstance(failure, ErrorAnswer) and failure.status in (401, 403)
 
@@ -185,7 +185,7 @@ def _ask_one_node(
     given_up: threading.Event,
     note: Callable[[CouchFailure], None],
 ) -> Answers[Item, Answer]:
-    """Asks one node. It stops after a question without any answer, and after a refused login."""
+    """Asks one node. It stops after a request without any answer, and after a refused login."""
     answers: Answers[Item, Answer] = Answers({}, {})
     for index, item in enumerate(items):
         if given_up.is_set():

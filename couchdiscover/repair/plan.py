@@ -1,7 +1,7 @@
 """What a node needs before clients may use it: all shard maps, and complete copies. Pure.
 
-A node with a lost volume is *closed* meanwhile. CouchDB would let its empty copies answer, also for
-requests to the other nodes: views then return 200 with too few rows.
+A node with a lost volume is in maintenance mode meanwhile. Otherwise CouchDB would let its empty
+copies answer, also for requests to the other nodes: views then return 200 with too few rows.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -43,16 +43,19 @@ COUCHDB_PAUSE = 1.0
 """Seconds between two observations while CouchDB synchronizes a node, or builds its indexes."""
 
 RECORDED_DATABASES = 1000
-"""The most databases in a node's note. With a note, the next run goes beyond its sample anyway."""
+"""The most databases in a node's catch-up record. With such a record, the next run goes beyond its
+sample anyway."""
 
 BUSY_DATABASES = 200
-"""The most databases that are synchronized right before a node is opened."""
+"""The most databases that are synchronized right before a node's maintenance mode ends."""
 
 
 def begin_refill_maintenance(observation: Observation) -> list[repair_steps.BeginMaintenance]:
-    """Closes the node of this pod if its volume was lost. It needs no files or shard maps.
+    """Puts the node of this pod into maintenance mode if its volume was lost. This decision needs
+    no files or shard maps.
 
-    Only this run will wait until it can open the node again, and Kubernetes repeats it until then.
+    Only this run will wait until it can end the maintenance mode, and Kubernetes repeats the run
+    until then.
     """
     node = observation.node(observation.own_pod)
     if node is None or node.name not in lost_volumes(observation):
@@ -145,8 +148,9 @@ def _wait_for(
 
 
 def end_refill_maintenance(observation: Observation) -> Stage[RepairStep]:
-    """Opens the nodes that a run has closed, once their copies are complete and indexed. Then they
-    are compared again, because they have missed what clients wrote meanwhile."""
+    """Ends a maintenance mode that a run has started, once the node's copies are complete and
+    indexed. Then the copies are compared again, because they have missed what clients wrote
+    meanwhile."""
     steps = list[RepairStep]()
     for node in observation.target_nodes:
         is_incomplete = observation.copies.incomplete.on(node.name)
@@ -213,22 +217,24 @@ def refill_warnings(observation: Observation) -> Iterator[str]:
 
 
 def write_catch_up_records(observation: Observation) -> list[repair_steps.WriteCatchUpRecord]:
-    """Notes the incomplete copies on their volumes, so that they stay incomplete for the next run.
-    A lost volume needs no note: each run verifies all its copies."""
+    """Writes catch-up records, so that the next run knows which copies are incomplete. A lost
+    volume needs no catch-up record: each run verifies all its copies."""
     copies, steps = observation.copies, []
     for node in observation.target_nodes:
         if copies.incomplete.on(node.name) and node.name not in lost_volumes(observation):
             files = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
             databases = tuple(files.databases[:RECORDED_DATABASES])
             before = node.behind
-            note = CatchUpRecord(databases, before.asks_for_pushes or copies.reads_all)
-            if {*databases} - {*before.databases} or note.asks_for_pushes > before.asks_for_pushes:
-                steps.append(repair_steps.WriteCatchUpRecord(node.pod, note))
+            record = CatchUpRecord(databases, before.asks_for_pushes or copies.reads_all)
+            if {*databases} - {
+                *before.databases
+            } or record.asks_for_pushes > before.asks_for_pushes:
+                steps.append(repair_steps.WriteCatchUpRecord(node.pod, record))
     return steps
 
 
 def delete_catch_up_records(observation: Observation) -> list[repair_steps.WriteCatchUpRecord]:
-    """Deletes the notes of the nodes whose copies have caught up."""
+    """Deletes the catch-up records of the nodes whose copies have caught up."""
     unverified = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
     return [
         repair_steps.WriteCatchUpRecord(node.pod)
@@ -270,8 +276,9 @@ def restart_peruser(observation: Observation) -> Stage[repair_steps.RestartPerus
 
 
 def create_checksum_markers(observation: Observation) -> list[repair_steps.CreateChecksumMarker]:
-    """Notes on volumes that CouchDB 3.3 cannot read them. A run for the whole StatefulSet does so
-    once a node is in use. A run in a pod does so at once, because it may end before that."""
+    """Creates the checksum marker on volumes that CouchDB 3.3 cannot read. A run for the whole
+    StatefulSet does so once a node is in use. A run in a pod does so at once, because it may end
+    before that."""
     return [
         repair_steps.CreateChecksumMarker(node.pod, node.uuid)
         for node in observation.target_nodes
@@ -283,11 +290,11 @@ def create_checksum_markers(observation: Observation) -> list[repair_steps.Creat
 def write_volume_markers(
     observation: Observation, nodes: Iterable[Node]
 ) -> list[repair_steps.WriteVolumeMarker]:
-    """Notes on the volumes of these nodes that they belong to them, unless this is known.
+    """Writes the volume markers of these nodes, unless they are up to date.
 
-    A lost volume is reported until its successor gets a marker. So none is written while copies are
-    not verified, or while a loss of data is not accepted. A volume that is not known to be lost
-    gets none while a member is absent, which could remember a former volume.
+    A lost volume is reported until its successor gets a volume marker. So none is written while
+    copies are not verified, or while a loss of data is not accepted. A volume that is not known to
+    be lost gets none while a member is absent, which could remember a former volume.
     """
     uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
     copies = observation.copies
@@ -308,7 +315,8 @@ def write_volume_markers(
 
 
 def _new_marker(node: Node, uuids: Mapping[str, str]) -> VolumeMarker:
-    """Returns a node's marker without a time. ``uuids`` identify the members' present volumes."""
+    """Returns a node's volume marker without a time. ``uuids`` identify the members' present
+    volumes."""
     old, seen = node.marker.seen if node.marker else {}, {}
     for name in sorted(node.members):
         known = filter(None, (uuids.get(name), *old.get(name, ())))

@@ -90,8 +90,8 @@ class CopyFileSettings(SetupStep, frozen=True):
 
 
 class BeginMaintenance(SetupStep, frozen=True):
-    """Puts a node into maintenance mode, and marks the mode as couchdiscover's. It is one of
-    ``Planner.first_steps``."""
+    """Puts a node into maintenance mode, and records couchdiscover as the owner of the maintenance
+    mode. This step is one of ``Planner.first_steps``."""
 
     key = "close_node"
     words = Verb.START, "the maintenance mode of {0.pod}", "its volume was lost"
@@ -115,18 +115,19 @@ class EndMaintenance(SetupStep, frozen=True):
 
 
 class WriteCatchUpRecord(SetupStep, frozen=True):
-    """Notes on a volume which databases are behind, for the next run. It is one of
-    ``Planner.urgent_steps``. Without databases, it is a closing step that deletes the note."""
+    """Writes the catch-up record, which tells the next run which databases are behind. This step is
+    one of ``Planner.urgent_steps``. Without databases, it is a closing step that deletes the
+    record."""
 
     key = "note_behind"
     words = Verb.UPDATE, "the catch-up record of {0.pod}"
     symptom = "got a catch-up record"
 
-    note: CatchUpRecord = CatchUpRecord()
+    record: CatchUpRecord = CatchUpRecord()
 
 
 class WriteVolumeMarker(SetupStep, frozen=True, eq=False):
-    """Writes the marker of a verified volume, with the present time. It is a closing step."""
+    """Writes the volume marker of a verified node, with the present time. It is a closing step."""
 
     key = "mark_volume"
     words = Verb.WRITE, "the volume marker of {0.pod}"
@@ -139,7 +140,7 @@ class CreateChecksumMarker(SetupStep, frozen=True):
     """Creates the checksum marker, which lets a later run recognize a rollback. It is one of
     ``Planner.urgent_steps``."""
 
-    key = "create_checksum_markers"
+    key = "mark_checksums"
     words = Verb.CREATE, "the checksum marker of {0.pod}"
     symptom = "got a checksum marker"
 

@@ -78,7 +78,7 @@ spec:
       containers:
         - name: couchdiscover
           image: ghcr.io/couchdiscover/couchdiscover:1.0.0
-          # With `hold`, the restored _replicator stays closed, so that replications do not run twice. If
+          # With `hold`, the restored _replicator stays on hold, so that replications do not run twice. If
           # this StatefulSet replaces the original, use `start`.
           args: [adopt, --statefulset=couchdb, --replications=hold, --timeout=5m]
           env:

@@ -228,7 +228,7 @@ def play(name: str, nodes: int, echo: Echo, *, simulated: bool = False, pace: fl
         echo("")
         scenario.prepare(demo)
         echo("")
-        echo("These variables lead couchdiscover to the demo. A real pod needs none of them:")
+        echo("These variables lead couchdiscover to the demo. A pod of CouchDB needs none of them:")
         for key, value in demo.sandbox.environment().items():
             echo(f"  {key}={value}")
         echo("")

@@ -45,6 +45,16 @@ def test_sets_of_copies_follow_the_same_transitions(event: Event) -> None:
     )
 
 
+def test_a_released_copy_is_not_verified_after_missed_writes() -> None:
+    first, second = (Copy("node", ShardFile(name, WHOLE, ".1")) for name in "ab")
+    checklist = Checklist()
+    checklist.note(Event.COULD_BE_BEHIND, [first, second])
+    checklist.release(first)
+    checklist.release(second)
+    checklist.note_many(Event.MISSED_WRITES, CopySet([first]))
+    assert ([*checklist.released], [*checklist.compared]) == ([second], [])
+
+
 EQUAL = Source(
     node="peer",
     range=WHOLE,

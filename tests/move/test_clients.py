@@ -355,7 +355,7 @@ def with_index_wait(make: Make, monkeypatch: pytest.MonkeyPatch) -> Database:
 def is_marked(database: Database) -> bool:
     nodes = map(database.sandbox.node, database.sandbox.pods)
     files = (f for n in nodes for p, f in n.volume.shards.items() if f"/{database.name}." in p)
-    return any(outdated.MARK.partition("/")[2] in file.local for file in files)
+    return any(outdated.FILL_MARKER.partition("/")[2] in file.local for file in files)
 
 
 def is_waiting(database: Database) -> Callable[[], bool]:
@@ -407,7 +407,7 @@ def test_clients_purge_and_update_between_two_runs(
     kill_when(database.sandbox, is_waiting(database), *DRAIN)
     assert is_marked(database)
     for file in () if has_mark else database.sandbox.node(FIRST).volume.shards.values():
-        file.local.pop(outdated.MARK.partition("/")[2], None)
+        file.local.pop(outdated.FILL_MARKER.partition("/")[2], None)
     delete_after_many_updates(database)
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
     ended = run(database.sandbox, *DRAIN)

@@ -12,7 +12,7 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
 
 
 @pytest.mark.parametrize(
-    ("note", "to_restart", "seconds", "uptime", "phase", "stages"),
+    ("new_copy", "to_restart", "seconds", "uptime", "phase", "stages"),
     [
         (replace(MOVING, target=f"fill1{GHOST}"), names(0), 0, 999, Phase.FILLING, "finish_move"),
         (MOVING, names(0), 39.9, 999, Phase.WAITING_FOR_REQUESTS, "wait restart_node finish_move"),
@@ -35,14 +35,14 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
     ],
 )
 def test_what_comes_next(
-    note: NewCopy,
+    new_copy: NewCopy,
     to_restart: frozenset[str],
     seconds: float,
     uptime: float,
     phase: Phase,
     stages: str,
 ) -> None:
-    shard_map = replace(database("orders", 0, 1), moving={RANGE: note})
+    shard_map = replace(database("orders", 0, 1), moving={RANGE: new_copy})
     seen = observation(*cluster(0, 1, 2, maps=[shard_map], uptime=uptime))
     assert [move.phase for move in find_begun_moves(seen, to_restart, seconds)] == [phase]
     left = continue_moves(seen, to_restart, seconds)

@@ -213,7 +213,7 @@ class Namespace:
 
     def replace(self, pod: str) -> None:
         self.kubectl("delete", "pod", pod)
-        self.wait_for_rollout(f"statefulset/{pods[0].rpartition('-')[0]}")
+        self.wait_for_rollout(f"statefulset/{pod.rpartition('-')[0]}")
 
     def describe(self) -> str:
         """Returns the pods, the events and the ends of the logs, to explain a failure."""

@@ -24,7 +24,7 @@ from couchdiscover.move.apply.fills import Fill, fill, fill_again
 from couchdiscover.move.apply.finish import complete_mapped_copies
 from couchdiscover.move.apply.indexes import IndexWatch, digest_of, index_now
 from couchdiscover.move.apply.maps import edit_maps
-from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, mark_filled
+from couchdiscover.move.apply.outdated import keep_files_with_own_revisions, write_fill_markers
 from couchdiscover.move.apply.pushes import begin_checkpoints
 from couchdiscover.move.apply.validation import check_validation, remember_validation
 from couchdiscover.move.internals import with_new_copies
@@ -37,11 +37,12 @@ from couchdiscover.net.workers import batches
 from couchdiscover.output.progress import BYTES, Progress, Work
 
 LAST_BATCHES = 3
-"""So many batches at the end are filled early. Then they wait while the others are named."""
+"""So many batches at the end are filled early. Then they wait while the others are mapped."""
 
 
 class _FilledBatch(Struct, frozen=True):
-    """``steps`` whose copies are filled, but not named. The ``later`` copies are filled, too."""
+    """``steps`` whose copies are filled, but not in the shard map yet. The ``later`` copies are
+    filled, too."""
 
     steps: Sequence[CopyShard]
     later: Mapping[Copy, Prepared]
@@ -85,7 +86,7 @@ def _batches(steps: Iterable[CopyShard]) -> Iterator[list[CopyShard]]:
 
 
 def _fills_first(oldest: _FilledBatch, batches_left: int, indexes: IndexWatch) -> bool:
-    """Whether the next batch is filled before the oldest one is named."""
+    """Whether the next batch is filled before the oldest batch enters the shard maps."""
     if not oldest.waits_for_indexes:
         return False
     return batches_left <= LAST_BATCHES or indexes.seconds_left(oldest.fill.ended_at) > 0
@@ -108,7 +109,9 @@ def _fill_batch(
     steps, filled = _fill(work, rounds[0], indexes)
     targets = [*(transfer.target for transfer in filled.states), *later]
     waits = not index_now(work, targets, prepared)
-    mark_filled(work, [*(filled.states if waits else ()), *(_transfers_of(chain(*rounds[1:])))])
+    write_fill_markers(
+        work, [*(filled.states if waits else ()), *(_transfers_of(chain(*rounds[1:])))]
+    )
     return _FilledBatch(steps, later, filled, waits, size + _size_of(rounds[0]))
 
 
@@ -176,7 +179,7 @@ def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
         transfers = _transfers_of(steps)
         states = fill_again(work, batch.fill, transfers)
         check_validation(work, [transfer.target for transfer in transfers])
-        for transfer in transfers:  # their marks go with the other local documents
+        for transfer in transfers:  # their fill markers are deleted with the other local documents
             work.journal.single_source.pop(transfer, None)
         local = copy_settings(work, transfers)
     work.journal.note_copied(
@@ -186,7 +189,7 @@ def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
         }
     )
     limits = batch.fill.purge_limits
-    notes = {
+    new_copies = {
         move.transfer: NewCopy(
             move.source,
             move.target,
@@ -196,11 +199,11 @@ def _name_batch(work: MoveContext, batch: _FilledBatch) -> Sequence[CopyShard]:
         )
         for move in (step.move for step in steps)
     }
-    by_file = {transfer.file: note for transfer, note in notes.items()}
+    by_file = {transfer.file: entry for transfer, entry in new_copies.items()}
     work.journal.never_mapped.difference_update(targets)  # also if the edit seems to fail
     with work.watching({copy.node: None for copy in targets}):
-        edit_maps(work, _databases_of(steps), partial(with_new_copies, notes=by_file))
-        complete_mapped_copies(work, notes)
+        edit_maps(work, _databases_of(steps), partial(with_new_copies, new_copies=by_file))
+        complete_mapped_copies(work, new_copies)
         begin_checkpoints(work, states)
     return steps
 

@@ -174,8 +174,8 @@ def _find_newer(
     values: Mapping[Copy, Values],
     earlier: Mapping[str, _Pair] | None,
 ) -> dict[str, _Pair]:
-    """Returns the values that the target must still get, and notes the others as copied. After the
-    first reading, it looks only at the ``earlier`` ones."""
+    """Returns the values that the target must still get, and records the others as copied. After
+    the first reading, it looks only at the ``earlier`` ones."""
     source, target = values[transfer.source], values[transfer.target]
     copied, newer = work.journal.copied_values[transfer], dict[str, _Pair]()
     uptimes = {node.name: node.uptime for node in work.observation.nodes}
@@ -202,8 +202,8 @@ def _find_newer(
 def _is_dropped(work: MoveContext, transfer: Transfer) -> bool:
     """Whether the source goes without a new copy. The others get all documents that they lack."""
     shard_map = work.observation.maps.get(transfer.file.database)
-    note = (shard_map.moving or {}).get(transfer.file.range) if shard_map else None
-    return note is not None and note.drops
+    entry = (shard_map.moving or {}).get(transfer.file.range) if shard_map else None
+    return entry is not None and entry.drops
 
 
 def _is_newer(name: str, pair: _Pair, copied: Digest | None, *, is_up_longer: bool) -> bool:

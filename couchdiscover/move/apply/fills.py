@@ -18,7 +18,7 @@ from couchdiscover.move.observe import FEW, read_states
 from couchdiscover.net.workers import batches
 
 SHORT_PUSH_SECONDS = 10.0
-"""Seconds that the last push before a copy is named may take."""
+"""Seconds that the last push may take before a copy is added to the shard map."""
 
 TINY_FILES = 24
 """Tiny files whose documents are in memory at once."""

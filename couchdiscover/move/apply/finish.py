@@ -33,15 +33,17 @@ TELLING_SECONDS = 0.2
 """Seconds in which all nodes have told each other of a change."""
 
 
-def complete_mapped_copies(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> None:
+def complete_mapped_copies(work: MoveContext, new_copies: Mapping[Transfer, NewCopy]) -> None:
     """Gives copies that the shard maps name what their sources got since they were last equal."""
-    changed = find_changed(work.readers, work.journal, notes)
-    work.warn(warn_of_purges(notes, changed))
+    changed = find_changed(work.readers, work.journal, new_copies)
+    work.warn(warn_of_purges(new_copies, changed))
     push_to_mapped(work, changed)
-    assume_last_copy(work, changed, _dropped(notes))
+    assume_last_copy(work, changed, _dropped(new_copies))
     copy_changed_settings(work, changed)
     work.journal.note_copied(changed)
-    wake_replicators(work.readers, (target for _, target in notes.keys() - _dropped(notes)))
+    wake_replicators(
+        work.readers, (target for _, target in new_copies.keys() - _dropped(new_copies))
+    )
 
 
 def copy_before_restart(work: MoveContext, name: str) -> None:
@@ -50,8 +52,8 @@ def copy_before_restart(work: MoveContext, name: str) -> None:
     observation, journal = work.observation, work.journal
     for databases in batches(observation.mapped_on(name).databases, DATABASES):
         work.renew_lease()
-        notes = _read_mapped_copies(work, databases)
-        moving = {transfer for transfer in notes if transfer.source.node == name}
+        new_copies = _read_mapped_copies(work, databases)
+        moving = {transfer for transfer in new_copies if transfer.source.node == name}
         moving_files = {transfer.file for transfer in moving}
         later = {
             Transfer.of(file, name, other)
@@ -63,31 +65,31 @@ def copy_before_restart(work: MoveContext, name: str) -> None:
             )
             if other != name
         }
-        assume_last_copy(work, moving | later, _dropped(notes) | later)
+        assume_last_copy(work, moving | later, _dropped(new_copies) | later)
         copy_changed_settings(work, find_changed(work.readers, journal, moving | later))
         journal.before_restart |= {
             transfer.source: journal.copied_values[transfer] for transfer in later
         }
 
 
-def _dropped(notes: Mapping[Transfer, NewCopy]) -> set[Transfer]:
-    return {transfer for transfer, note in notes.items() if note.drops}
+def _dropped(new_copies: Mapping[Transfer, NewCopy]) -> set[Transfer]:
+    return {transfer for transfer, entry in new_copies.items() if entry.drops}
 
 
 def drop_copies(work: MoveContext, steps: Sequence[DropCopy]) -> Iterator[DropCopy]:
-    """Notes one copy of each range as dropped, and yields these steps. From then on it is a move
+    """Records one copy of each range as dropped, and yields these steps. From then on it is a move
     like any other: the copy leaves the shard map when those that stay have everything."""
     first = set(rounds_of((step.move for step in steps), frozenset())[0])
     due = (step for step in steps if step.move in first)
     for batch in in_batches(work.report, Work.COPYING, due, lambda step: step.move.file):
         transfers = {step.move.transfer for step in batch}
         assume_last_copy(work, transfers, dropped=transfers)
-        notes = {
+        new_copies = {
             move.file: NewCopy(move.source, move.target, True, drops=True)
             for move in (step.move for step in batch)
         }
-        databases = sorted({file.database for file in notes})
-        edit_maps(work, databases, partial(with_new_copies, notes=notes))
+        databases = sorted({file.database for file in new_copies})
+        edit_maps(work, databases, partial(with_new_copies, new_copies=new_copies))
         yield from batch
 
 
@@ -98,13 +100,13 @@ def finish_moves(work: MoveContext, databases: Sequence[str]) -> None:
     work.restarted = find_restarted(work.readers, find_sources(work.observation))
     work.report(Progress(Work.FINISHING, len(databases), len(databases)))
     for batch in report_batches(work.report, Work.FINISHING, databases, DATABASES):
-        notes = _read_mapped_copies(work, batch)
-        with work.watching({transfer.target.node: None for transfer in notes}):
-            _finish(work, batch, notes)
+        new_copies = _read_mapped_copies(work, batch)
+        with work.watching({transfer.target.node: None for transfer in new_copies}):
+            _finish(work, batch, new_copies)
         old_copies.update(
             transfer.source
-            for transfer, note in notes.items()
-            if note.removes_source and transfer.source.node == note.source  # other sources stay
+            for transfer, entry in new_copies.items()
+            if entry.removes_source and transfer.source.node == entry.source  # other sources stay
         )
     with suppress(CouchFailure):  # then the next observation compares all of them
         work.watch.note_shared(
@@ -112,17 +114,19 @@ def finish_moves(work: MoveContext, databases: Sequence[str]) -> None:
         )
 
 
-def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer, NewCopy]) -> None:
+def _finish(
+    work: MoveContext, databases: Sequence[str], new_copies: Mapping[Transfer, NewCopy]
+) -> None:
     # CouchDB applies the limit, but may not confirm it while a map has a placeholder. So the run
     # sets it now, in case it is killed after the edit, and again afterwards if necessary.
-    limits = _read_purge_limits(work, notes)
+    limits = _read_purge_limits(work, new_copies)
     confirmed = _set_purge_limits(work, limits).values
-    for copy in {target for _, target in notes if target.file.database in limits}:
+    for copy in {target for _, target in new_copies if target.file.database in limits}:
         work.renew_lease()
         work.writer(copy.node).touch(copy.file)  # only the next write saves the limit
-    complete_mapped_copies(work, notes)
+    complete_mapped_copies(work, new_copies)
     sources = {
-        note.source for note in notes.values() if note.removes_source
+        entry.source for entry in new_copies.values() if entry.removes_source
     } & work.observation.names
 
     def put_move_records() -> None:
@@ -139,26 +143,27 @@ def _finish(work: MoveContext, databases: Sequence[str], notes: Mapping[Transfer
     work.journal.note_finished(databases, work.clock.now())
     work.clock.sleep(TELLING_SECONDS)
     put_move_records()
-    for transfer in notes:
+    for transfer in new_copies:
         work.journal.copied_values.pop(transfer, None)
     _set_purge_limits(work, {name: limits[name] for name in limits.keys() - confirmed}).complete()
 
 
-def _read_purge_limits(work: MoveContext, notes: Mapping[Transfer, NewCopy]) -> dict[str, int]:
+def _read_purge_limits(work: MoveContext, new_copies: Mapping[Transfer, NewCopy]) -> dict[str, int]:
     """Returns the ``_purged_infos_limit`` that new copies need, by database, unless it is the
     default. The source is asked again, because a client could have changed it since the fill.
 
-    The note's value counts if the source has the default: its restart can lose the limit
-    (``findings/couchdb-forgets-the-purge-limit.sh``). It also counts if each source has a new copy
-    of the database, because a node answers from any of its copies (``fabric_util:get_db``).
+    The value in the ``NewCopy`` entry counts if the source has the default: its restart can lose
+    the limit (``findings/couchdb-forgets-the-purge-limit.sh``). It also counts if each source has a
+    new copy of the database, because a node answers from any of its copies
+    (``fabric_util:get_db``).
     """
-    new = {transfer: note for transfer, note in notes.items() if not note.drops}
+    new = {transfer: entry for transfer, entry in new_copies.items() if not entry.drops}
     targets = {(target.file.database, target.node) for _, target in new}
     sources = {(source.file.database, source.node) for source, _ in new}
     source_of = dict(sorted(sources - targets))
-    noted = {transfer.file.database: note.purge_limit for transfer, note in new.items()}
+    recorded = {transfer.file.database: entry.purge_limit for transfer, entry in new.items()}
     present = work.readers.ask(source_of, source_of.__getitem__, NodeReader.purge_limit).complete()
-    limits = [*noted.items(), *present.items()]
+    limits = [*recorded.items(), *present.items()]
     return {name: limit for name, limit in limits if limit != DEFAULT_PURGE_LIMIT}
 
 
@@ -172,18 +177,18 @@ def _set_purge_limits(work: MoveContext, limits: Mapping[str, int]) -> Answers[s
 
 
 def _read_mapped_copies(work: MoveContext, databases: Sequence[str]) -> dict[Transfer, NewCopy]:
-    """Returns the new copies that the shard maps name now, each with a source and its note."""
-    running, notes = work.observation.names, dict[Transfer, NewCopy]()
+    """Returns the new copies in the shard maps, each with a source and its ``NewCopy`` entry."""
+    running, new_copies = work.observation.names, dict[Transfer, NewCopy]()
     for shard_map in map(shard_map_of, work.first_node.map_documents(databases).values()):
-        for range_, note in (shard_map.moving or {}).items():
+        for range_, entry in (shard_map.moving or {}).items():
             owners = running.intersection(shard_map.by_range.get(range_, ()))
-            if note.target not in owners:
+            if entry.target not in owners:
                 continue  # somebody has edited the map since, or the new copy is gone
-            if note.drops and note.source not in work.observation.cordoned:
+            if entry.drops and entry.source not in work.observation.cordoned:
                 continue  # the drain was cancelled
             # If the source is gone, the new copy needs what the other copies have.
-            sources = {note.source} if note.source in running else owners - {note.target}
-            targets = owners - sources if note.drops else {note.target}
+            sources = {entry.source} if entry.source in running else owners - {entry.target}
+            targets = owners - sources if entry.drops else {entry.target}
             for source, target in product(sources, targets):
-                notes[Transfer.of(shard_map.file(range_), source, target)] = note
-    return notes
+                new_copies[Transfer.of(shard_map.file(range_), source, target)] = entry
+    return new_copies

@@ -4,9 +4,10 @@ Such a file gets no writes of clients. So its source can lose a revision that th
 by a purge, or by more updates than ``_revs_limit`` keeps. CouchDB would take it for a conflict, and
 bring it to all copies. A deleted document would be alive again.
 
-If this source once had all revisions of the file, those that it has lost are purged. A *mark* in
-the file tells later runs so. It goes with the file's other local documents, right before a shard
-map names the file. Any other file with such revisions is kept as it is, and gets no copy.
+If this source once had all revisions of the file, those that it has lost are purged. The *fill
+marker*, a local document in the file, tells later runs which source had them all. It is deleted
+with the file's other local documents, right before a shard map names the file. Any other file with
+such revisions is kept as it is, and gets no copy.
 
 CouchDB's push brings the purges of clients by itself. A second purge would reach all copies, and
 could remove a document that a client has just created again.
@@ -22,26 +23,28 @@ from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.move.apply.context import MoveContext
 
-MARK = "_local/couchdiscover-fill"
+FILL_MARKER = "_local/couchdiscover-fill"
 
 LAST_REVISION = f"{2**31 - 1}-{'0' * 32}"
 """All leaves of a document are possible ancestors of this revision."""
 
 
-def mark_filled(work: MoveContext, transfers: Iterable[Transfer]) -> None:
-    """Marks the targets that have a single source. A failure only costs a later run the mark: the
-    file may not exist yet."""
+def write_fill_markers(work: MoveContext, transfers: Iterable[Transfer]) -> None:
+    """Writes the fill marker into the targets that have a single source. Ignores failures, because
+    the file may not exist yet. A later run then finds no fill marker."""
     journal = work.journal
 
-    def mark(reader: NodeReader, transfer: Transfer) -> bool:
+    def write_marker(reader: NodeReader, transfer: Transfer) -> bool:
         with suppress(CouchFailure):
             document = {"source": journal.sources[transfer.source]}
-            NodeWriter(reader).put_local_document(f"{path_of(transfer.file)}/{MARK}", document)
+            NodeWriter(reader).put_local_document(
+                f"{path_of(transfer.file)}/{FILL_MARKER}", document
+            )
             return True
         return False
 
     unmarked = [transfer for transfer in transfers if journal.single_source.get(transfer) is False]
-    marked = work.readers.ask(unmarked, lambda transfer: transfer.target.node, mark).values
+    marked = work.readers.ask(unmarked, lambda transfer: transfer.target.node, write_marker).values
     journal.single_source |= marked
 
 
@@ -103,15 +106,15 @@ def purge_outdated(work: MoveContext, seqs: Mapping[Transfer, int]) -> None:
 
 
 def _has_single_source(work: MoveContext, transfer: Transfer) -> bool:
-    """Reads the mark of a target that has a file, and deletes that of another source."""
+    """Reads the fill marker in a target's file, and deletes it if it names another source."""
     writer, source = work.writer(transfer.target.node), work.readers.of_node(transfer.source.node)
     work.renew_lease()
-    mark = writer.local_documents(transfer.file).clients.get(MARK)
-    if mark is not None and mark.get("source") == source.file_info(transfer.file).uuid:
+    marker = writer.local_documents(transfer.file).clients.get(FILL_MARKER)
+    if marker is not None and marker.get("source") == source.file_info(transfer.file).uuid:
         work.journal.single_source[transfer] = True
         return True
-    if mark is not None:
-        writer.delete_local_document(f"{path_of(transfer.file)}/{MARK}")
+    if marker is not None:
+        writer.delete_local_document(f"{path_of(transfer.file)}/{FILL_MARKER}")
     for name in work.observation.names:
         work.journal.single_source.pop(Transfer.of(transfer.file, name, transfer.target.node), None)
     return False

@@ -12,7 +12,7 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.move.apply.context import MoveContext
 from couchdiscover.move.apply.maps import edit_maps
-from couchdiscover.move.apply.outdated import mark_filled
+from couchdiscover.move.apply.outdated import write_fill_markers
 from couchdiscover.move.apply.redirects import redirect_placeholders
 from couchdiscover.move.internals import fill_placeholder, with_new_copies
 from couchdiscover.move.journal import TransferState
@@ -149,17 +149,17 @@ def _redirect(work: MoveContext, transfers: Collection[Transfer], seconds: float
     For some ``seconds`` the map names a placeholder, and ``REDIRECTS`` tells the source to send its
     data to the target instead. A push that has begun continues by itself.
     """
-    notes = {
+    new_copies = {
         source.file: NewCopy(source.node, fill_placeholder(source.node, target.node))
         for source, target in transfers
     }
     work.pushed.update(transfers)
-    databases = work.with_placeholders = sorted({file.database for file in notes})
+    databases = work.with_placeholders = sorted({file.database for file in new_copies})
     try:
-        edit_maps(work, databases, partial(with_new_copies, notes=notes))
+        edit_maps(work, databases, partial(with_new_copies, new_copies=new_copies))
         _sync(work, transfers, seconds)
         work.clock.sleep(seconds)
-        mark_filled(work, transfers)
+        write_fill_markers(work, transfers)
     finally:
         if not work.is_full:  # otherwise ``give_up_copies`` does it, after it has made room
             edit_maps(work, databases, without_old_copies)

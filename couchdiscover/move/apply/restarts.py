@@ -20,7 +20,8 @@ from couchdiscover.repair.apply.maintenance import begin_maintenance, end_mainte
 
 
 def restart(work: MoveContext, name: str) -> None:
-    """Restarts a node. A note tells later runs that they need not do it again for these moves."""
+    """Restarts a node. The restart record tells later runs that they need not restart the node
+    again for these moves."""
     writer = work.writer(name)
     seq = next(node.edits for node in work.observation.nodes if node.name == name)
     with ExitStack() as after_failure:
@@ -28,7 +29,7 @@ def restart(work: MoveContext, name: str) -> None:
             after_failure.callback(_try_to_resume, work, name)
             _leave_service(work, name, seconds)
         copy_before_restart(work, name)
-        with suppress(CouchFailure):  # without the note, a later run restarts it again
+        with suppress(CouchFailure):  # without the restart record, a later run restarts it again
             writer.put_restart_record(seq)
         with suppress(NoAnswer):  # the connection can end before the answer comes
             writer.restart()

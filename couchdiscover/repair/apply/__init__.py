@@ -65,7 +65,7 @@ def send_repair(step: RepairStep, writer: NodeWriter, readers: Readers, watch: C
         case repair_steps.EndMaintenance():
             _end_refill(writer, step, readers.pool.runtime.clock)
         case repair_steps.WriteCatchUpRecord():
-            writer.put_catch_up_record(step.note)
+            writer.put_catch_up_record(step.record)
         case repair_steps.WriteVolumeMarker():
             time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             writer.put_marker(replace(step.marker, at=time))
@@ -95,8 +95,8 @@ def mark_unobserved_node(reader: NodeReader) -> list[str]:
 
 
 def _end_refill(writer: NodeWriter, step: repair_steps.EndMaintenance, clock: Clock) -> None:
-    """A closed node gets writes only with CouchDB's next push, up to 8 s late. Pushes right before
-    and after the opening shorten the time in which a view can lack them."""
+    """A node in maintenance mode gets writes only with CouchDB's next push, up to 8 s late. Pushes
+    right before and after the mode ends shorten the time in which a view can lack these writes."""
     for database in step.busy:
         writer.sync_shards(database)
     if step.busy:
