@@ -109,6 +109,7 @@ class InitialSync:
     def __init__(self, began_at: float) -> None:
         """The nodes must have been connected at ``began_at``."""
         self.advanced_at = self._began_at = began_at
+        self._has_polled = False
         self._positions = dict[_Route, _Position]()
         self._backlogs = dict[str, int]()
         """By source, the fewest changes that its queue has had since the last expected push."""
@@ -145,6 +146,8 @@ class InitialSync:
     def poll(self, readers: Readers, targets: Collection[str]) -> bool:
         """Reads how far the sources have come. Returns whether each has made its expected pushes,
         and has had an empty queue since."""
+        if not self._has_polled:  # the time for a slow sample must not count as a stall
+            self._has_polled, self.advanced_at = True, readers.now()
         routes = _routes(readers, targets)
         positions = [*map(self._position, routes)]
         self._poll_pushes(readers, positions)

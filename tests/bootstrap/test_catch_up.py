@@ -129,13 +129,13 @@ def test_ranges_with_two_copies_are_all_read_and_pushed(make_sandbox: Make) -> N
 
 @pytest.mark.release
 def test_the_order_on_real_nodes_with_a_writer(real_sandbox: Make) -> None:
-    """With one push at a time, CouchDB needs long enough also on a fast machine."""
-    ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_concurrency": "1"}}
+    """With two pushes at a time, CouchDB needs long enough also on a fast machine."""
+    ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_concurrency": "2"}}
     sandbox = form_cluster(real_sandbox(3, ini=ini))
     names = clone_databases(sandbox, 1000, ranges=2, documents=8)
     sandbox.stop(POD)
-    counts = miss_documents(sandbox, names[::5], backlog=6000)
-    with writing_to(sandbox, names[4::5]):
+    counts = miss_documents(sandbox, names[::2], backlog=6000)
+    with writing_to(sandbox, names[1::2]):
         sandbox.replace(POD)
         ended = start(sandbox, pod=POD).wait(600)
         assert find_behind(sandbox, POD, counts) == []
