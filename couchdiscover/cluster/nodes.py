@@ -75,7 +75,7 @@ class Config(Struct, frozen=True):
     is ``[couchdb] database_dir``, the folder of the data. ``xxhash`` is the value of
     ``[couchdb] write_xxhash_checksums``. ``uuid`` is ``[couchdb] uuid`` if it is short and
     printable. ``unsaved``, ``maintenance_owner`` and ``peruser_map`` are couchdiscover's own
-    settings above. ``users`` is the database to which ``couch_peruser`` listens. ``common`` has
+    settings above. ``users`` is the database that ``couch_peruser`` listens to. ``common`` has
     fingerprints of the other settings that should be the same on all nodes, by section and key.
     """
 

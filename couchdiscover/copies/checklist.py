@@ -20,7 +20,7 @@ class Checklist:
         """Copies that were verified, and whose details are forgotten to save memory."""
 
     def __getitem__(self, need: MustVerify) -> CopySet:
-        """Returns the copies of which ``need`` must be verified. Do not pass ``NOTHING``, and do
+        """Returns the copies that need this verification. Do not pass ``NOTHING``, and do
         not change the result."""
         return self._copies[need]
 

@@ -33,7 +33,7 @@ from couchdiscover.couch.shards import ShardFile, Transfer
 from couchdiscover.parallel.readers import Readers
 
 PUSH_DELAY = 6.5
-"""Seconds after a write by which CouchDB has pushed its file (the defaults of ``[mem3] sync_delay``
+"""CouchDB pushes a file within so many seconds of a write (the defaults of ``[mem3] sync_delay``
 and ``sync_frequency``, src/mem3/src/mem3_sync_event_listener.erl)."""
 
 SECONDS_A_FILE = 0.02
@@ -66,7 +66,7 @@ class _Position(Struct):
 
     @property
     def goal(self) -> str:
-        """The database up to which the source is expected to come."""
+        """The last database that the source is expected to push."""
         return max((push.file.database for push in self.expected), default=self.reached)
 
     def choose_polled(self) -> list[Transfer]:
@@ -131,7 +131,7 @@ class InitialSync:
     def files_beyond(
         self, readers: Readers, targets: Collection[str], unread: FileSet
     ) -> Iterator[ShardFile]:
-        """Yields the unread files of which the expected pushes will prove nothing, the last name
+        """Yields the unread files that the expected pushes do not cover, the last name
         first. Each call of ``expect`` in between can shorten the rest."""
         shared = {route: route.files(readers.observation) for route in _routes(readers, targets)}
         yield from unread.difference(*shared.values())

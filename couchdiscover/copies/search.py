@@ -68,8 +68,8 @@ class Scope(Enum):
 
     SAMPLE = auto()
     INITIAL_SYNC = auto()
-    """A node is behind. The search reads the ranges with two copies, and those of which
-    ``initial_sync.py`` will prove nothing. It waits for CouchDB to synchronize all others."""
+    """A node is behind. The search reads the ranges with two copies, and those that
+    CouchDB's expected pushes do not cover."""
     SECOND_SAMPLE = auto()
     """CouchDB seems to be done. A fresh sample must find nothing."""
     CAUGHT_UP = auto()

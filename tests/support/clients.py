@@ -90,7 +90,7 @@ def writing_client(
 
 
 def _describe_counts(writes: Sequence[Sequence[str]]) -> str:
-    """A count that is too low is no failure: CouchDB reads the copies of a pod that catches up."""
+    """A low count is not a failure: CouchDB reads the copies of a pod that catches up."""
     acknowledged, lacking = Counter[str](), list[int]()
     for status, database, _, count in writes:
         acknowledged[database] += status[0] == "2"
