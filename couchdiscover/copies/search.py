@@ -69,7 +69,7 @@ class Scope(Enum):
     SAMPLE = auto()
     INITIAL_SYNC = auto()
     """A node is behind. The search reads the ranges with two copies, and those that
-    CouchDB's expected pushes do not cover."""
+    CouchDB's expected pushes do not cover. It waits for CouchDB to synchronize the rest."""
     SECOND_SAMPLE = auto()
     """CouchDB seems to be done. A fresh sample must find nothing."""
     CAUGHT_UP = auto()
