@@ -26,7 +26,7 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.observer import finds_rollback
 from couchdiscover.output.listing import counted
 from couchdiscover.output.log import LOGGER, introduce
-from couchdiscover.repair.apply import mark_unobserved_node
+from couchdiscover.repair.apply import create_checksum_marker
 from couchdiscover.repair.plan import (
     begin_refill_maintenance,
     create_checksum_markers,
@@ -51,7 +51,7 @@ def run(session: Session) -> str:
         return converge(session, planner, planner.apply)
     finally:
         if planner.own_reader is not None:
-            session.warn(mark_unobserved_node(planner.own_reader))
+            session.warn(create_checksum_marker(planner.own_reader))
 
 
 class Bootstrap(Planner[BootstrapStep]):

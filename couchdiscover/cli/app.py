@@ -73,6 +73,10 @@ def _command(*own: inspect.Parameter) -> Callable[[CommandFunction], CommandFunc
 
     def add(function: CommandFunction) -> CommandFunction:
         def call(typer_context: typer.Context, **values: Any) -> int:
+            # At the end of a long chain of imports, urllib3 takes 9 ms longer (Python 3.11).
+            from couchdiscover.net import http  # noqa: F401
+
+            # isort: split
             from couchdiscover.cli.command import run_command
 
             outputs = options.Outputs(*map(values.pop, options.Outputs.__struct_fields__))

@@ -1,5 +1,6 @@
 """Reads the command line, and reports its errors like those of a command."""
 
+import copy
 import functools
 import re
 import sys
@@ -38,7 +39,8 @@ def exit_code(
         arguments = [DEFAULT_COMMAND, *arguments]
     try:
         prepare()  # inside of ``try``, because a signal may now arrive at any moment
-        return program()(arguments, app.info.name, standalone_mode=False, obj=runtime) or 0
+        group = program(only=arguments[0])
+        return group(arguments, app.info.name, standalone_mode=False, obj=runtime) or 0
     except (Interrupted, Exception) as error:  # noqa: BLE001 - a bug has its own exit code
         failure = _explain_usage_error(error) or error
     from couchdiscover.cli.command import report_early_failure
@@ -58,9 +60,13 @@ def _explain_usage_error(error: Any) -> InvalidConfig | None:
 
 
 @functools.cache
-def program() -> TyperGroup:
-    """Returns typer's group of all commands."""
-    group = typer.main.get_command(app)
+def program(only: str = "") -> TyperGroup:
+    """Returns typer's group of all commands, or of ``only`` one if it exists: typer needs a
+    millisecond to build each command."""
+    chosen = copy.copy(app)
+    if commands := [command for command in app.registered_commands if command.name == only]:
+        chosen.registered_commands = commands
+    group = typer.main.get_command(chosen)
     assert isinstance(group, TyperGroup)  # noqa: S101
     return group
 

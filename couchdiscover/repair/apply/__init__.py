@@ -6,29 +6,14 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import SECRET as SECRET
-from couchdiscover.cluster.nodes import UNSAVED as UNSAVED
 from couchdiscover.cluster.nodes import MaintenanceOwner
-from couchdiscover.cluster.nodes import Node as Node
-from couchdiscover.cluster.observation import Observation as Observation
 from couchdiscover.copies.file_settings import BATCH, Refill, read_refills
 from couchdiscover.copies.watch import CONNECTIONS, CopyWatch
-from couchdiscover.couch.answers import (
-    CouchFailure,
-    shard_map_of,
-    update_document,
-)
-from couchdiscover.couch.answers import ErrorAnswer as ErrorAnswer
-from couchdiscover.couch.passwords import is_hash_of as is_hash_of
+from couchdiscover.couch.answers import CouchFailure, shard_map_of, update_document
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import CHECKSUM_MARKER, Copy
-from couchdiscover.couch.shards import ShardMap as ShardMap
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.diagnose.checksums import writes_xxhash
-from couchdiscover.engine.planner import Waiter as Waiter
-from couchdiscover.engine.session import Session as Session
-from couchdiscover.engine.steps import Outcome as Outcome
-from couchdiscover.kube.topology import Topology as Topology
 from couchdiscover.net.deadline import Clock
 from couchdiscover.net.workers import batches
 from couchdiscover.observe.config import config_of
@@ -37,7 +22,6 @@ from couchdiscover.repair import steps as repair_steps
 from couchdiscover.repair.apply.listeners import announce_edits, restart_peruser
 from couchdiscover.repair.apply.maintenance import begin_maintenance, end_maintenance
 from couchdiscover.repair.steps import RepairStep
-from couchdiscover.settings import DEFAULT_DATABASES as DEFAULT_DATABASES
 
 COPY_ROUNDS = 3
 """How often one step writes the settings of a copy if clients keep changing them."""
@@ -82,7 +66,7 @@ def copy_shard_maps(step: repair_steps.CopyShardMaps, readers: Readers) -> None:
         writer.copy_maps(readers.of_pod(source), step.stalled.databases)
 
 
-def mark_unobserved_node(reader: NodeReader) -> list[str]:
+def create_checksum_marker(reader: NodeReader) -> list[str]:
     """Does what ``CreateChecksumMarker`` does, for a node that was not observed because the
     Kubernetes API has never answered. Returns a warning if that fails."""
     try:
