@@ -78,6 +78,7 @@ def test_a_scenario(scenario: str) -> None:
     ended = demo("--scenario", scenario, "--simulated", COUCHDB_HOME="/not/used")
     assert ended.code == 0, ended.out + ended.err
     assert ended.out.startswith("Starting 3 simulated CouchDB nodes")
+    assert ended.out.count("KUBECONFIG=") == 1
 
 
 @pytest.mark.slow

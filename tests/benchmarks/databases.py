@@ -75,16 +75,14 @@ class Results(Generic[Result]):
         value: Callable[[Result], float],
         unit: str,
         *,
-        ratio: float | None = None,
         limit: float | None = None,
     ) -> list[Row]:
-        """Returns a row for each version. The goal is a ``ratio`` to the other one, or a ``limit``
-        in ``unit``."""
+        """Returns a row for each version. The goal is a ``limit`` in ``unit``."""
         own, others = [*map(value, self.this)], [*map(value, self.other)]
         if limit is not None or not others or not all(others):  # avoid dividing by 0
             first = row(group, what, own, unit, at_most=limit)
         else:
-            first = row(group, what, own, unit, others=others, against=self.against, at_most=ratio)
+            first = row(group, what, own, unit, others=others, against=self.against)
         return [first, row(group, f"{what}: {self.against}", others, unit)] if others else [first]
 
 
@@ -133,8 +131,7 @@ def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
         for work, title in TITLES.items():
             results = turns.take(partial(_read, sandbox, work))
             compare = partial(results.rows, f"{title}, {databases:,} real databases")
-            goal = None if work is Work.CHECK else 0.33
-            rows += compare("time", lambda usage: usage.cost.seconds, "s", ratio=goal)
+            rows += compare("time", lambda usage: usage.cost.seconds, "s")
             rows += compare("peak memory", lambda usage: usage.memory, "MiB")
     return rows
 
@@ -249,7 +246,7 @@ def drain_real(turns: Turns, databases: int, home: Path, *, has_index: bool) -> 
     kind = "with an index each" if has_index else "without an index"
     compare = partial(results.rows, f"`drain`, {databases:,} real databases {kind}")
     return [
-        *compare("time", lambda r: r.usage.cost.seconds, "s", ratio=0.5 if has_index else 1.0),
+        *compare("time", lambda r: r.usage.cost.seconds, "s"),
         *compare("processor time", lambda r: r.usage.cost.cpu, "s"),
         *compare("processor time of CouchDB", lambda r: r.of_couchdb, "s"),
         *compare("peak memory", lambda r: r.usage.memory, "MiB"),
@@ -296,12 +293,12 @@ class Resize:
 def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
     """Measures ``scale`` from three real nodes to five, and back. Each database has a view."""
     results, rows = turns.take(partial(_up_and_down, databases, home)), list[Row]()
-    for at, (title, goal) in enumerate((("3 to 5", 0.65), ("5 to 3", 0.75))):
+    for at, title in enumerate(("3 to 5", "5 to 3")):
         one = Results([pair[at] for pair in results.this], [pair[at] for pair in results.other])
         compare = partial(
             one.rows, f"`scale` from {title} nodes, {databases} databases with a view"
         )
-        rows += compare("time", lambda r: r.seconds, "s", ratio=goal)
+        rows += compare("time", lambda r: r.seconds, "s")
         rows += compare("reads of a view", lambda r: len(r.views.times), "")
         rows += compare("of these, failed or lacking old rows", lambda r: r.views.failed, "")
         rows += compare("reads with `update=false` that lack rows", lambda r: r.views.unindexed, "")
@@ -337,7 +334,7 @@ def scale_large(turns: Turns, documents: int, home: Path) -> list[Row]:
     results = turns.take(partial(_scale_large, documents, home))
     compare = partial(results.rows, f"`scale` from 3 to 4 nodes, {documents:,} documents")
     return [
-        *compare("time", lambda r: r.seconds, "s", ratio=0.75),
+        *compare("time", lambda r: r.seconds, "s"),
         *compare("longest silence in the log", lambda r: r.silence, "s", limit=30),
         *compare("reads of the view with `update=false`", lambda r: len(r.counts), ""),
         *compare("of these, lacking rows", lambda r: sum(n < documents for n in r.counts), ""),

@@ -42,7 +42,7 @@ POD = "couchdb-2"
 DOCUMENTS = 30
 """The documents in each small database."""
 
-CLOSING_SECONDS = 5.0
+GRACE_SECONDS = 5.0
 """Seconds after the start of ``run`` from which no answer may be wrong."""
 
 
@@ -98,7 +98,7 @@ def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path | None) ->
     began = time.monotonic()
     with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
         start = _start(sandbox, counts, folder)
-    wrong = clients.wrong_after(began + CLOSING_SECONDS)
+    wrong = clients.wrong_after(began + GRACE_SECONDS)
     return replace(start, wrong_views=len(wrong))
 
 

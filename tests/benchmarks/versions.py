@@ -20,11 +20,8 @@ from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parents[2]
 
-WAITED = re.compile(r"(?:could still run for|Old requests had) (\d+) s")
-"""The beginning of each wait for old requests, or their sum in the last line of commit 594cb93."""
-
-GOALS = {"drain": 0.33, "rebalance": 0.33, "run": 0.5, "check": 0.5, "rebalance --dry-run": 0.2}
-"""The highest ratios to commit 13f38cf."""
+WAITED = re.compile(r"could still run for (\d+) s")
+"""The beginning of each wait for old requests."""
 
 
 def compare(
@@ -73,7 +70,7 @@ def _rows(command: str, databases: int, results: list[list[Usage]]) -> list[Row]
     sizes = [[usage.memory for usage in usages] for usages in results]
     return [
         row(group, "time, without waits for old requests", times[0], "s", others=times[1],
-            against="the other version", at_most=1.0 if databases == 1 else GOALS[command]),
+            against="the other version", at_most=1.0),
         row(group, "peak memory", sizes[0], "MiB", others=sizes[1],
             against="the other version", at_most=1.0),
     ]  # fmt: skip

@@ -208,7 +208,7 @@ MAPS = (
     database("a/_replicator", ELSEWHERE),
     replace(database("_users", 0), by_range={}, revision="odd"),
 )
-MARKS = (
+VOLUME_MARKERS = (
     VolumeMarker(name(0), "0", {name(1): ("z",)}, "2026"),
     VolumeMarker(ELSEWHERE, "1", {}, "", (DEAD,)),
 )
@@ -236,7 +236,7 @@ NODE = facts(
     files=[FileSet({ORDERS.file(RANGE), ShardFile.of("old")})],
     maps=[ShardMaps([shard_map]) for shard_map in MAPS],
     uuid=["0", "z"],
-    marker=MARKS,
+    marker=VOLUME_MARKERS,
     traces=[(Trace(DEAD, "0", "2026"), Trace(name(0), "1"))],
     blank=[frozenset({"_users"})],
     unreadable=[("orders",)],

@@ -11,6 +11,7 @@ import pytest
 
 from couchdiscover.copies import search
 from couchdiscover.couch.reader import CATCH_UP_RECORD
+from couchdiscover_sandbox.http import Request
 from tests.support.copies import write
 from tests.support.nodes import Make, intercept, put
 from tests.support.orders import FIRST, POD, file_on
@@ -94,6 +95,19 @@ def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> No
         act_after(sandbox, 5 if cause == "write later" else 0, lambda: write(sandbox, LAST, [1]))
     come_back(sandbox)
     assert "d0" in file_on(sandbox, POD, "db50").docs
+
+
+def test_a_slow_sample_is_not_a_stall(make_sandbox: Make) -> None:
+    sandbox = miss_writes(with_databases(make_sandbox), NAMES[50:])
+    sandbox.network.replication.sync_rate = 2
+    slow_until = sandbox.network.now() + 20  # CouchDB then needs another 10 s
+
+    def delay(_: str, request: Request) -> None:
+        if "shards" in request.path and sandbox.network.now() < slow_until:
+            sandbox.network.skip(3)
+
+    intercept(sandbox, delay)
+    assert "sync_shards" not in come_back(sandbox).expect(0, FOLLOWED).step_kinds
 
 
 def test_a_large_push_is_awaited_and_is_progress(make_sandbox: Make) -> None:

@@ -103,7 +103,7 @@ def test_a_copy_that_was_found_behind_stays_behind(sandbox: Sandbox, pod: str | 
     assert [run(sandbox, "--timeout=2s", pod=pod).code for _ in range(5)] == [4] * 5
     assert run(sandbox, "check").reason == "copies_incomplete"
     sandbox.resume_replication(POD)
-    sandbox.replace(POD)  # the note is on the volume
+    sandbox.replace(POD)  # the catch-up record is on the volume
     assert run(sandbox, pod=pod).json["not_checked"] == []
     again = run(sandbox, pod=pod)
     assert "outside the sample" in again.last_line

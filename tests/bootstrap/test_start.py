@@ -24,7 +24,7 @@ TIMED_OUT = Wait({"couchdb-2": "to answer"})
 ORDERS = database("orders", 0, 1, 2)
 DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
 ONE_COPY = Config({}, single_node=True)
-CLOSED = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
+IN_MAINTENANCE = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
 
 
 def short(verdict: Verdict[Step]) -> str:
@@ -120,13 +120,13 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         "waits",
         "starts, warns",
     ),
-    "it is closed, and its copies are complete": (
-        observation(member(0, 1, config=CLOSED), member(1, 0), size=2, own_pod=0),
+    "it is in maintenance mode, and its copies are complete": (
+        observation(member(0, 1, config=IN_MAINTENANCE), member(1, 0), size=2, own_pod=0),
         "open_node",
         "waits",
     ),
-    "it is closed, and its peer is down": (
-        observation(member(0, 1, config=CLOSED), size=2, own_pod=0),
+    "it is in maintenance mode, and its peer is down": (
+        observation(member(0, 1, config=IN_MAINTENANCE), size=2, own_pod=0),
         "waits",
         "waits",
     ),

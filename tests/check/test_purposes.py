@@ -21,8 +21,8 @@ def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
     assert "couchdb-2" in str(ended.json["warnings"])
     assert "Not checked: whether a node may stop; couchdb-2" in ended.last_line
     assert run(sandbox, "check").code == 3
-    closed = run(sandbox, *SERVING, f"--ensure-db={single}")
-    closed.expect(3, f"to open {single}")
+    ended = run(sandbox, *SERVING, f"--ensure-db={single}")
+    ended.expect(3, f"to open {single}")
 
 
 def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> None:

@@ -33,6 +33,11 @@ def test_the_long_help_cuts_off_no_name(command: str) -> None:
     assert "…" not in help_of(f"{command} --help")
 
 
+@pytest.mark.parametrize("command", COMMANDS)
+def test_no_default_is_in_two_brackets(command: str) -> None:
+    assert "[default:(" not in "".join(help_of(f"{command} --help").replace("│", "").split())
+
+
 def test_the_naming_rule_is_stated_once_with_its_exceptions() -> None:
     text = " ".join(help_of("run --help").split())
     assert "env var" not in text

@@ -59,8 +59,8 @@ def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Mak
     assert sandbox.network.now() - began > 150
     assert ended.json["warnings"] == []
     paths = [request.path for request in ended.requests]
-    opened = max(at for at, path in enumerate(paths) if path.endswith("/maintenance_mode"))
-    assert "/_active_tasks" not in paths[opened:]
+    mode_end = max(at for at, path in enumerate(paths) if path.endswith("/maintenance_mode"))
+    assert "/_active_tasks" not in paths[mode_end:]
 
 
 @pytest.mark.parametrize(

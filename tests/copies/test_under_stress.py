@@ -52,8 +52,8 @@ def test_an_unreadable_only_copy_is_not_verified(make_sandbox: Make) -> None:
     assert [run(sandbox, command).code for command in ("check", "run")] == [3, 3]
 
 
-def test_a_closed_node_does_not_wait_for_an_unreadable_source(make_sandbox: Make) -> None:
-    """One damaged file must not keep all databases of the node closed."""
+def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandbox: Make) -> None:
+    """One damaged file must not keep the whole node in maintenance mode."""
     sandbox = form_cluster(make_sandbox(2))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)

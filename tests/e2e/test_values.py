@@ -2,7 +2,9 @@
 
 import json
 import os
-import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -68,9 +70,18 @@ def test_one_node_for_notes_becomes_three(namespace: Namespace, cluster: Cluster
 def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: ClusterRelease) -> None:
     """The Secret comes while the first hook waits. Then CouchDB is killed."""
     keys = ["login", "password", "sessions", "cookie"]
-    threading.Timer(20, namespace.create_secret, ["from-vault", *keys]).start()
-    cluster.succeed(*cluster.installation(example_values("vault")))
-    assert "Secret from-vault" in namespace.kubectl("logs", "job/db-couchdiscover-secrets")
+
+    def hook_waits() -> bool:
+        time.sleep(1)
+        with suppress(AssertionError):  # the hook has not started yet
+            return "Secret from-vault" in namespace.kubectl("logs", "job/db-couchdiscover-secrets")
+        return False
+
+    with ThreadPoolExecutor(1) as pool:
+        installation = pool.submit(cluster.succeed, *cluster.installation(example_values("vault")))
+        wait_until(hook_waits, 300)
+        namespace.create_secret("from-vault", *keys)
+        installation.result()
     assert "couchdb_uptime" in namespace.bash(FIRST, GET, "17986", "/_node/_local/_prometheus")
     annotations = namespace.get("pvc", f"data-{FIRST}")["metadata"]["annotations"]
     assert annotations["backup.example.org/schedule"] == "daily"

@@ -74,10 +74,10 @@ class Database:
 
     @property
     def is_named(self) -> bool:
-        note = str(
+        moves = str(
             self.sandbox.node(FIRST).dbs.docs[self.name].winner.body.get("couchdiscover", "")
         )
-        return bool(note) and "255.255.255.255" not in note
+        return bool(moves) and "255.255.255.255" not in moves
 
     @property
     def is_restarting(self) -> bool:
@@ -398,22 +398,22 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
-@pytest.mark.parametrize("has_mark", [True, False])
+@pytest.mark.parametrize("has_fill_marker", [True, False])
 def test_clients_purge_and_update_between_two_runs(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_mark: bool
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_fill_marker: bool
 ) -> None:
-    """Without the mark, the file could be an old copy with documents of its own."""
+    """Without the fill marker, the file could be an old copy with documents of its own."""
     database = with_index_wait(make_sandbox, monkeypatch)
     kill_when(database.sandbox, is_waiting(database), *DRAIN)
     assert is_marked(database)
-    for file in () if has_mark else database.sandbox.node(FIRST).volume.shards.values():
+    for file in () if has_fill_marker else database.sandbox.node(FIRST).volume.shards.values():
         file.local.pop(outdated.FILL_MARKER.partition("/")[2], None)
     delete_after_many_updates(database)
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
     ended = run(database.sandbox, *DRAIN)
-    assert ended.code == (0 if has_mark else 6)
+    assert ended.code == (0 if has_fill_marker else 6)
     purged = [[*one.request.json()] for one in ended.requests if one.path.endswith("/_purge")]
-    assert purged == ([["d1"]] if has_mark else [])  # a client could create d2 again
+    assert purged == ([["d1"]] if has_fill_marker else [])  # a client could create d2 again
     assert [database.send("GET", name)["error"] for name in ("d1", "d2")] == ["not_found"] * 2
     assert not is_marked(database)
 

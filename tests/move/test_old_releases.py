@@ -41,13 +41,13 @@ def pushes_to_placeholders(sandbox: Sandbox) -> dict[str, bool]:
     shards, document = editor.map_of("orders"), editor.dbs.get("orders")
     assert shards is not None
     assert document is not None
-    notes, pushes = document.winner.body.get("couchdiscover", {}).get("moves", {}), {}
+    moves, pushes = document.winner.body.get("couchdiscover", {}).get("moves", {}), {}
     for range_, names in shards.by_range.items():
         for placeholder in (name for name in names if name.endswith(GHOST)):
             for name in nodes.keys() & names:
                 to = nodes[name].config.get("mem3.redirects", placeholder)
                 file = nodes[name].volume.shards[shards.path(range_)]
-                if placeholder.startswith("fill") and name == notes[range_]["source"]:
+                if placeholder.startswith("fill") and name == moves[range_]["source"]:
                     is_right = to in nodes.keys() - names
                 elif to == name:
                     is_right = checkpoint_id(file.uuid, file.uuid) in file.local

@@ -165,9 +165,9 @@ class Guard:
         """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
         owner = node.config.get("couchdiscover", "maintenance")
         is_leaving = owner == "drain"
-        # A Job can change the mark while a pod closes its node. The pod then repeats the mark.
-        marks = ("refill", "refilled") if request.json() == "true" else ("refill",)
-        if owner not in marks and not is_leaving:
+        # A Job can change the owner while a pod begins the mode. The pod then sets it again.
+        owners = ("refill", "refilled") if request.json() == "true" else ("refill",)
+        if owner not in owners and not is_leaving:
             return "the mode is not marked as couchdiscover's"
         if request.headers.get("x-couch-persist") != "false":
             return "the mode would outlast a restart"
@@ -201,11 +201,11 @@ class Guard:
             drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
             old_files = [other.volume.file(path) for other in drained]
             late = {name for file in old_files if file for name in file.docs}
-            was_closed = node.config.get("couchdiscover", "maintenance") in ("refill", "refilled")
+            is_refill = node.config.get("couchdiscover", "maintenance") in ("refill", "refilled")
             is_allowed = all(
                 d["_id"] in late
                 or (d["_id"].startswith("_design/couchdiscover-") and "_replicator." in path)
-                or (d["_id"].startswith("_local/") and (was_closed or "_deleted" not in d))
+                or (d["_id"].startswith("_local/") and (is_refill or "_deleted" not in d))
                 for d in request.json()["docs"]
             )
             return "" if is_allowed else "a shard map contains the file"

@@ -252,7 +252,7 @@ class Promises:
         yield from _find_wrong_maps(node, maps)
         if node.maintenance in ("true", "nolb"):
             yield Breach(Promise.IN_SERVICE, "is in maintenance mode")
-        yield from _find_closed(node, maps)
+        yield from _find_out_of_service(node, maps)
         yield from _find_incomplete(node, maps, sources)
         yield from _find_unequal(node, sources)
         yield from self._find_refused_sessions(node, claims)
@@ -312,7 +312,7 @@ def _find_wrong_maps(node: Node, maps: Mapping[str, Document]) -> Iterator[Breac
             yield Breach(Promise.MAPS, f"still has the deleted database {name}")
 
 
-def _find_closed(node: Node, maps: Mapping[str, Document]) -> Iterator[Breach]:
+def _find_out_of_service(node: Node, maps: Mapping[str, Document]) -> Iterator[Breach]:
     for name in maps:
         if (shard_map := node.map_of(name)) is not None and not node.databases.openable(name):
             owners = {owner for owners in shard_map.by_range.values() for owner in owners}

@@ -110,7 +110,7 @@ def create_viewed(sandbox: Sandbox, documents: int) -> None:
 
 LAG_SECONDS = 6
 """Also in a healthy cluster, one copy gets a write after the answer. A copy that has missed a
-write, as a closed node does, gets it by internal replication, which begins 5 s later."""
+write, as in maintenance mode, gets it by internal replication, which begins 5 s later."""
 
 
 @dataclass

@@ -914,8 +914,8 @@ def a_move_that_was_interrupted(make: Make) -> Iterator[Sandbox]:
     (new,) = {node.name for node in sandbox.nodes.values()} - {*holders}
     shard_map["by_range"][range_] = [*holders, new]
     shard_map["by_node"].setdefault(new, []).append(range_)
-    note = {range_: [holders[0], new, True, 1000]}
-    put(sandbox, "couchdb-0", SHARD_MAP, shard_map | {"couchdiscover": note})
+    moves = {range_: [holders[0], new, True, 1000]}
+    put(sandbox, "couchdb-0", SHARD_MAP, shard_map | {"couchdiscover": moves})
     pass_time(sandbox)
     yield sandbox
     assert run(sandbox, "rebalance").code == 0

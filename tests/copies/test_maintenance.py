@@ -1,6 +1,6 @@
 """A node with a lost volume answers no client until it is refilled.
 
-What could go wrong: an empty copy answers, a node stays closed for ever, an operator's maintenance
+What could go wrong: an empty copy answers, the mode never ends, an operator's maintenance
 mode ends, or what clients wrote meanwhile is missing afterwards.
 """
 
@@ -82,12 +82,12 @@ def lose_volume(sandbox: Sandbox) -> Sandbox:
 def close(sandbox: Sandbox) -> Sandbox:
     ended = run(lose_volume(sandbox), "--timeout=1s", pod=POD)
     ended.expect(4)
-    assert is_closed(sandbox) is True
+    assert is_in_maintenance(sandbox) is True
     assert "stays in maintenance mode" in ended.last_line
     return sandbox
 
 
-def is_closed(sandbox: Sandbox) -> bool:
+def is_in_maintenance(sandbox: Sandbox) -> bool:
     return sandbox.node(POD).maintenance == "true"
 
 
@@ -141,36 +141,36 @@ def test_the_maintenance_mode_of_an_operator_stays(make_sandbox: Make, mode: str
 
 @pytest.mark.slow
 @pytest.mark.parametrize("last_writer", ["pod", "Job"])
-def test_a_job_opens_the_node_while_the_pod_closes_it(make_sandbox: Make, last_writer: str) -> None:
-    """The Job finds the mark without the mode. The mode must not stay without the mark."""
+def test_a_job_ends_the_mode_while_the_pod_begins_it(make_sandbox: Make, last_writer: str) -> None:
+    """The Job finds the owner without the mode. The mode must not stay without the owner."""
     sandbox = lose_volume(with_orders(make_sandbox))
-    is_marked, may_close, has_closed, has_opened = (threading.Event() for _ in range(4))
+    has_owner, may_begin, has_begun, has_ended = (threading.Event() for _ in range(4))
 
     def order_writes(_pod: str, request: Request, proceed: Proceed) -> Answer:
         if request.path.endswith(MODE) and request.body == b'"true"':
-            is_marked.set()
-            may_close.wait(MAX_SECONDS)
-        elif request.body == b'"refilled"' and not may_close.is_set():
+            has_owner.set()
+            may_begin.wait(MAX_SECONDS)
+        elif request.body == b'"refilled"' and not may_begin.is_set():
             if last_writer == "Job":
-                may_close.set()
-                has_closed.wait(MAX_SECONDS)
+                may_begin.set()
+                has_begun.wait(MAX_SECONDS)
             answer = proceed()
-            has_opened.set()
+            has_ended.set()
             return answer
-        elif request.method == "GET" and is_closed(sandbox):  # the pod's writes are over
-            has_closed.set()
-            has_opened.wait(MAX_SECONDS)
+        elif request.method == "GET" and is_in_maintenance(sandbox):  # the pod's writes are over
+            has_begun.set()
+            has_ended.wait(MAX_SECONDS)
         return proceed()
 
     sandbox.intercept = order_writes
     pod = start(sandbox, "--timeout=30s", pod=POD)
-    assert is_marked.wait(MAX_SECONDS)
+    assert has_owner.wait(MAX_SECONDS)
     sandbox.resume_replication(POD)
     start(sandbox, "--timeout=30s").wait().expect(0)
-    may_close.set()
+    may_begin.set()
     pod.wait().expect(0)
-    assert has_closed.is_set()
-    assert not is_closed(sandbox)
+    assert has_begun.is_set()
+    assert not is_in_maintenance(sandbox)
 
 
 @pytest.mark.slow
@@ -180,22 +180,20 @@ def test_a_later_maintenance_mode_is_the_operators(make_sandbox: Make) -> None:
     assert run(sandbox, pod=POD).code == 0
     configure(sandbox, [POD], "couchdb/maintenance_mode", "true")
     assert run(sandbox).reason == "maintenance_mode"
-    assert is_closed(sandbox)
+    assert is_in_maintenance(sandbox)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("words", "pod"), [([], POD), ([], None), (["--no-wait-for-copies"], POD)])
-def test_any_later_run_opens_the_node(
-    make_sandbox: Make, words: list[str], pod: str | None
-) -> None:
+def test_any_later_run_ends_the_mode(make_sandbox: Make, words: list[str], pod: str | None) -> None:
     sandbox = close(with_orders(make_sandbox))
     run(sandbox, *words, "--timeout=2s", pod=pod)
-    assert is_closed(sandbox)
+    assert is_in_maintenance(sandbox)
     assert run(sandbox, "check").reason == "node_closed"
     sandbox.resume_replication(POD)
     sandbox.network.skip(20)
     assert run(sandbox, *words, pod=pod).code == 0
-    assert not is_closed(sandbox)
+    assert not is_in_maintenance(sandbox)
 
 
 @pytest.mark.slow
@@ -217,9 +215,7 @@ def test_a_run_is_killed_at_each_write(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("copies", [2, 3])
-def test_the_node_stays_closed_while_the_other_copies_are_away(
-    make_sandbox: Make, copies: int
-) -> None:
+def test_the_mode_stays_while_the_other_copies_are_away(make_sandbox: Make, copies: int) -> None:
     sandbox = with_orders(make_sandbox)
     create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[-copies:]})
     peers = sandbox.pods[-copies:-1]
@@ -227,7 +223,7 @@ def test_the_node_stays_closed_while_the_other_copies_are_away(
     stop_pods(sandbox, *peers)
     ended = run(sandbox, "--timeout=3s", pod=POD)
     ended.expect(4)
-    assert is_closed(sandbox) is True
+    assert is_in_maintenance(sandbox) is True
     assert f"on unavailable nodes: {', '.join(peers)}. Start these nodes." in ended.last_line
     for pod in peers:
         start_pod(sandbox, pod)
@@ -235,22 +231,22 @@ def test_the_node_stays_closed_while_the_other_copies_are_away(
 
 
 @pytest.mark.slow
-def test_a_range_without_another_copy_does_not_keep_the_node_closed(make_sandbox: Make) -> None:
+def test_a_range_without_another_copy_does_not_prolong_the_mode(make_sandbox: Make) -> None:
     sandbox = with_orders(make_sandbox)
     write(sandbox, create_database_on(sandbox, {sandbox.nodes[POD].name}), [1])
     close(sandbox).resume_replication(POD)
     ended = run(sandbox, pod=POD)
     ended.expect(0)
-    assert is_closed(sandbox) is False
+    assert is_in_maintenance(sandbox) is False
     assert "were lost" in str(ended.json["warnings"])
 
 
 @pytest.mark.slow
-def test_a_restart_during_the_refill_closes_the_node_again(make_sandbox: Make) -> None:
+def test_a_restart_during_the_refill_begins_the_mode_again(make_sandbox: Make) -> None:
     sandbox = lose_volume(with_orders(make_sandbox))
     call_after_requests(sandbox, "/_sync_shards", lambda: sandbox.restart(POD), 0)
     assert run(sandbox, "--timeout=5s", pod=POD).code == 4
-    assert is_closed(sandbox)
+    assert is_in_maintenance(sandbox)
 
 
 @pytest.mark.slow
@@ -295,12 +291,12 @@ def test_what_clients_write_right_before_the_opening(
         contents = [(file.live, file.settings) for file in files_of(sandbox, database)]
         assert contents == contents[:1] * nodes, database
     if not is_killed:
-        opened = max(at for at, request in enumerate(ended.requests) if MODE in request.path)
-        assert not [r for r in ended.requests[opened:] if r.pod == POD and "unchanged." in r.path]
+        mode_end = max(at for at, request in enumerate(ended.requests) if MODE in request.path)
+        assert not [r for r in ended.requests[mode_end:] if r.pod == POD and "unchanged." in r.path]
 
 
 @pytest.mark.slow
-def test_a_local_document_that_only_the_opened_node_has_got_stays(make_sandbox: Make) -> None:
+def test_a_local_document_that_only_the_refilled_node_has_got_stays(make_sandbox: Make) -> None:
     sandbox, database = with_a_pair(make_sandbox)
     lose_volume(sandbox).resume_replication(POD)
 
@@ -328,11 +324,11 @@ def test_the_only_other_copy_comes_back_late(make_sandbox: Make, pod: str | None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", ["a connection breaks", "the witness misses writes"])
+@pytest.mark.parametrize("trouble", ["a connection breaks", "the reference copy misses writes"])
 def test_the_second_comparison_with_a_second_fault(make_sandbox: Make, trouble: str) -> None:
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/one?q=1")
-    if trouble == "the witness misses writes":  # and has the mark of an earlier refill
+    if trouble == "the reference copy misses writes":  # and was refilled earlier
         configure(sandbox, ["couchdb-0"], "couchdiscover/maintenance", "refilled")
         configure(sandbox, ["couchdb-0"], "couchdb/maintenance_mode", "true")
     lose_volume(sandbox).resume_replication(POD)
@@ -379,12 +375,12 @@ def test_on_real_nodes_with_writers_and_a_kill(real_sandbox: Make) -> None:
         wait_until(
             lambda: f"maintenance mode of {POD}" in killed.read("err") or killed.poll() is not None
         )
-        closed_at = time.monotonic()
+        began_at = time.monotonic()
         killed.kill()
         assert run(sandbox, "check").reason == "node_closed"
         ended = run(sandbox, pod=POD)
     ended.expect(0)
-    assert clients.wrong_after(closed_at) == []
+    assert clients.wrong_after(began_at) == []
     for database in VIEWED:
         own = [path for pod, path in paths_by_pod(sandbox, database) if pod == POD]
         rows = [
