@@ -92,9 +92,9 @@ class _Adopter(Struct, frozen=True):
             had = [old for old, new in volumes.new_names(observation).items() if new == node.name]
             if had and not node.adopting and node.pod not in self.record.marked:
                 latest, *earlier = dict.fromkeys((*volumes.former_names_of(node), *had))
-                seen = node.marker.seen if node.marker is not None else {}
+                seen = node.volume_marker.seen if node.volume_marker is not None else {}
                 marker = VolumeMarker(latest, node.uuid, seen, was=tuple(earlier))
-                NodeWriter(self.readers.of_pod(node.pod)).put_marker(marker)
+                NodeWriter(self.readers.of_pod(node.pod)).put_volume_marker(marker)
                 self.record.marked.add(node.pod)
 
     def update_shard_maps(self, step: UpdateShardMaps) -> None:

@@ -34,7 +34,7 @@ STAGGER_SECONDS, STAGGER_SLOTS = 0.3, 8
 """Pods that start at the same time try to create a database this many seconds apart. Two requests
 within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
 
-SECONDS_A_SUBJECT = 5.0
+SECONDS_PER_SUBJECT = 5.0
 """More time for a node's steps, for each database or setting that one of them concerns."""
 
 LAST_WRITES_SECONDS = 1.0
@@ -75,7 +75,9 @@ def apply_steps(
                 break
         return outcomes
 
-    seconds = readers.pool.patience + SECONDS_A_SUBJECT * max(len(step.subjects) for step in steps)
+    seconds = readers.pool.patience + SECONDS_PER_SUBJECT * max(
+        len(step.subjects) for step in steps
+    )
     results = session.runtime.for_each([*steps_by_pod], apply_on, seconds)
     for (pod, own_steps), outcomes in zip(steps_by_pod.items(), results, strict=True):
         if outcomes is None:
@@ -87,8 +89,11 @@ def apply_steps(
 
 
 def _first_pod_has_finished(steps: Sequence[BootstrapStep], readers: Readers) -> bool:
-    """Pods that wait for each other all see the last one join. If all finished the cluster at once,
-    they could leave shard maps in conflict. So the first pod gets some time, then each in turn."""
+    """Waits briefly for another pod to finish the cluster, and returns whether it has.
+
+    Pods that wait for each other all see the last one join. If all finished the cluster at once,
+    they could leave shard maps in conflict. So the first pod gets some time, then each in turn.
+    """
     topology, deadline = readers.observation.topology, readers.pool.deadline
     pod = topology.pod(readers.observation.own_pod or "")
     finish = next((step for step in steps if isinstance(step, run_steps.FinishCluster)), None)
@@ -279,8 +284,8 @@ def _finish(writer: NodeWriter, step: run_steps.FinishCluster, readers: Readers)
 
 
 def _remove_old_name(writer: NodeWriter, step: run_steps.RemoveOldName) -> None:
-    """Removes a member whose name is not used any more. If the node has a new name, its document
-    there gets what only the old one says, such as the zone."""
+    """Removes a member whose name is not used any more. If the node was renamed, it first copies
+    missing fields, such as the zone, to the node's new document in ``_nodes``."""
     documents = writer.node_documents()
     old = documents.get(step.name)
     if old is None:

@@ -144,7 +144,9 @@ class Bootstrap(Planner[BootstrapStep]):
                         return OwnNode(pod.name, is_member=False, is_rolled_back=True)
                     self.own_reader = reader
                     has_peers = len(reader.membership().members) > 1
-                    is_known = reader.volume_history().marker is not None  # or else it is empty
+                    is_known = (
+                        reader.volume_history().volume_marker is not None
+                    )  # or else it is empty
                     is_member = has_peers and is_known and reader.setup_state().finished
                     return OwnNode(pod.name, is_member)
         return None

@@ -95,7 +95,7 @@ def remaining_stages(
 
 
 def enable(observation: Observation) -> Iterator[SetupStage]:
-    """Enables clustering on each node, and removes members whose names no node uses."""
+    """Enables clustering on each node, and removes obsolete names from its list of members."""
     yield enable_nodes(observation)
     yield remove_old_names(observation.target_nodes, observation.unused_names)
 
@@ -113,19 +113,12 @@ def add(
 
 
 def finish(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
-    """Finishes a new cluster. In a finished one, it gives all members the system databases and the
-    shared settings."""
+    """Finishes the setup: all members get the system databases and the shared settings."""
     if not _is_finished(observation):
         yield repair_plan.wait_for_shard_maps(observation)
         yield finish_cluster(observation, coordinator)
-        return
-    yield Stage(repair_plan.copy_stalled_maps(observation))  # they could include those of _users
-    yield wait_for_system_databases(observation)
-    yield create_databases(observation, coordinator)
-    yield repair_plan.spread_system_databases(observation, coordinator)
-    yield enable_peruser(observation)
-    yield repair_plan.restart_peruser(observation)
-    yield from sync_settings(observation, coordinator)
+    else:
+        yield from finish_members(observation, coordinator)
 
 
 def repair(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
@@ -133,6 +126,18 @@ def repair(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
     if _is_finished(observation):
         yield from repair_plan.complete_copies(observation, coordinator)
     yield repair_plan.end_refill_maintenance(observation)
+
+
+def finish_members(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
+    """Gives new or restarted members of a finished cluster what ``finish_cluster`` would have given
+    them. CouchDB accepts that action only once."""
+    yield Stage(repair_plan.copy_stalled_maps(observation))  # they could include those of _users
+    yield wait_for_system_databases(observation)
+    yield create_databases(observation, coordinator)
+    yield repair_plan.spread_system_databases(observation, coordinator)
+    yield enable_peruser(observation)
+    yield repair_plan.restart_peruser(observation)
+    yield from sync_settings(observation, coordinator)
 
 
 def _is_finished(observation: Observation) -> bool:
@@ -168,7 +173,7 @@ def enable_nodes(observation: Observation) -> SetupStage:
 def remove_old_names(
     nodes: Iterable[Node], unused_names: frozenset[str], new_names: Mapping[str, str] = {}
 ) -> SetupStage:
-    """Removes members whose names no node uses: new databases would get copies there.
+    """Removes obsolete node names from the members: new databases would get copies there.
 
     ``new_names`` has, by old name, the present name of the node that has its volume.
     """
@@ -243,8 +248,8 @@ def wait_for_connections(observation: Observation) -> SetupStage:
 
 def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
     """Gives members the zones of their pods, if ``[cluster] placement`` of any member names these.
-    Without them, that member cannot create databases. It never replaces a zone, also not one that
-    only the unavailable members of a node with a new volume could know."""
+    Without them, that member cannot create databases. It never replaces a zone. It sets none while
+    the coordinator is not finished and a pod is unavailable, because that pod could know a zone."""
     placements = {node.config.placement for node in observation.joined_nodes}
     wanted = {zone for placement in placements for zone in parse_placement(placement)}
     settings = [node.member_settings for node in observation.nodes]
@@ -264,7 +269,7 @@ def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
 def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
     """Finishes the cluster through the coordinator, once all expected nodes are members.
 
-    Before that, a run in a pod has nothing left to do: the last node to join finishes the cluster.
+    Before that, a run in a pod has nothing left to do: a later pod finishes the cluster.
     A single node is finished by enabling it.
     """
     if coordinator.state is SetupState.SINGLE_DISABLED and not observation.expects_several:

@@ -133,7 +133,7 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
     """Keeps an empty node from becoming Ready while unavailable pods could have a cluster.
 
     Applications would create their databases again, and CouchDB would later hide the documents of
-    one side. Only on a new StatefulSet are pods without an address taken for new ones.
+    one side. A pod without an address counts as empty only if the StatefulSet is new.
     """
     policy, topology = observation.policy, observation.topology
     node = observation.node(observation.own_pod)

@@ -140,7 +140,7 @@ class Node(Struct, frozen=True, eq=False):
     """The UUID of its ``_dbs``, which identifies the volume."""
     edits: int
     """The update sequence of its ``_dbs``."""
-    marker: VolumeMarker | None = None
+    volume_marker: VolumeMarker | None = None
     has_checksum_marker: bool = False
     """Whether its volume says that CouchDB 3.3 cannot read it."""
     traces: tuple[Trace, ...] = ()
@@ -210,19 +210,19 @@ class Node(Struct, frozen=True, eq=False):
     def has_verified_volume(self) -> bool:
         """Whether a run has verified the copies on its volume, and has written the volume
         marker."""
-        return self.marker is not None and bool(self.marker.at)
+        return self.volume_marker is not None and bool(self.volume_marker.at)
 
     @property
     def adopting(self) -> bool:
         """Whether the adoption of its volume has started, but is not verified yet."""
-        return self.marker is not None and not self.marker.at
+        return self.volume_marker is not None and not self.volume_marker.at
 
     @property
     def kept_uuid(self) -> str:
         """The cluster's UUID according to the volume marker. It is "" if the volume comes from a
         node with another name: a clone must not use the checkpoints of its original."""
-        is_own = self.marker is not None and self.marker.node == self.name
-        return self.marker.server_uuid if self.marker is not None and is_own else ""
+        is_own = self.volume_marker is not None and self.volume_marker.node == self.name
+        return self.volume_marker.server_uuid if self.volume_marker is not None and is_own else ""
 
     @property
     def release(self) -> tuple[int, ...]:

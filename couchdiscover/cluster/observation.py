@@ -44,8 +44,8 @@ class Cluster(Struct, frozen=True):
     def coordinator(self) -> Node:
         """The node through which other nodes join.
 
-        It has the lowest ordinal, but nodes that lost their volume come last (they list no member,
-        and are listed), and before them nodes that no other node lists yet.
+        It prefers nodes that have kept their volumes, then nodes that other nodes list, and then
+        the lowest ordinal.
         """
         listed = {name for node in self.nodes for name in node.members - {node.name}}
         wiped = {node for node in self.nodes if node.is_standalone and not node.finished}

@@ -36,7 +36,7 @@ PUSH_DELAY = 6.5
 """CouchDB pushes a file within so many seconds of a write (the defaults of ``[mem3] sync_delay``
 and ``sync_frequency``, src/mem3/src/mem3_sync_event_listener.erl)."""
 
-SECONDS_A_FILE = 0.02
+SECONDS_PER_FILE = 0.02
 """The slowest synchronization that was measured, with 10,000 files on a busy machine."""
 
 POLLED = 4
@@ -174,7 +174,7 @@ class InitialSync:
             self._position(route).count_files_to_next(route.files(observation))
             for route in _routes(readers, targets)
         )
-        return 0 < seconds - STALL_SECONDS >= SECONDS_A_FILE * max(files, default=0)
+        return 0 < seconds - STALL_SECONDS >= SECONDS_PER_FILE * max(files, default=0)
 
     def _poll_pushes(self, readers: Readers, positions: Collection[_Position]) -> None:
         is_late, requested = self._is_late(readers), readers.observation.memory.synced

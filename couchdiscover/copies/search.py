@@ -382,7 +382,7 @@ def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:
             node
             for node in nodes
             if node.name in observation.prior
-            and not (node.marker and node.marker.node == node.name)
+            and not (node.volume_marker and node.volume_marker.node == node.name)
         )
     return finished_members(observation) & {node.name for node in nodes}
 

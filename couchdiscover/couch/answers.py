@@ -44,7 +44,7 @@ Document = dict[str, Any]
 Revisions = dict[str, list[str]]
 """Revisions by document id."""
 
-MARKER_FORMAT = 1
+VOLUME_MARKER_FORMAT = 1
 """The format of the volume marker's document."""
 
 MOVING, MOVING_VERSION = "couchdiscover", 1
@@ -331,14 +331,14 @@ def valid_names(values: Iterable[str], path: str) -> frozenset[str]:
 # --- documents: any part may be missing or invalid, because any administrator can write them ---
 
 
-def marker_of(document: Document) -> VolumeMarker | None:
+def volume_marker_of(document: Document) -> VolumeMarker | None:
     """Parses a volume marker. Returns None if it has another format."""
     try:
         marker = convert(document, VolumeMarker)
     except ValidationError:
         return None
     texts = [marker.node, marker.uuid, marker.at, marker.server_uuid, *marker.seen, *marker.was]
-    is_valid = document.get("format") == MARKER_FORMAT and "".join(texts).isprintable()
+    is_valid = document.get("format") == VOLUME_MARKER_FORMAT and "".join(texts).isprintable()
     return marker if is_valid else None
 
 

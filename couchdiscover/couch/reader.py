@@ -76,7 +76,7 @@ class VolumeHistory(Struct, frozen=True):
     """The volume marker if there is one, the traces of internal replication, newest first, and the
     ``CatchUpRecord``."""
 
-    marker: VolumeMarker | None
+    volume_marker: VolumeMarker | None
     traces: tuple[Trace, ...]
     behind: answers.CatchUpRecord
 
@@ -291,7 +291,7 @@ class NodeReader:
         newest = sorted(traces, key=lambda trace: (trace.at, trace.node, trace.uuid), reverse=True)
         marker, record = by_id.get(VOLUME_MARKER, {}), by_id.get(CATCH_UP_RECORD, {})
         return VolumeHistory(
-            answers.marker_of(marker), tuple(newest), answers.catch_up_record_of(record)
+            answers.volume_marker_of(marker), tuple(newest), answers.catch_up_record_of(record)
         )
 
     def map_documents(self, databases: Sequence[str]) -> dict[str, Document]:

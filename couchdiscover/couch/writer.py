@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 from msgspec import to_builtins
 
 from couchdiscover.couch.answers import (
-    MARKER_FORMAT,
+    VOLUME_MARKER_FORMAT,
     CatchUpRecord,
     CouchFailure,
     Document,
@@ -109,9 +109,9 @@ class NodeWriter(NodeReader):
         """Restarts CouchDB on this node, which ends all of its requests. Takes some ten seconds."""
         self._write("POST", "/_node/_local/_restart")
 
-    def put_marker(self, marker: VolumeMarker) -> None:
+    def put_volume_marker(self, marker: VolumeMarker) -> None:
         """Writes or replaces this node's volume marker."""
-        document = {"format": MARKER_FORMAT, **to_builtins(marker)}
+        document = {"format": VOLUME_MARKER_FORMAT, **to_builtins(marker)}
         self._write("PUT", f"/_node/_local/_dbs/{VOLUME_MARKER}", document)
 
     def put_catch_up_record(self, record: CatchUpRecord) -> None:

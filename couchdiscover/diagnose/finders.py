@@ -531,7 +531,9 @@ def replications_held(observation: Observation) -> Subjects:
     """Replicator databases that ``adopt --replications hold`` has left under old node names."""
     old_names = volumes.pods_by_old_name(observation).keys()
     databases = observation.maps.where(lambda layout: layout.names & old_names)
-    adopted = any(node.marker is not None and node.marker.was for node in observation.nodes)
+    adopted = any(
+        node.volume_marker is not None and node.volume_marker.was for node in observation.nodes
+    )
     return without_details(databases) if adopted and all(map(is_replicator, databases)) else {}
 
 

@@ -188,7 +188,9 @@ def kept_uuid(observation: Observation) -> str:
     ]
     counts = Counter(node.kept_uuid for node in nodes)
     ranked = [
-        (node.marker.at, counts[node.kept_uuid], node.kept_uuid) for node in nodes if node.marker
+        (node.volume_marker.at, counts[node.kept_uuid], node.kept_uuid)
+        for node in nodes
+        if node.volume_marker
     ]
     return max(ranked)[-1] if ranked else ""
 

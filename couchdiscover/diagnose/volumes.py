@@ -33,7 +33,7 @@ def names_in_history(node: Node) -> list[str]:
 def former_names_of(node: Node) -> tuple[str, ...]:
     """Returns the old node names of a volume, the most certain first: from its volume marker, or
     else from the history."""
-    marker = node.marker
+    marker = node.volume_marker
     names = (marker.node, *marker.was) if marker is not None else names_in_history(node)
     return tuple(dict.fromkeys(name for name in names if name != node.name))
 
@@ -67,7 +67,11 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
         likeliest = (
             [node for node, _ in unassigned if name in former_names_of(node)[:1]]
             or [node for node in candidates if name in former_names_of(node)]
-            or [node for node in candidates if node.marker is None and not names_in_history(node)]
+            or [
+                node
+                for node in candidates
+                if node.volume_marker is None and not names_in_history(node)
+            ]
         )
         if likeliest:
             pods_by_name[name] = tuple(node.pod for node in likeliest)
@@ -154,7 +158,7 @@ def replaced_volumes(observation: Observation) -> Mapping[str, str]:
     uuids = {node.uuid for node in observation.nodes}
     last_seen: dict[str, str] = {}
     for node in observation.nodes:
-        seen = node.marker.seen.items() if node.marker is not None else ()
+        seen = node.volume_marker.seen.items() if node.volume_marker is not None else ()
         marked = [Trace(name, uuid) for name, known in seen for uuid in known]
         for trace in (*marked, *node.traces):
             if trace.node != node.name and trace.uuid not in uuids:
@@ -192,7 +196,7 @@ def lost_volumes(observation: Observation) -> Mapping[str, str]:
     return {
         node.name: last_seen.get(node.name, "")
         for node in observation.nodes
-        if node.marker is None and not former_names_of(node)
+        if node.volume_marker is None and not former_names_of(node)
         if node.name in last_seen or node.config.maintenance_owner.is_refill
     }
 
@@ -221,8 +225,8 @@ def duplicated_volumes(observation: Observation) -> DuplicatedVolumes:
                 continue
             mapped = observation.mapped
             is_original = len(mapped.get(node.name, ())) > len(mapped.get(name, ()))
-            if node.marker is not None:
-                is_original = node.marker.node == node.name
+            if node.volume_marker is not None:
+                is_original = node.volume_marker.node == node.name
             pods = originals if is_original else copies
             pods[node.pod] = name
     return DuplicatedVolumes(copies, originals)

@@ -77,7 +77,10 @@ class Discovery(Confidential, Struct):
     _suggestion: str = ""
 
     def topology(self) -> Topology:
-        """Returns the present StatefulSet. Raises InvalidConfig, NotReadyYet or Denied."""
+        """Reads the StatefulSet and its Endpoints, and returns the pods with their addresses.
+
+        Raises InvalidConfig, NotReadyYet or Denied.
+        """
         try:
             statefulset, container = self.read_statefulset(), self._container
         except Missing as missing:

@@ -45,7 +45,7 @@ class TransferState(Struct, frozen=True):
 
 
 class Departure(Struct, frozen=True):
-    """What has happened on a node since a shard map last named fewer copies there."""
+    """What has happened on a node since a move last took one of its copies out of a shard map."""
 
     has_restarted: bool
     """If so, no request can use its old files."""

@@ -75,7 +75,8 @@ class Observer(Struct):
     def observe(
         self, blank: Observation, previous: Observation | None, depth: Depth, act_early: ActEarly
     ) -> Observation:
-        """Fills an observation that has only the topology and the facts about the run.
+        """Asks all nodes, and adds their answers to ``blank``, which has only the topology and the
+        facts about the run.
 
         Raises CouchFailure if the shard splits cannot be read.
         """
@@ -270,7 +271,9 @@ class Observer(Struct):
             reader.open_session()
         history = reader.volume_history()
         info = reader.dbs_info()  # after the traces, which must prove everything up to here
-        is_own_marker = history.marker is not None and history.marker.uuid == info.uuid
+        is_own_marker = (
+            history.volume_marker is not None and history.volume_marker.uuid == info.uuid
+        )
         if known and known.uuid == info.uuid and known.name in connected:
             name = known.name
         else:
@@ -290,7 +293,7 @@ class Observer(Struct):
             maps=ShardMaps(),
             uuid=info.uuid,
             edits=info.update_seq,
-            marker=history.marker if is_own_marker else None,
+            volume_marker=history.volume_marker if is_own_marker else None,
             traces=history.traces,
             behind=history.behind,
             has_former_credentials=self.pool.credentials_for(pod.name)

@@ -54,8 +54,7 @@ def begin_refill_maintenance(observation: Observation) -> list[repair_steps.Begi
     """Puts the node of this pod into maintenance mode if its volume was lost. This decision needs
     no files or shard maps.
 
-    Only this run will wait until it can end the maintenance mode, and Kubernetes repeats the run
-    until then.
+    Only a run in the pod begins this mode, because Kubernetes repeats that run until it succeeds.
     """
     node = observation.node(observation.own_pod)
     if node is None or node.name not in lost_volumes(observation):
@@ -306,10 +305,14 @@ def write_volume_markers(
             continue
         unverified = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
         is_verified = node.finished and (is_lost or node.members <= uuids.keys()) and not unverified
-        if node.marker is None and not is_verified:
+        if node.volume_marker is None and not is_verified:
             continue
         marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
-        if node.marker is None or node.adopting or marker != replace(node.marker, at=""):
+        if (
+            node.volume_marker is None
+            or node.adopting
+            or marker != replace(node.volume_marker, at="")
+        ):
             steps.append(repair_steps.WriteVolumeMarker(node.pod, marker))
     return steps
 
@@ -317,10 +320,10 @@ def write_volume_markers(
 def _new_marker(node: Node, uuids: Mapping[str, str]) -> VolumeMarker:
     """Returns a node's volume marker without a time. ``uuids`` identify the members' present
     volumes."""
-    old, seen = node.marker.seen if node.marker else {}, {}
+    old, seen = node.volume_marker.seen if node.volume_marker else {}, {}
     for name in sorted(node.members):
         known = filter(None, (uuids.get(name), *old.get(name, ())))
         if newest_first := tuple(dict.fromkeys(known)):
             seen[name] = newest_first[:KEPT_UUIDS]
-    was = former_names_of(node) if node.marker is not None else ()
+    was = former_names_of(node) if node.volume_marker is not None else ()
     return VolumeMarker(node.name, node.uuid, seen, was=was)

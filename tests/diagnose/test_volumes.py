@@ -33,7 +33,7 @@ def history(was: str, uuid: str) -> dict[str, Any]:
 
 
 def marked(was: str, uuid: str, *earlier: str) -> dict[str, Any]:
-    return {"marker": VolumeMarker(was, uuid, {}, "2026", earlier)}
+    return {"volume_marker": VolumeMarker(was, uuid, {}, "2026", earlier)}
 
 
 @pytest.mark.parametrize(
@@ -68,8 +68,8 @@ def test_former_names(
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
-        ({"marker": VolumeMarker(name(0), "0", {name(1): ("before",)})}, {}, {name(1): ""}),
-        ({"marker": VolumeMarker(name(0), "0", {name(1): ("1",)})}, {}, {}),
+        ({"volume_marker": VolumeMarker(name(0), "0", {name(1): ("before",)})}, {}, {name(1): ""}),
+        ({"volume_marker": VolumeMarker(name(0), "0", {name(1): ("1",)})}, {}, {}),
         (history(name(1), "before"), {}, {name(1): "2026"}),
         (
             {"traces": tuple(Trace(name(1), "before", at) for at in ("2026", "2025"))},

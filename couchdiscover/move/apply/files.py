@@ -53,7 +53,7 @@ def _delete_some(work: MoveContext, steps: Sequence[DeleteFile]) -> Iterator[Del
 def give_up_copies(work: MoveContext, full: VolumeFull) -> Iterator[DeleteFile]:
     """Makes room on a full volume, yields what it has deleted, and raises Incomplete.
 
-    It deletes only files that this run has created there, and that no shard map has ever named: no
+    It deletes only files that this run has created there, and that were never in a shard map: no
     client has written to them. With ``_global_changes`` they stay, because CouchDB would report
     that their databases were deleted.
     """
