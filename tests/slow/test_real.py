@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from couchdiscover_sandbox.real import RealNode
-from couchdiscover_sandbox.release import chosen_homes
+from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
 from tests.support.nodes import (
     Make,
     ask,
@@ -115,13 +115,16 @@ def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
 
 @pytest.mark.real
 def test_an_upgrade_pod_by_pod(make_sandbox: Make) -> None:
-    """If COUCHDB_HOME names two releases, upgrades from the first to the second."""
+    """If COUCHDB_HOME names two releases, upgrades from the older to the newer."""
     if len(homes := chosen_homes()) < 2:
         pytest.skip("COUCHDB_HOME does not name two releases")
-    sandbox = form_cluster(make_sandbox(3, real=homes[0], password=REAL_PASSWORD))
+    old, new = homes[:2]
+    if is_older(version_of(new), version_of(old)):
+        old, new = new, old
+    sandbox = form_cluster(make_sandbox(3, real=old, password=REAL_PASSWORD))
     create_documents(sandbox, "couchdb-0", "orders")
     for pod in reversed(sandbox.pods):
-        sandbox.upgrade(pod, homes[1])
+        sandbox.upgrade(pod, new)
         run_to_success(sandbox, pod)
         assert all(send_request(sandbox, other, "/orders/d7").ok for other in sandbox.pods)
     run_to_success(sandbox)
