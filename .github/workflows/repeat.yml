@@ -11,7 +11,7 @@ jobs:
   repeat:
     name: ${{ matrix.part }}, round ${{ matrix.round }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 240 # the longest part, moves, takes over an hour on two idle cores
+    timeout-minutes: 240 # on two cores: real 25 minutes, simulated 50, moves 35 to over 60
     strategy:
       fail-fast: false
       max-parallel: 5

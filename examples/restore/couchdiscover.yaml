@@ -97,7 +97,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          resources: # measured: 40 MiB for up to 20 nodes, and 58 MiB with 20,000 databases
+          resources: # measured: 40 MiB for up to 20 nodes, and 61 MiB with 20,000 databases
             requests:
               cpu: 50m
               memory: 48Mi
