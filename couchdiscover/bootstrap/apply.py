@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from couchdiscover.bootstrap import steps as run_steps
+from couchdiscover.bootstrap.creation_lock import CreationLock
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.nodes import SECRET, UNSAVED
 from couchdiscover.cluster.observation import Observation
@@ -30,18 +31,11 @@ lower number as n for ever, and a node with 1 counts as a single node (src/setup
 SECRET_BYTES = 16
 """The length of a new session secret, as CouchDB generates it (couch_httpd_auth.erl)."""
 
-STAGGER_SECONDS, STAGGER_SLOTS = 0.3, 8
-"""Pods that start at the same time try to create a database this many seconds apart. Two requests
-within some milliseconds can leave shard maps in conflict (seen with 3.3.3)."""
-
 SECONDS_PER_SUBJECT = 5.0
 """More time for a node's steps, for each database or setting that one of them concerns."""
 
 LAST_WRITES_SECONDS = 1.0
 """Seconds for writes to end that began before a shard map was deleted."""
-
-FIRST_POD_SECONDS, FIRST_POD_POLL = 3.0, 0.1
-"""How long a pod leaves finishing the cluster to the first pod, and how often it looks."""
 
 SETTLING = (0.05,) * 8
 """The pauses in seconds after a step: the nodes learn of a new member within 0.1 s to 0.4 s."""
@@ -59,10 +53,42 @@ HINTS = {
 def apply_steps(
     session: Session, steps: Sequence[BootstrapStep], observation: Observation, _: Waiter
 ) -> Iterator[Outcome]:
+    """Applies the steps of a stage. Yields nothing if another run came first with creating
+    databases: then the next observation shows what is left."""
+    readers, coordinator = session.readers(observation), observation.coordinator
+    creating = run_steps.FinishCluster | run_steps.CreateDatabase
+    if coordinator is not None and any(isinstance(step, creating) for step in steps):
+        yield from _apply_with_lock(session, steps, readers, CreationLock(readers, coordinator.pod))
+    else:
+        yield from _apply_on_nodes(session, steps, readers)
+    _let_settle(steps, readers)
+
+
+def _apply_with_lock(
+    session: Session, steps: Sequence[BootstrapStep], readers: Readers, lock: CreationLock
+) -> list[Outcome]:
+    if not lock.take():
+        lock.wait_until_free()
+        return []
+    try:
+        is_outdated = any(
+            readers.of_pod(step.pod).setup_state().finished
+            for step in steps
+            if isinstance(step, run_steps.FinishCluster)
+        )
+    except CouchFailure:
+        lock.release()
+        raise
+    session.stop_if_interrupted()
+    outcomes = [] if is_outdated else [*_apply_on_nodes(session, steps, readers)]
+    lock.release()  # not after a signal, because CouchDB could still be working on the request
+    return outcomes
+
+
+def _apply_on_nodes(
+    session: Session, steps: Sequence[BootstrapStep], readers: Readers
+) -> Iterator[Outcome]:
     """Applies the steps on different nodes at once. On one node it stops at the first failure."""
-    readers = session.readers(observation)
-    if _first_pod_has_finished(steps, readers):
-        return
     steps_by_pod = dict[str, list[BootstrapStep]]()
     for step in steps:
         steps_by_pod.setdefault(step.pod, []).append(step)
@@ -85,29 +111,6 @@ def apply_steps(
         for step, outcome in zip(own_steps, outcomes or (), strict=False):
             session.warn([step.warning] if step.warning and not outcome.failure else [])
         yield from outcomes or [Outcome(own_steps[0], "no answer in time")]
-    _let_settle(steps, readers)
-
-
-def _first_pod_has_finished(steps: Sequence[BootstrapStep], readers: Readers) -> bool:
-    """Waits briefly for another pod to finish the cluster, and returns whether it has.
-
-    Pods that wait for each other all see the last one join. If all finished the cluster at once,
-    they could leave shard maps in conflict. So the first pod gets some time, then each in turn.
-    """
-    topology, deadline = readers.observation.topology, readers.pool.deadline
-    pod = topology.pod(readers.observation.own_pod or "")
-    finish = next((step for step in steps if isinstance(step, run_steps.FinishCluster)), None)
-    if finish is None or pod is None or pod.name == topology.first or not topology.starts_together:
-        return False
-    seconds = min(
-        FIRST_POD_SECONDS + STAGGER_SECONDS * (pod.ordinal % STAGGER_SLOTS),
-        deadline.seconds_left / 4,
-    )
-    for _ in range(round(seconds / FIRST_POD_POLL)):
-        deadline.sleep(FIRST_POD_POLL)
-        if readers.of_pod(finish.pod).setup_state().finished:
-            return True
-    return False
 
 
 def _apply(step: BootstrapStep, readers: Readers, watch: CopyWatch) -> Outcome:
@@ -164,7 +167,6 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
         case run_steps.FinishCluster():
             _finish(writer, step, readers)
         case run_steps.CreateDatabase():
-            _stagger(readers)
             writer.create_database(step.database)
         case _:
             send_repair(step, writer, readers, watch)
@@ -206,12 +208,6 @@ def _enable(writer: NodeWriter, action: str, topology: Topology) -> None:
     is_ipv6 = topology.ipv6_only or ":" in writer.address.host
     address = "::" if is_ipv6 else "0.0.0.0"  # noqa: S104 - other pods must reach it
     writer.set_up(action, node_count=max(NODE_COUNT, len(topology.expected)), bind_address=address)
-
-
-def _stagger(readers: Readers) -> None:
-    observation = readers.observation
-    if observation.own_pod and (pod := observation.topology.pod(observation.own_pod)):
-        readers.pool.runtime.clock.sleep(STAGGER_SECONDS * (pod.ordinal % STAGGER_SLOTS))
 
 
 def _set_session_secret(writer: NodeWriter) -> None:
@@ -277,7 +273,6 @@ def _finish(writer: NodeWriter, step: run_steps.FinishCluster, readers: Readers)
     membership = writer.membership()
     if not membership.members <= membership.connected:
         raise CouchFailure("not all members are connected")
-    _stagger(readers)
     for database in DEFAULT_DATABASES:
         if database not in readers.observation.maps:
             writer.create_database(database)

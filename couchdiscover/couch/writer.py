@@ -1,7 +1,7 @@
 """Writes to CouchDB, with a method for each endpoint.
 
-Only the modules ``apply`` may import this one, and the lease and the write test. An import contract
-in pyproject.toml checks this.
+Only the modules ``apply`` may import this one, and the lease, the creation lock and the write test.
+An import contract in pyproject.toml checks this.
 """
 
 import time
@@ -41,6 +41,13 @@ from couchdiscover.net.workers import batches
 SESSION_SECONDS = 5
 """Seconds for which the session of a dangerous request is valid. A paused process cannot know that
 its lease has expired (``move/lease.py``), so CouchDB must refuse such a request if it is late."""
+
+IN_MEMORY = {"X-Couch-Persist": "false"}
+"""The header with which CouchDB changes a setting without writing its ini file."""
+
+
+def _config_path(section: str, key: str) -> str:
+    return f"/_node/_local/_config/{quote(section, safe='')}/{quote(key, safe='')}"
 
 
 class NodeWriter(NodeReader):
@@ -95,15 +102,18 @@ class NodeWriter(NodeReader):
         self, section: str, key: str, value: str, *, persist: bool = True, is_secret: bool = True
     ) -> None:
         """Sets a value in the node's configuration. Without ``persist`` it is lost at a restart."""
-        path = f"/_node/_local/_config/{quote(section, safe='')}/{quote(key, safe='')}"
         if is_secret:
             self._connection.hide(value)
-        headers = {} if persist else {"X-Couch-Persist": "false"}
-        self._connection.send(Request("PUT", path, value, headers=headers))
+        headers = {} if persist else IN_MEMORY
+        self._connection.send(Request("PUT", _config_path(section, key), value, headers=headers))
 
     def set_in_memory(self, section: str, key: str, value: str) -> None:
         """Sets a value that is not secret, until the node restarts."""
         self.set_config(section, key, value, persist=False, is_secret=False)
+
+    def delete_in_memory(self, section: str, key: str) -> None:
+        """Deletes a value of ``set_in_memory``."""
+        self._connection.send(Request("DELETE", _config_path(section, key), headers=IN_MEMORY))
 
     def restart(self) -> None:
         """Restarts CouchDB on this node, which ends all of its requests. Takes some ten seconds."""

@@ -70,7 +70,7 @@ class Result:
 
     @property
     def changed(self) -> set[str]:
-        """The same without the lease of moves, which is only in a node's memory."""
+        """The same without the lease and the creation lock, which are only in a node's memory."""
         writes = (request for request in self.requests if request.is_write)
         return {write.pod for write in writes if "/_config/couchdiscover/" not in write.path}
 

@@ -1,0 +1,99 @@
+"""No two runs create a database at the same time, and no run keeps the others out for ever."""
+
+import contextlib
+import threading
+import time
+
+import pytest
+
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.nodes import Make, ask, assert_ready, finish_setup
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+
+ENTRIES = "/_node/_local/_config/couchdiscover"
+WAITING = "Waiting for another run, which is creating databases."
+
+
+def creates_database(request: Request) -> bool:
+    paths = ("/_cluster_setup", "/_users", "/_replicator", "/orders")
+    return request.is_write and request.path in paths
+
+
+def lose_releases(sandbox: Sandbox) -> None:
+    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        return Wire(reset=True) if request.method == "DELETE" else proceed()
+
+    sandbox.intercept = intercept
+
+
+@pytest.mark.parametrize("missing", ["all", "_replicator", "orders"])
+def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
+    """Both find the lock free, and write their entries at the same moment."""
+    sandbox = make_sandbox(3)
+    if missing != "all":
+        form_cluster(sandbox)
+    if missing == "_replicator":
+        ask(sandbox, "couchdb-0", "/_replicator", "DELETE")
+    both, creating, overlaps = threading.Barrier(2), list[str](), list[str]()
+
+    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if request.method == "PUT" and request.path.startswith(ENTRIES):
+            with contextlib.suppress(threading.BrokenBarrierError):
+                both.wait(2)
+            both.abort()
+        if not creates_database(request):
+            return proceed()
+        overlaps.extend(creating)
+        creating.append(request.path)
+        time.sleep(0.3)
+        try:
+            return proceed()
+        finally:
+            creating.pop()
+
+    sandbox.intercept = intercept
+    for job in [start(sandbox, "run", "--ensure-db=orders") for _ in range(2)]:
+        job.wait().expect(0)
+    assert overlaps == []
+    assert {"_users", "_replicator", "orders"} <= {*ask(sandbox, "couchdb-2", "/_all_dbs")}
+    assert_ready(sandbox)
+
+
+def test_a_cluster_is_not_finished_again(make_sandbox: Make) -> None:
+    """Another run finishes it after the observation. CouchDB would copy the settings again."""
+    sandbox = make_sandbox(3)
+
+    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if request.method == "PUT" and request.path.startswith(ENTRIES):
+            finish_setup(sandbox, "couchdb-0")
+        return proceed()
+
+    sandbox.intercept = intercept
+    ended = run(sandbox)
+    ended.expect(0, step_kinds=["add_node", "add_node"])
+    assert sum(creates_database(each.request) for each in ended.requests) == 1
+
+
+def test_a_lock_that_is_not_released_expires(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    lose_releases(sandbox)
+    form_cluster(sandbox)
+    sandbox.intercept = None
+    early = run(sandbox, "--ensure-db=orders", "--timeout=3s")
+    assert (early.code, early.written) == (4, set())
+    ended = run(sandbox, "--ensure-db=orders")
+    ended.expect(0, step_kinds=["create_database"])
+    assert ended.err.count(WAITING) == 1
+
+
+def test_simultaneous_jobs_leave_no_conflicts(real_sandbox: Make) -> None:
+    """With more nodes than copies, CouchDB chooses other nodes for each request."""
+    sandbox = real_sandbox(4)
+    for turn in range(3):
+        options = [f"--ensure-db=db-{turn}-{number}" for number in range(8)]
+        for job in [start(sandbox, "run", *options) for _ in range(4)]:
+            job.wait().expect(0)
+    assert ask(sandbox, "couchdb-0", ENTRIES) == {}
+    run(sandbox, "check").expect(0)
