@@ -10,7 +10,7 @@ from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.nodes import SECRET, UNSAVED
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.watch import CopyWatch
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardMap
@@ -53,36 +53,38 @@ HINTS = {
 def apply_steps(
     session: Session, steps: Sequence[BootstrapStep], observation: Observation, _: Waiter
 ) -> Iterator[Outcome]:
-    """Applies the steps of a stage. Yields nothing if another run came first with creating
-    databases: then the next observation shows what is left."""
+    """Applies the steps of a stage. It ends early if another run is creating databases: then the
+    next observation shows what is left."""
     readers, coordinator = session.readers(observation), observation.coordinator
     creating = run_steps.FinishCluster | run_steps.CreateDatabase
     if coordinator is not None and any(isinstance(step, creating) for step in steps):
-        yield from _apply_with_lock(session, steps, readers, CreationLock(readers, coordinator.pod))
+        yield from _apply_with_lock(session, steps, readers, coordinator.pod)
     else:
         yield from _apply_on_nodes(session, steps, readers)
     _let_settle(steps, readers)
 
 
 def _apply_with_lock(
-    session: Session, steps: Sequence[BootstrapStep], readers: Readers, lock: CreationLock
-) -> list[Outcome]:
-    if not lock.take():
-        lock.wait_until_free()
-        return []
-    try:
-        is_outdated = any(
-            readers.of_pod(step.pod).setup_state().finished
-            for step in steps
-            if isinstance(step, run_steps.FinishCluster)
-        )
-    except CouchFailure:
-        lock.release()
-        raise
-    session.stop_if_interrupted()
-    outcomes = [] if is_outdated else [*_apply_on_nodes(session, steps, readers)]
-    lock.release()  # not after a signal, because CouchDB could still be working on the request
-    return outcomes
+    session: Session, steps: Sequence[BootstrapStep], readers: Readers, coordinator: str
+) -> Iterator[Outcome]:
+    """Takes the lock for each step, because it could expire during several. After a signal or a
+    request without an answer, it lets the lock expire: CouchDB could still be working."""
+    lock = CreationLock(readers, coordinator)
+    for step in steps:
+        if not lock.take():
+            lock.wait_until_free()
+            return
+        is_finish = isinstance(step, run_steps.FinishCluster)
+        if is_finish and readers.of_pod(step.pod).setup_state().finished:
+            lock.release()
+            return
+        session.stop_if_interrupted()
+        (outcome,) = _apply_on_nodes(session, [step], readers)
+        if outcome.answered:
+            lock.release()
+        yield outcome
+        if outcome.failure:
+            return
 
 
 def _apply_on_nodes(
@@ -110,7 +112,7 @@ def _apply_on_nodes(
             readers.pool.forget(pod)
         for step, outcome in zip(own_steps, outcomes or (), strict=False):
             session.warn([step.warning] if step.warning and not outcome.failure else [])
-        yield from outcomes or [Outcome(own_steps[0], "no answer in time")]
+        yield from outcomes or [Outcome(own_steps[0], "no answer in time", answered=False)]
 
 
 def _apply(step: BootstrapStep, readers: Readers, watch: CopyWatch) -> Outcome:
@@ -123,7 +125,7 @@ def _apply(step: BootstrapStep, readers: Readers, watch: CopyWatch) -> Outcome:
         hint = next((hint for word, hint in HINTS.items() if word in answer), None)
         return Outcome(step, f"{failure} ({hint})" if hint else str(failure), final=bool(hint))
     except CouchFailure as failure:
-        return Outcome(step, str(failure))
+        return Outcome(step, str(failure), answered=not isinstance(failure, NoAnswer))
     return Outcome(step)
 
 

@@ -27,9 +27,11 @@ is the node's uptime at that moment, so no clocks are compared. Finishing usuall
 PAUSE_SECONDS = 0.05, 0.3
 """The range of a random pause. Two runs that saw each other must not try again at the same time."""
 
+BUSY = "another request could still be creating databases"
+
 
 class CreationLock:
-    """One try to get the lock on the node of ``pod``."""
+    """The lock on the node of ``pod``, for the steps of one stage."""
 
     def __init__(self, readers: Readers, pod: str) -> None:
         self._readers = readers
@@ -56,12 +58,14 @@ class CreationLock:
             self._node.delete_in_memory(SECTION, self._key)
 
     def wait_until_free(self) -> None:
-        """Waits until no other run has the lock, at most to the deadline. Raises CouchFailure."""
-        LOGGER.info("Waiting for another run, which is creating databases.")
+        """Waits until all other entries are gone. Raises CouchFailure, also at the deadline."""
+        LOGGER.info(f"Waiting, because {BUSY}.")
         deadline = self._readers.pool.deadline
         while True:
             deadline.sleep(random.uniform(*PAUSE_SECONDS))  # noqa: S311 - it is no secret
-            if deadline.passed or not self._has_other_entry(self._node.uptime()):
+            if deadline.passed:
+                raise CouchFailure(BUSY)
+            if not self._has_other_entry(self._node.uptime()):
                 return
 
     @property

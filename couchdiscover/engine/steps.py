@@ -128,10 +128,11 @@ class Outcome(Struct, frozen=True):
 
     ``failure`` says why it failed, and is empty if it succeeded. ``final`` is true if another try
     cannot help. ``changed`` is false if there was nothing to change, because another run was
-    faster.
+    faster. ``answered`` is false if ``run`` got no answer, so the step could still take effect.
     """
 
     step: Step
     failure: str = ""
     final: bool = False
     changed: bool = True
+    answered: bool = True

@@ -13,7 +13,7 @@ from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 
 ENTRIES = "/_node/_local/_config/couchdiscover"
-WAITING = "Waiting for another run, which is creating databases."
+BUSY = "another request could still be creating databases"
 
 
 def creates_database(request: Request) -> bool:
@@ -83,9 +83,35 @@ def test_a_lock_that_is_not_released_expires(make_sandbox: Make) -> None:
     sandbox.intercept = None
     early = run(sandbox, "--ensure-db=orders", "--timeout=3s")
     assert (early.code, early.written) == (4, set())
+    assert BUSY in early.last_line
     ended = run(sandbox, "--ensure-db=orders")
     ended.expect(0, step_kinds=["create_database"])
-    assert ended.err.count(WAITING) == 1
+    assert ended.err.count(BUSY) == 1
+
+
+def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.intercept = lambda _, request, proceed: (
+        Wire(reset=True) if creates_database(request) else proceed()
+    )
+    ended = run(sandbox, "--ensure-db=orders", "--timeout=10s")
+    ended.expect(4)
+    assert sum(creates_database(each.request) for each in ended.requests) == 1
+
+
+def test_the_lock_lasts_for_many_slow_requests(make_sandbox: Make) -> None:
+    sandbox, is_locked = form_cluster(make_sandbox(3)), list[bool]()
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if request.method == "PUT" and request.path.startswith("/db-"):
+            sandbox.network.skip(3)
+            uptime = ask(sandbox, pod, "/_node/_local/_system")["uptime"]
+            is_locked.append(any(uptime < int(end) for end in ask(sandbox, pod, ENTRIES).values()))
+        return proceed()
+
+    sandbox.intercept = intercept
+    run(sandbox, *(f"--ensure-db=db-{number}" for number in range(8))).expect(0)
+    assert is_locked == [True] * 8
 
 
 def test_simultaneous_jobs_leave_no_conflicts(real_sandbox: Make) -> None:

@@ -25,13 +25,14 @@ from tests.support.sandbox import Sandbox
 def run_concurrently(sandbox: Sandbox, chance: random.Random, runs: int) -> list[Result]:
     """Runs the command twice from outside and, if ``runs`` is larger, also in pods."""
     pods = [None, None, *sandbox.pods][:runs]
+    timeout = "--timeout=90s"  # a killed run's lock expires in real time, but pauses are shortened
     processes = list[Running]()
     for pod in chance.sample(pods, runs):
-        process = start(sandbox, "run", "--timeout=30s", pod=pod)
+        process = start(sandbox, "run", timeout, pod=pod)
         time.sleep(chance.uniform(0, 0.3))
         if chance.random() < 0.3:
             process.kill()
-            process = start(sandbox, "run", "--timeout=30s", pod=pod)
+            process = start(sandbox, "run", timeout, pod=pod)
         # A pod can close its node after a Job has ended, so Jobs are judged last.
         processes.insert(0 if pod else len(processes), process)
     return [process.wait() for process in processes]
