@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from couchdiscover.adopt import plan
 from couchdiscover.adopt.apply import apply_adoption
-from couchdiscover.adopt.observe import count_replications, find_conflicts
+from couchdiscover.adopt.observe import count_replications
 from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.keys import ProblemKey
@@ -15,8 +15,9 @@ from couchdiscover.diagnose.volumes import new_names
 from couchdiscover.engine.loop import converge, inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
-from couchdiscover.engine.verdicts import Refuse, Verdict, Wait, refusal
+from couchdiscover.engine.verdicts import ObserveAgain, Refuse, Verdict, Wait, refusal
 from couchdiscover.errors import InvalidConfig, Unsafe
+from couchdiscover.observe.volume_conflicts import find_volume_conflicts
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.settings import ReplicationChoice
 
@@ -48,6 +49,8 @@ class Adoption(Planner[AdoptStep]):
         problems = find_problems(observation, Role.ADOPT)
         if verdict := refusal(observation, problems):
             return verdict
+        if held_back := plan.held_back_pods(observation):
+            return ObserveAgain(ignored_pods=held_back)
         if missing := plan.missing_volumes(observation):
             self.session.warn(
                 [
@@ -69,7 +72,7 @@ class Adoption(Planner[AdoptStep]):
         return Refuse(
             Unsafe(
                 f"{wait.describe('Timed out waiting for', 'Timed out:')}. The pod could have "
-                "one of the volumes to adopt. Start it first.",
+                "one of the volumes to adopt. Start it first, or do what its log says.",
                 ProblemKey.NODES_UNRESPONSIVE,
             )
         )
@@ -87,7 +90,8 @@ class Adoption(Planner[AdoptStep]):
                 observation, copies=self.session.observer.copies.read_all(readers)
             )
             self._has_read_all_copies = True
-        return replace(observation, join_conflicts=find_conflicts(readers))
+        conflicts = observation.volume_conflicts or find_volume_conflicts(readers)
+        return replace(observation, join_conflicts={}, volume_conflicts=conflicts)
 
     def _hold_replications(self, observation: Observation) -> Refuse | None:
         """Keeps replicator databases unavailable if their replications would start, unless the user

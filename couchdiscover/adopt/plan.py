@@ -100,6 +100,23 @@ def missing_volumes(observation: Observation) -> NodeNames:
     return volumes.retired_names(observation) - volumes.new_names(observation).keys()
 
 
+def held_back_pods(observation: Observation) -> frozenset[str]:
+    """Returns the pods that cannot start before the adoption, and that it does not need.
+
+    An empty pod stays out until then, and with ``OrderedReady`` Kubernetes creates no later pod.
+    """
+    topology = observation.topology
+    if not topology.starts_in_order or topology.created_pods != len(observation.nodes):
+        return frozenset()
+    later_pods = frozenset(topology.pod_names[topology.created_pods :])
+    if not observation.nodes or later_pods != observation.unavailable.keys():
+        return frozenset()
+    is_last_empty = not observation.nodes[-1].has_databases
+    return (
+        later_pods if is_last_empty and volumes.has_found_all_volumes(observation) else frozenset()
+    )
+
+
 def refuse_older_files(observation: Observation) -> Refuse | None:
     """Refuses if the last copies of a database are on missing volumes, and only older files of it
     are here."""
@@ -149,6 +166,7 @@ def remaining_adoption(
     update = _update_shard_maps(observation, record, writer)
     sync = _equalize_copies(observation, record, writer)
     if update or record.begun:
+        yield run_plan.delete_duplicates(observation)
         yield run_plan.add_nodes(observation, coordinator)
         yield run_plan.introduce_members(observation)
         yield run_plan.wait_for_connections(observation)
@@ -169,6 +187,8 @@ def remaining_adoption(
     if postponed := observation.copies.postponed:
         reason = f"Not all shard copies are compared yet ({postponed:,} left)."
         yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, postponed)))
+    if record.begun:
+        yield run_plan.enable_peruser(observation)
     yield restart_peruser(observation)
     yield _start_replications(observation, record, writer)
 

@@ -301,11 +301,11 @@ def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, readers: Rea
 
     Raises CouchFailure if the database is not empty any more.
     """
-    if writer.holds_documents(shard_map.database):
+    files = [shard_map.file(range_) for range_ in shard_map.by_range]
+    if any(writer.holds_documents(shard_map.database, file) for file in files):
         raise CouchFailure(f"{shard_map.database} is not empty any more")
     writer.delete_map(shard_map.database, shard_map.revision)
     readers.pool.runtime.clock.sleep(LAST_WRITES_SECONDS)
-    files = [shard_map.file(range_) for range_ in shard_map.by_range]
     if any(writer.holds_documents(shard_map.database, file) for file in files):
         raise CouchFailure(f"a client has just written to {shard_map.database}, so its files stay")
     if not _shares_file_names(readers.observation, shard_map):

@@ -23,7 +23,7 @@ from couchdiscover.diagnose.identity import (
 )
 from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems, warnings_of
 from couchdiscover.diagnose.spread import parse_placement
-from couchdiscover.diagnose.volumes import lost_volumes, unmapped_databases
+from couchdiscover.diagnose.volumes import unmapped_databases
 from couchdiscover.engine.verdicts import (
     Done,
     Stage,
@@ -67,10 +67,8 @@ def success(
     done: Done[BootstrapStep] = Done(message, warnings, verified=verified_nodes(observation))
     if observation.policy.dry_run:
         return replace(done, message=NO_CHANGES)
-    nodes = (
-        observation.nodes if observation.memory.has_finished_cluster else observation.target_nodes
-    )
-    verified = [node for node in nodes if not node.adopting]  # else copies could be missing
+    # The volumes of an unfinished adoption could lack copies.
+    verified = [node for node in observation.verifiable_nodes if not node.adopting]
     closing: list[BootstrapStep] = [
         *repair_plan.write_volume_markers(observation, verified),
         *repair_plan.delete_catch_up_records(observation),
@@ -355,19 +353,16 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
 
 
 def enable_peruser(observation: Observation) -> SetupStage:
-    """Enables ``couch_peruser`` again where CouchDB has disabled it, because ``_users`` did not
-    exist yet (src/couch_peruser/src/couch_peruser.erl). Either this run has seen it enabled, or the
-    volume was lost, and it is enabled on all other nodes."""
-    lost = lost_volumes(observation)
-    is_usual = {node.config.peruser for node in observation.nodes if node.name not in lost} == {
-        "true"
-    }
+    """Enables ``couch_peruser`` again where CouchDB has disabled it, because the node did not know
+    ``_users`` yet (src/couch_peruser/src/couch_peruser.erl). That happens only before a volume is
+    verified. Later, the user has disabled it."""
+    if not observation.wants_peruser:
+        return Stage()
     return Stage(
         [
             run_steps.EnablePeruser(node.pod)
-            for node in observation.target_nodes
-            if node.config.peruser == "false"
-            if node.pod in observation.peruser or (is_usual and node.name in lost)
+            for node in observation.verifiable_nodes
+            if node.config.peruser == "false" and not node.has_verified_volume
         ]
     )
 

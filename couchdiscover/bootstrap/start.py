@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from couchdiscover.bootstrap.plan import remaining_stages, success
 from couchdiscover.bootstrap.steps import BootstrapStep
+from couchdiscover.bootstrap.stops import find_pod_problems, judge_stops
 from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
@@ -18,7 +19,6 @@ from couchdiscover.diagnose.coverage import verified_copies
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import (
     RELEASE_ROLLED_BACK,
-    Effect,
     FoundProblem,
     Role,
     find_problems,
@@ -34,15 +34,11 @@ from couchdiscover.engine.verdicts import (
     Wait,
     final_check,
     next_stage,
-    unconfirmed_conflict,
 )
 from couchdiscover.errors import Denied, Unsafe
 from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER
 from couchdiscover.output.listing import counted, join_names
 from couchdiscover.settings import ClusterState
-
-HARMLESS_ALONE = {ProblemKey.NODE_NAME_UNSUITABLE, ProblemKey.SINGLE_NODE_CONFIGURED}
-"""Problems that only matter once other nodes join."""
 
 START_OTHERS = (
     "This pod is empty, and pods that have not started could have a cluster. Start them. With "
@@ -77,16 +73,11 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
     """
     if isinstance(seen, OwnNode):
         return _without_kubernetes(seen, timed_out)
-    problems = [_for_this_pod(seen, problem) for problem in find_problems(seen, Role.POD)]
+    problems = find_pod_problems(seen)
 
     # 1. A problem forbids all writes. The pod stays out, or becomes Ready with its node unchanged.
-    if blocking := next((problem for problem in problems if problem.effect.stops), None):
-        if confirm := unconfirmed_conflict(seen, blocking):
-            return confirm
-        if blocking.error is not None:
-            return Refuse(blocking.error)
-        message = f"{seen.own_pod} can become Ready. Its node was not changed."
-        return Done(message, [blocking.text], not_checked=["whether it can serve clients"])
+    if verdict := judge_stops(seen, problems):
+        return verdict
 
     # 2. The time is over. Some pods become Ready anyway.
     earlier_cluster = _wait_for_earlier_cluster(seen)
@@ -116,8 +107,7 @@ def forbids_writes(observation: Observation) -> bool:
     """Whether a problem forbids all writes of this run, in a pod or not."""
     if observation.own_pod is None:
         return any(problem.effect.stops for problem in find_problems(observation, Role.RUN))
-    problems = find_problems(observation, Role.POD)
-    return any(_for_this_pod(observation, problem).effect.stops for problem in problems)
+    return any(problem.effect.stops for problem in find_pod_problems(observation))
 
 
 def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[BootstrapStep]:
@@ -210,31 +200,6 @@ def _torn_databases(observation: Observation) -> list[str]:
     """Returns the databases whose shard maps and files do not match. They get a second look before
     the warning: a client could just be creating or deleting them."""
     return [*incomplete_databases(observation), *unmapped_databases(observation)]
-
-
-def _for_this_pod(observation: Observation, problem: FoundProblem) -> FoundProblem:
-    """Weakens a problem that need not stop this pod."""
-    if not problem.effect.stops:
-        return problem
-    node = observation.node(observation.own_pod)
-    # Two clusters are the fault of neither, so the pods of the main one may become Ready.
-    concerns_others = (
-        observation.own_pod not in problem.subjects or problem.key == ProblemKey.TWO_CLUSTERS
-    )
-    # Only joining could lose or hide data. A node that does not answer is judged when it does.
-    joins_nothing = node is None or observation.is_in_main_cluster
-    is_only_refused = problem.effect is Effect.DENIED  # such a peer counts as unavailable
-    if concerns_others and (joins_nothing or is_only_refused):
-        return replace(problem, effect=Effect.WARNING)
-    # The data of a single node would be unavailable if it did not become Ready.
-    if (
-        node is not None
-        and node.is_standalone
-        and node.has_databases
-        and problem.key in HARMLESS_ALONE
-    ):
-        return replace(problem, effect=Effect.READY_UNCHANGED)
-    return problem
 
 
 def _after_timeout(

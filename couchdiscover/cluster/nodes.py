@@ -280,6 +280,11 @@ def host_of(name: str) -> str:
     return name.partition("@")[2]
 
 
+def is_local(name: str) -> bool:
+    """Whether a node name is one that any node can have, and by which no other node reaches it."""
+    return host_of(name) in LOCAL_HOSTS
+
+
 def have_equal_maps(nodes: Sequence[Node]) -> bool:
     """Whether each node has pushed its whole ``_dbs`` to the next one, and the last one to the
     first. CouchDB does so after each change (src/mem3/src/mem3_sync.erl, ``find_next_node``).

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from couchdiscover.cluster.copy_states import Copies, Indexing
-from couchdiscover.cluster.nodes import LOCAL_HOSTS, Node, UnavailableNode, host_of, is_address
+from couchdiscover.cluster.nodes import Node, UnavailableNode, host_of, is_address, is_local
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardFile, overlap
@@ -99,6 +99,9 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     # --- what reading more has shown ---
     join_conflicts: Mapping[str, str] = {}
     """By pod, why joining its node would hide or delete databases."""
+    volume_conflicts: Mapping[str, str] = {}
+    """By pod, why ``adopt`` would hide databases. It accepts more than a join does: restored
+    snapshots are never from the same moment. Empty unless volumes are to be adopted."""
     duplicates: Mapping[str, tuple[str, ...]] = {}
     """By pod, the empty system databases of its node that the cluster has, too."""
     copies: Copies = Copies()
@@ -109,8 +112,8 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     """What the previous observation has shown, and this one must confirm."""
     prior: NodeNames = frozenset()
     """The members of a finished cluster before this run. Only they decide on shared settings."""
-    peruser: frozenset[str] = frozenset()
-    """The pods with ``[couch_peruser] enable = true`` before ``_users`` existed."""
+    wants_peruser: bool = False
+    """Whether any node has had ``[couch_peruser] enable = true``."""
     new_files: FileSet = field(default_factory=FileSet)
     """The files of databases that clients have created during this run (``new_databases.py``)."""
     missing_maps: Mapping[str, int] = {}
@@ -139,6 +142,12 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     def target_nodes(self) -> tuple[Node, ...]:
         """The nodes that this run adds to the cluster."""
         return tuple(node for node in self.nodes if self.own_pod in (None, node.pod))
+
+    @property
+    def verifiable_nodes(self) -> tuple[Node, ...]:
+        """The target nodes, or all nodes once this run has finished the cluster: the runs of
+        earlier pods have ended before that."""
+        return self.nodes if self.memory.has_finished_cluster else self.target_nodes
 
     @cached_property
     def expects_several(self) -> bool:
@@ -205,7 +214,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         former = {
             name
             for name in self.members_without_pod
-            if host_of(name) in LOCAL_HOSTS or name in drained or " " in name or "$" in name
+            if is_local(name) or name in drained or " " in name or "$" in name
         }
         seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
         return frozenset(former) - self.mapped.keys() - seeds
@@ -233,17 +242,23 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
 
         Nodes belong together if they list each other, or the same third member. That member must be
         an available node, an unavailable pod or a connected node elsewhere: any other name may be
-        left over.
+        left over. A name such as nonode@nohost links nothing, because each volume lists it that has
+        once run without a node name.
         """
         groups: dict[str, NodeNames] = {}
         for node in self.nodes:
-            links = (node.members & (self.pods.keys() | node.connected)) | {node.name}
+            in_use = node.members & (self.pods.keys() | node.connected)
+            links = frozenset(name for name in {*in_use, node.name} if not is_local(name))
             merged = links.union(*{groups[name] for name in links if name in groups})
             groups |= dict.fromkeys(merged, merged)
-        return tuple(
-            Cluster(names, tuple(node for node in self.nodes if node.name in names))
-            for names in dict.fromkeys(groups[node.name] for node in self.nodes)
-        )
+
+        def cluster_with(node: Node) -> Cluster:
+            if is_local(node.name):
+                return Cluster(frozenset({node.name}), (node,))
+            names = groups[node.name]
+            return Cluster(names, tuple(other for other in self.nodes if other.name in names))
+
+        return tuple(dict.fromkeys(map(cluster_with, self.nodes)))
 
     def cluster_of(self, node: Node) -> Cluster:
         """Returns the cluster that contains a node."""
@@ -279,8 +294,9 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         ):
             return False  # it lost its volume, or was removed and is back with its old volume
         inside = {self.pods[name] for name in cluster.names if name in self.pods}
-        majority = 2 * len(inside) > len(self.topology.expected)
-        return cluster.finished and (majority or len(self.existing_clusters) < 2)
+        has_majority = 2 * len(inside) > len(self.topology.expected)
+        is_only_one = all(other is cluster for other in self.existing_clusters)
+        return cluster.finished and (has_majority or is_only_one)
 
     @cached_property
     def unseen_pods(self) -> Mapping[str, str]:
@@ -318,8 +334,9 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     @cached_property
     def maps(self) -> ShardMaps:
         """The shard maps by database. If nodes have different ones, the one that CouchDB
-        prefers."""
-        return ShardMaps.latest([node.maps for node in self.nodes])
+        prefers. Nodes with ``duplicates`` do not count: their maps are deleted before they join."""
+        nodes = (node for node in self.nodes if node.pod not in self.duplicates)
+        return ShardMaps.latest([node.maps for node in nodes])
 
     @property
     def mapped(self) -> Mapping[str, FileSet]:

@@ -15,6 +15,7 @@ from couchdiscover.cluster.nodes import (
     Unavailability,
     host_of,
     is_address,
+    is_local,
 )
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
@@ -23,6 +24,8 @@ from couchdiscover.diagnose import volumes
 from couchdiscover.diagnose.checksums import reads_only_md5, writes_xxhash
 from couchdiscover.diagnose.identity import compare_settings
 from couchdiscover.diagnose.spread import domains_of, parse_placement
+from couchdiscover.kube.images import VM_ARGS
+from couchdiscover.kube.topology import volume_at
 from couchdiscover.output.listing import clip, counted, describe_size, join_names
 from couchdiscover.settings import ClusterState
 
@@ -91,6 +94,14 @@ def node_name_unsuitable(observation: Observation) -> Subjects:
         return node.name if other_service and not observation.topology.service_problem else ""
 
     return _pods_where(observation, unsuitable_name) if observation.expects_several else {}
+
+
+def how_to_name(observation: Observation) -> str:
+    """Returns how each node gets its own name. The official image writes NODENAME into vm.args, so
+    the variable does not help if that file is mounted."""
+    if volume_at(observation.topology.volumes, VM_ARGS) is None:
+        return "Set NODENAME to the pod's fully qualified host name"
+    return "Move -name from the mounted vm.args to ERL_FLAGS, with the pod's full host name"
 
 
 def name_without_host(observation: Observation) -> Subjects:
@@ -239,12 +250,28 @@ def _zones(observation: Observation) -> Mapping[str, _Zone]:
 
 def two_clusters(observation: Observation) -> Subjects:
     """The first pod of each cluster if there are several. Otherwise, pods whose nodes are linked,
-    but have different databases with the same names."""
-    clusters = observation.existing_clusters
+    but have different databases with the same names. Renamed volumes only look separate."""
+    renamed = renamed_pods(observation).keys()
+    clusters = [
+        cluster
+        for cluster in observation.existing_clusters
+        if any(node.pod not in renamed for node in cluster.nodes)
+    ]
     if len(clusters) > 1:
         return {cluster.nodes[0].pod: f"members: {len(cluster.names)}" for cluster in clusters}
     linked = {node.pod for node in observation.nodes if len(observation.cluster_of(node).names) > 1}
-    return {pod: text for pod, text in observation.join_conflicts.items() if pod in linked}
+    return {pod: text for pod, text in _join_conflicts(observation).items() if pod in linked}
+
+
+def databases_diverged(observation: Observation) -> Subjects:
+    """Pods whose nodes must not join, unless ``two_clusters`` reports this."""
+    return {} if two_clusters(observation) else _join_conflicts(observation)
+
+
+def _join_conflicts(observation: Observation) -> Subjects:
+    """Leaves out renamed volumes, for which ``Observation.volume_conflicts`` decides."""
+    renamed = renamed_pods(observation)
+    return {pod: text for pod, text in observation.join_conflicts.items() if pod not in renamed}
 
 
 def members_stale(observation: Observation) -> Subjects:
@@ -458,7 +485,7 @@ def _databases_with(observation: Observation, select: Callable[[FileSet], FileSe
     return {name: describe_files(name) for name in FileSet().union(*by_pod.values()).databases}
 
 
-def _old_node_names(observation: Observation) -> Subjects:
+def renamed_pods(observation: Observation) -> Subjects:
     """Pods whose volumes have files that the shard maps expect under an old node name."""
     old_names = volumes.pods_by_old_name(observation) if not replications_held(observation) else {}
     return {
@@ -472,15 +499,15 @@ def node_name_changed(observation: Observation) -> Subjects:
     """Pods with a new node name, while other nodes still run under names that the shard maps have:
     a rolling change of NODENAME, which must stop at its first pod."""
     names = observation.mapped.keys()
-    if not names & observation.names:
+    if all(map(is_local, names & observation.names)):
         return {}
     renamed = _pods_where(observation, lambda node: node.name not in names and not node.adopting)
-    return {pod: text for pod, text in _old_node_names(observation).items() if pod in renamed}
+    return {pod: text for pod, text in renamed_pods(observation).items() if pod in renamed}
 
 
 def shard_maps_outdated(observation: Observation) -> Subjects:
     renamed = node_name_changed(observation)
-    return {pod: text for pod, text in _old_node_names(observation).items() if pod not in renamed}
+    return {pod: text for pod, text in renamed_pods(observation).items() if pod not in renamed}
 
 
 def volume_unidentified(observation: Observation) -> Subjects:

@@ -43,7 +43,8 @@ class Effect(Enum):
     UNSAFE = auto()
     """The command ends at once, with exit code 6."""
     READY_UNCHANGED = auto()
-    """The pod becomes Ready with a warning, and nothing is written."""
+    """Nothing is written. The pod becomes Ready with a warning if its node has all databases, and
+    otherwise stays out with exit code 6."""
     ERROR = auto()
     """The command does everything else first, and then ends with this error."""
     WARNING = auto()
@@ -85,8 +86,8 @@ def _everywhere(effect: Effect) -> Effects:
 BLOCKS = _everywhere(Effect.UNSAFE)
 """No command writes anything: going on could lose or hide data."""
 BLOCKS_EXCEPT_ADOPT = replace(BLOCKS, adopt=Effect.NOTHING)
-BLOCKS_EXCEPT_PODS = replace(BLOCKS_EXCEPT_ADOPT, pod=Effect.READY_UNCHANGED)
-"""Pods become Ready, and ``adopt`` fixes the problem."""
+BLOCKS_CHANGES = replace(BLOCKS, pod=Effect.READY_UNCHANGED)
+"""The same, but only changes are dangerous. A node with all databases can serve clients."""
 FAILS = Effects(run=Effect.ERROR, pod=Effect.WARNING, check=Effect.ERROR, wait=Effect.ERROR)
 """A person must fix the problem. Pods become Ready with a warning."""
 FAILS_WITH_ADOPT = replace(FAILS, adopt=Effect.ERROR)
@@ -210,28 +211,31 @@ PROBLEMS = (
         pods_where(lambda node: "$" in node.name and node.name),
         "Kubernetes did not replace a variable in the node name: {}. Define the variable above "
         "NODENAME in the pod template.",
-        BLOCKS,
+        BLOCKS_CHANGES,
     ),
     Problem(
         ProblemKey.NODE_NAME_DUPLICATED,
         finders.node_name_duplicated,
-        "Several nodes have the same name: {}. A cluster would treat them as one node. Set "
-        "NODENAME to each pod's fully qualified host name and restart.",
-        BLOCKS,
+        "Several nodes have the same name: {}. A cluster would treat them as one node. {fix}. "
+        "Delete these pods to restart them.",
+        BLOCKS_CHANGES,
+        fix=finders.how_to_name,
     ),
     Problem(
         ProblemKey.NODE_NAME_UNSUITABLE,
         finders.node_name_unsuitable,
-        "Other nodes cannot reach this node name: {}. Set NODENAME to the pod's fully qualified "
-        "host name and restart. If the node has databases, run `couchdiscover adopt`.",
-        BLOCKS,
+        "Other nodes cannot reach this node name: {}. {fix}. Delete these pods to restart them. "
+        "If a node has databases, run `couchdiscover adopt`.",
+        BLOCKS_CHANGES,
+        fix=finders.how_to_name,
     ),
     Problem(
         ProblemKey.SINGLE_NODE_CONFIGURED,
         finders.single_node_configured,
         "Nodes are configured to run alone: {}. New databases would have one copy only. Remove "
-        "`[cluster] n = 1` and `[couchdb] single_node = true`, or use `--allow-one-copy`.",
-        BLOCKS,
+        "`[cluster] n = 1` and `[couchdb] single_node = true`, and delete these pods to restart "
+        "them. Or use `--allow-one-copy`.",
+        BLOCKS_CHANGES,
     ),
     Problem(
         ProblemKey.VOLUME_DUPLICATED,
@@ -260,7 +264,7 @@ PROBLEMS = (
         finders.shard_maps_outdated,
         "Shard maps contain old node names: {}. Delete nothing. Run `couchdiscover adopt` to make "
         "the databases readable.",
-        BLOCKS_EXCEPT_PODS,
+        replace(BLOCKS_CHANGES, adopt=Effect.NOTHING),
     ),
     Problem(
         ProblemKey.OLD_NODE_RUNNING,
@@ -278,11 +282,11 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.TWO_CLUSTERS,
-        lambda observation: observation.join_conflicts,
+        lambda observation: observation.volume_conflicts,
         "The volumes belong to separate clusters: {}. Joining them could hide documents. Use the "
         "volumes of one cluster. If a database was created after the restore, save its documents "
         "and delete it.",
-        Effects(adopt=Effect.UNSAFE),
+        BLOCKS,
     ),
     Problem(
         ProblemKey.VOLUME_UNIDENTIFIED,
@@ -300,7 +304,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.DATABASES_DIVERGED,
-        lambda observation: {} if finders.two_clusters(observation) else observation.join_conflicts,
+        finders.databases_diverged,
         "Cannot add to the cluster: {}. Joining could hide or delete documents. Keep the volume "
         "and start the pod with a new one.",
         BLOCKS_EXCEPT_ADOPT,
@@ -308,8 +312,8 @@ PROBLEMS = (
     Problem(
         ProblemKey.MEMBERS_UNKNOWN,
         lambda observation: finders.absent_members(observation, finished=False),
-        "Members have no pod and do not answer: {}. Remove them from `[cluster] seedlist`, then "
-        "delete their documents in /_node/_local/_nodes.",
+        "Members have no pod and do not answer: {}. Remove them from `[cluster] seedlist`, and "
+        "restart the pods. Then delete their documents in /_node/_local/_nodes.",
         BLOCKS_EXCEPT_ADOPT,
     ),
     Problem(
@@ -437,7 +441,7 @@ PROBLEMS = (
         ProblemKey.SEEDING_UNFINISHED,
         pods_where(lambda node: node.up == "seeding"),
         "CouchDB waits for a node of `[cluster] seedlist`: {}. Until one answers, /_up returns "
-        "404. Correct the setting, or remove it.",
+        "404. Correct or remove the setting, and restart these pods.",
         FAILS,
     ),
     Problem(
@@ -677,9 +681,9 @@ PROBLEMS = (
         ProblemKey.NODE_NAME_UNSUITABLE,
         finders.name_without_host,
         "The node name contains an IP address or a loopback host: {}. A replaced pod cannot read "
-        "its databases. Set NODENAME to the pod's fully qualified host name, then run "
-        "`couchdiscover adopt`.",
+        "its databases. {fix}, then run `couchdiscover adopt`.",
         WARNS,
+        fix=finders.how_to_name,
     ),
     Problem(
         ProblemKey.STORAGE_NOT_PERSISTENT,
@@ -700,7 +704,7 @@ PROBLEMS = (
         ProblemKey.CLUSTER_N_UNSUITABLE,
         finders.cluster_n_unsuitable,
         "`[cluster] n` is low or differs between nodes: {}. New databases may get too few copies. "
-        "Set it to {fix} on all nodes.",
+        "Set it to {fix} in an ini file for all pods, and restart them.",
         WARNS,
         fix=lambda observation: str(finders.suitable_copies(observation)),
     ),
@@ -793,8 +797,9 @@ PROBLEMS = (
         ProblemKey.PERUSER_DISABLED,
         pods_where(lambda node: node.config.peruser == "false"),
         "`[couch_peruser] enable` is false: {}. CouchDB sets this if `_users` does not exist 5 s "
-        "after its start. To create a database for each user, set it to true on all nodes.",
-        INFORMS_CHECK,
+        "after its start. To create a database for each user, send "
+        '"true" to `PUT /_node/_local/_config/couch_peruser/enable` there.',
+        INFORMS,
     ),
     Problem(
         ProblemKey.MOVES_UNFINISHED,

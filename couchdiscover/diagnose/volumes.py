@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import Node, host_of, is_address
+from couchdiscover.cluster.nodes import Node, host_of, is_address, is_local
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shard_maps import ShardMaps
@@ -47,9 +47,11 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
     names that only occur in shard maps with a missing range, which stay unchanged.
     """
     incomplete = incomplete_databases(observation)
+    # That another node is unnamed, too, says nothing about a volume.
+    taken = {name for name in observation.names_in_use if not is_local(name)}
     old_names = {
         name
-        for name in observation.mapped.keys() - observation.names_in_use
+        for name in observation.mapped.keys() - taken
         if any(file.database not in incomplete for file in observation.mapped[name])
     }
     pods_by_name: dict[str, tuple[str, ...]] = {
@@ -73,9 +75,17 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
                 if node.volume_marker is None and not names_in_history(node)
             ]
         )
+        # Unnamed nodes that start in the same second create system databases with the same files.
+        with_data = [node for node in likeliest if node.has_databases]
         if likeliest:
-            pods_by_name[name] = tuple(node.pod for node in likeliest)
+            pods_by_name[name] = tuple(node.pod for node in with_data or likeliest[:1])
     return pods_by_name
+
+
+def has_found_all_volumes(observation: Observation) -> bool:
+    """Whether volumes were renamed, and the answering pods have those of all former members."""
+    old_names = (observation.listed | observation.mapped.keys()) - observation.names
+    return bool(old_names) and old_names <= pods_by_old_name(observation).keys()
 
 
 @lru_cache(2)

@@ -162,17 +162,24 @@ def unconfirmed(observation: Observation, findings: Iterable[str]) -> Confirm | 
 
 
 def refusal(observation: Observation, problems: Sequence[FoundProblem]) -> Confirm | Refuse | None:
-    """Refuses if a problem forbids all writes."""
-    for problem in problems:
-        if problem.effect.stops and problem.error is not None:
-            return unconfirmed_conflict(observation, problem) or Refuse(problem.error)
+    """Refuses if a problem forbids all writes. The first such problem is the error. The other ones
+    become warnings, so that the user can correct all of them at once."""
+    stops = [problem for problem in problems if problem.effect.stops]
+    for problem in stops:
+        if problem.error is not None:
+            others = [other.text for other in stops if other is not problem]
+            return unconfirmed_conflicts(observation, stops) or Refuse(problem.error, others)
     return None
 
 
-def unconfirmed_conflict(observation: Observation, problem: FoundProblem) -> Confirm | None:
+def unconfirmed_conflicts(
+    observation: Observation, problems: Sequence[FoundProblem]
+) -> Confirm | None:
     """Asks for another observation if shard maps differ. They do so for a moment while another run
     joins a node."""
-    return unconfirmed(observation, [problem.text]) if observation.join_conflicts else None
+    if observation.join_conflicts or observation.volume_conflicts:
+        return unconfirmed(observation, [problem.text for problem in problems])
+    return None
 
 
 def final_check(

@@ -119,8 +119,8 @@ class Discovery(Confidential, Struct):
             ipv6_only=self._is_ipv6_only(service),
             lacks_cookie=images.lacks_cookie(container),
             named_namespaces=statefulset.named_namespaces,
-            starts_together=statefulset.spec.pod_management_policy == "Parallel"
-            and not images.has_post_start_hook(container),
+            starts_in_order=statefulset.spec.pod_management_policy != "Parallel",
+            has_hook=images.has_post_start_hook(container),
             restarts_in_maintenance=images.restarts_in_maintenance(container),
             unready_after=images.unready_after(container),
         )

@@ -38,8 +38,11 @@ _SETTINGS_FOLDER = "/opt/couchdb/etc/local.d"
 """The official image's entry point always writes to this folder, and any user may do so
 (github.com/apache/couchdb-docker, docker-entrypoint.sh)."""
 
+VM_ARGS = "/opt/couchdb/etc/vm.args"
+"""The file with Erlang's flags, such as the node name."""
+
 _WRITTEN_FILES = (
-    _WrittenFile("/opt/couchdb/etc/vm.args", "NODENAME"),
+    _WrittenFile(VM_ARGS, "NODENAME"),
     _WrittenFile("/opt/couchdb/.erlang.cookie", "COUCHDB_ERLANG_COOKIE"),
 )
 

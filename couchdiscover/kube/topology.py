@@ -72,10 +72,10 @@ class Topology(Struct, frozen=True):
     the template certainly sets no Erlang cookie. ``ipv6_only`` is true if the pods have no IPv4
     address. ``named_namespaces`` are the namespaces in the template's host names.
 
-    ``starts_together`` is true if the pods can wait for each other: Kubernetes creates all at once
-    (``Parallel``), and no postStart hook hides their addresses. ``restarts_in_maintenance`` is true
-    if CouchDB's liveness probe fails in maintenance mode. ``unready_after`` is the most seconds
-    that a pod stays Ready in that mode, None if it always does.
+    ``starts_in_order`` is true with ``OrderedReady``. ``has_hook`` is true if CouchDB's container
+    has a postStart hook that could run couchdiscover. ``restarts_in_maintenance`` is true if
+    CouchDB's liveness probe fails in maintenance mode. ``unready_after`` is the most seconds that a
+    pod stays Ready in that mode, None if it always does.
     """
 
     namespace: str
@@ -99,9 +99,16 @@ class Topology(Struct, frozen=True):
     ipv6_only: bool = False
     lacks_cookie: bool = False
     named_namespaces: frozenset[str] = frozenset()
-    starts_together: bool = False
+    starts_in_order: bool = True
+    has_hook: bool = False
     restarts_in_maintenance: bool = False
     unready_after: int | None = None
+
+    @property
+    def starts_together(self) -> bool:
+        """Whether the pods can wait for each other: Kubernetes creates all at once, and no
+        postStart hook hides their addresses."""
+        return not self.starts_in_order and not self.has_hook
 
     @property
     def pod_names(self) -> list[str]:

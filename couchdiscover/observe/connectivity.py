@@ -115,12 +115,12 @@ def likeliest_cause(topology: Topology, node: Node) -> str:
     # Outside the Kubernetes cluster no pod name resolves, which says nothing about the nodes. Every
     # Kubernetes cluster has a Service ``kubernetes``.
     if pod is not None and not _resolves(host) and _resolves("kubernetes.default.svc"):
-        return f"host name {host} does not resolve. Set NODENAME to {pod.host_name}"
+        return f"host name {host} does not resolve. Set NODENAME or -name to {pod.host_name}"
     if topology.lacks_cookie:
         return "no Erlang cookie, or -setcookie given twice. Set COUCHDB_ERLANG_COOKIE"
     return (
-        "unknown reason. Use the same Erlang cookie (COUCHDB_ERLANG_COOKIE) and TLS settings "
-        "(-proto_dist) for all nodes, and open ports 4369 and 9100 between them"
+        "unknown reason. Use the same Erlang cookie (COUCHDB_ERLANG_COOKIE or -setcookie) and TLS "
+        "settings (-proto_dist) for all nodes, and open ports 4369 and 9100 between them"
     )
 
 

@@ -84,8 +84,10 @@ def _compare(readers: Readers, node: Node, member: Node, new_databases: set[str]
     unknown = _select(readers.of_pod(member.pod), node.maps.values(), known=False)
     if own := unknown - node.blank:
         return _Difference(f"has its own databases: {join_names(own)}")
+    under_old_name = {name for name in unknown if node.name not in node.maps[name].names}
     duplicates = frozenset(name for name in unknown if name in member.maps or name in new_databases)
-    new_databases.update(unknown)
+    duplicates |= under_old_name  # `adopt` could not tell two volumes with one old name apart
+    new_databases.update(unknown - duplicates)
     if not node.edits:
         return _Difference(duplicates=duplicates)  # a new volume has not deleted anything
     missing = (member.maps[name] for name in member.maps if name not in node.maps)

@@ -28,9 +28,10 @@ from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader, ReaderPool
 from couchdiscover.couch.shard_maps import ShardMaps
-from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames
+from couchdiscover.couch.shards import CHECKSUM_MARKER, NodeNames, ShardMap
 from couchdiscover.couch.wire import Server
 from couchdiscover.diagnose.checksums import reads_only_md5
+from couchdiscover.diagnose.finders import renamed_pods
 from couchdiscover.diagnose.identity import uuid_seems_generated
 from couchdiscover.kube.topology import POD_HOST, Pod, Topology
 from couchdiscover.net.address import Address, Credentials
@@ -46,6 +47,7 @@ from couchdiscover.observe.logins import (
 )
 from couchdiscover.observe.missing_maps import MAPS_SECONDS, MissingMaps
 from couchdiscover.observe.new_databases import NewDatabases, has_same_nodes
+from couchdiscover.observe.volume_conflicts import find_volume_conflicts
 from couchdiscover.output.log import LOGGER
 from couchdiscover.parallel.readers import Readers
 from couchdiscover.settings import Policy
@@ -94,11 +96,15 @@ class Observer(Struct):
             splits=self._read_splits(observation) if depth is Depth.SAMPLE_AND_OLD_FILES else None,
             has_replications=self._read_replications(observation, previous),
             prior=previous.prior | _prior_members(observation),
-            peruser=previous.peruser | _pods_with_early_peruser(observation),
+            wants_peruser=previous.wants_peruser
+            or any(node.config.peruser == "true" for node in observation.nodes),
             new_files=self._new_databases.find_files(observation, previous),
             overdue=self._find_overdue(observation),
         )
         observation = find_join_conflicts(Readers(observation, self.pool))
+        if renamed_pods(observation):
+            conflicts = find_volume_conflicts(Readers(observation, self.pool))
+            observation = replace(observation, volume_conflicts=conflicts)
         observation = self._add_missing_maps(observation, previous)
         copies = self.copies.read(Readers(observation, self.pool), depth)
         observation = replace(observation, copies=copies)
@@ -519,7 +525,7 @@ def read_member_settings(reader: NodeReader) -> MemberSettings:
 
 def _read_blank(reader: NodeReader, node: Node, maps: ShardMaps) -> frozenset[str]:
     """Returns ``Node.blank``."""
-    own = {name for name in maps.keys() & SYSTEM_DATABASES if maps[name].names <= {node.name}}
+    own = {name for name in maps.keys() & SYSTEM_DATABASES if _is_only_on(node, maps[name])}
     if node.edits and node.members <= {node.name}:  # files can outlast ``DeleteEmptyDatabases``
         own |= SYSTEM_DATABASES.intersection(maps.unmapped(node.files))
     return frozenset(
@@ -533,6 +539,14 @@ def _read_blank(reader: NodeReader, node: Node, maps: ShardMaps) -> frozenset[st
     )
 
 
+def _is_only_on(node: Node, shard_map: ShardMap) -> bool:
+    """Whether only this node's volume has a database, under its present name or a former one."""
+    if shard_map.names <= {node.name}:
+        return True
+    was_alone = len(shard_map.names) == 1 and node.members <= {node.name, *shard_map.names}
+    return was_alone and all(shard_map.file(range_) in node.files for range_ in shard_map.by_range)
+
+
 def _prior_members(observation: Observation) -> NodeNames:
     """Returns the members of finished clusters, unless this run has made them such."""
     memory = observation.memory
@@ -541,14 +555,6 @@ def _prior_members(observation: Observation) -> NodeNames:
     finished = (cluster.names for cluster in observation.clusters if cluster.finished)
     added = {node.name for node in observation.nodes if node.pod in memory.added}
     return frozenset().union(*finished) - added
-
-
-def _pods_with_early_peruser(observation: Observation) -> set[str]:
-    return {
-        node.pod
-        for node in observation.nodes
-        if not node.finished and node.config.peruser == "true"
-    }
 
 
 def _exclude_misplaced_nodes(

@@ -20,6 +20,8 @@ from tests.support.processes import PASSWORD
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 
+PERUSER = "/_node/_local/_config/couch_peruser/enable"
+
 
 def settled(sandbox: Sandbox) -> None:
     """Every node is a member, and another run takes no step and writes nothing."""
@@ -165,9 +167,28 @@ def test_a_user_on_one_node_before_it_joins(make_sandbox: Make) -> None:
     assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
 
 
+@pytest.mark.parametrize("pod", [None, "couchdb-2"], ids=["a Job", "a pod"])
+def test_peruser_is_enabled_on_a_node_that_joins_late(make_sandbox: Make, pod: str | None) -> None:
+    ini = {"couch_peruser": {"enable": "true", "cluster_start_period": "60"}}
+    sandbox = form_cluster(make_sandbox(2, ini=ini))
+    sandbox.scale(3)
+    sandbox.network.skip(60)
+    assert ask(sandbox, "couchdb-2", PERUSER) == "false"
+    run(sandbox, pod=pod).expect(0)
+    assert ask(sandbox, "couchdb-2", PERUSER) == "true"
+
+
+def test_a_run_warns_if_all_nodes_have_disabled_peruser(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(2, ini={"couch_peruser": {"enable": "true"}})
+    sandbox.network.skip(60)
+    assert "`[couch_peruser] enable` is false" in str(run(sandbox).expect(0).json["warnings"])
+
+
 def test_peruser_is_enabled_again(make_sandbox: Make) -> None:
     """CouchDB disables it if ``_users`` does not exist 5 s after its start."""
-    sandbox = make_sandbox(2, ini={"couch_peruser": {"enable": "true"}})
+    sandbox = make_sandbox(
+        2, ini={"couch_peruser": {"enable": "true", "cluster_start_period": "600"}}
+    )
 
     def disable() -> None:
         for pod in sandbox.pods:

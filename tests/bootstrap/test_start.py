@@ -10,6 +10,8 @@ from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
 from couchdiscover.settings import ClusterState
 from tests.support.observations import (
+    DEAD,
+    RANGE,
     SAME,
     cluster,
     database,
@@ -23,6 +25,8 @@ from tests.support.observations import (
 TIMED_OUT = Wait({"couchdb-2": "to answer"})
 ORDERS = database("orders", 0, 1, 2)
 DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
+OLD_MAP = database("a", "nonode@nohost")
+RENAMED = node(0, maps=[OLD_MAP], files=[OLD_MAP.file(RANGE)])
 ONE_COPY = Config({}, single_node=True)
 IN_MAINTENANCE = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
 
@@ -99,12 +103,12 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         "waits",
     ),
     "the first pod of Parallel": (
-        observation(node(0), node(1), node(2), own_pod=0, starts_together=True),
+        observation(node(0), node(1), node(2), own_pod=0, starts_in_order=False),
         "waits",
         "starts, warns",
     ),
     "the second pod of Parallel, and the third is not scheduled": (
-        observation(node(0, 1), node(1, 0), own_pod=1, absent=(2,), starts_together=True),
+        observation(node(0, 1), node(1, 0), own_pod=1, absent=(2,), starts_in_order=False),
         "waits",
         "starts, warns",
     ),
@@ -204,6 +208,50 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
         observation(member(0, config=ONE_COPY), node(1), node(2), own_pod=0),
         "starts, warns",
         "starts, warns",
+    ),
+    "the same, but another node has a database that it lacks": (
+        observation(member(0, config=ONE_COPY), member(1, maps=[database("b", 1)]), own_pod=0),
+        "exit 6",
+        "exit 6",
+    ),
+    "the same, but the other node has only empty system databases": (
+        observation(
+            node(0, config=ONE_COPY, maps=[database("a", 0)]),
+            member(1, blank=frozenset({"_users", "_replicator"})),
+            own_pod=0,
+        ),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "a member that is configured to run alone": (
+        observation(*cluster(0, 1, 2, config=ONE_COPY), own_pod=2),
+        "exit 6",
+        "exit 6",
+    ),
+    "a member, and another member is configured to run alone": (
+        observation(member(0, 1, config=ONE_COPY), member(1, 0), size=2, own_pod=1),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "a renamed volume": (
+        observation(RENAMED, node(1), size=2, own_pod=0),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "an empty pod beside it": (
+        observation(RENAMED, node(1), size=2, own_pod=1),
+        "exit 6",
+        "exit 6",
+    ),
+    "a renamed volume that lacks a database": (
+        observation(RENAMED, node(1, maps=[database("b", DEAD)]), size=2, own_pod=0),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "renamed volumes of two clusters": (
+        observation(RENAMED, node(1), size=2, own_pod=0, volume_conflicts={"couchdb-1": "a"}),
+        "exit 6",
+        "exit 6",
     ),
     "Kubernetes is down, a member": (
         OwnNode("couchdb-1", is_member=True),

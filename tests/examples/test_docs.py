@@ -96,7 +96,7 @@ EFFECTS = {
     Effect.INVALID_CONFIG: "2",
     Effect.DENIED: "5",
     Effect.UNSAFE: "6",
-    Effect.READY_UNCHANGED: "Ready, unchanged",
+    Effect.READY_UNCHANGED: "6, or Ready",
     Effect.ERROR: "3",
     Effect.WARNING: "warns",
     Effect.INFO: "informs",

@@ -16,13 +16,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 
 def install(make: Make, nodes: int) -> tuple[Sandbox, Application]:
-    sandbox = join(make(nodes, ini=INI))
+    """The operator enables ``couch_peruser`` once. Nodes that join later are left to ``run``."""
+    sandbox = form_cluster(make(nodes, ini=INI))
+    configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
     return sandbox, Application(sandbox, form_cluster(make(1, namespace="remote", ini=INI)))
 
 
-def join(sandbox: Sandbox) -> Sandbox:
-    """With the short periods, ``couch_peruser`` can disable itself before ``run`` begins."""
-    configure(form_cluster(sandbox), sandbox.pods, "couch_peruser/enable", "true")
+def add_pod(sandbox: Sandbox) -> Sandbox:
+    """Adds a pod whose node has disabled ``couch_peruser``, because no ``run`` came in time."""
+    sandbox.scale(sandbox.replicas + 1)
+    path = "/_node/_local/_config/couch_peruser/enable"
+    wait_until(lambda: ask(sandbox, sandbox.pods[-1], path) == "false")
     return sandbox
 
 
@@ -37,14 +41,12 @@ def run_and_use(
 @pytest.mark.in_ci
 def test_after_a_scale_up(real_sandbox: Make) -> None:
     sandbox, application = install(real_sandbox, 2)
-    sandbox.scale(3)
-    run_and_use(join(sandbox), application, "scale", "--replicas=3")
+    run_and_use(add_pod(sandbox), application, "scale", "--replicas=3")
 
 
 def test_after_a_rebalance_a_killed_drain_and_a_scale_down(real_sandbox: Make) -> None:
     sandbox, application = install(real_sandbox, 3)
-    sandbox.scale(4)
-    run_and_use(join(sandbox), application, "rebalance")
+    run_and_use(form_cluster(add_pod(sandbox)), application, "rebalance")
     application.wait_until_quiet()
     killed = start(sandbox, "drain", "--replicas=3")
     wait_until(lambda: "Copied shards/" in killed.read("err"), 300)

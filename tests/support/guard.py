@@ -7,6 +7,7 @@ from urllib.parse import unquote
 
 from couchdiscover.copies.file_settings import ADMINS_ONLY
 from couchdiscover_sandbox.couchdb import Node
+from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import API, Proceed
 from tests.support.runs import run
@@ -304,8 +305,11 @@ def conflicting_databases(first: Node, second: Node) -> list[str]:
     """Returns databases of both nodes whose shard maps have no common revision."""
     databases = []
     for name in first.dbs.live & second.dbs.live:
-        maps = [node.dbs.get(name) for node in (first, second)]
-        revisions = [{m.winner.digest, *m.winner.ancestors} for m in maps if m]
-        if revisions[0].isdisjoint(revisions[1]):
+        one, other = first.dbs.docs[name], second.dbs.docs[name]
+        if _revisions(one).isdisjoint(_revisions(other)):
             databases.append(name)
     return databases
+
+
+def _revisions(document: Document) -> set[str]:
+    return {digest for leaf in document.leaves for digest in (leaf.digest, *leaf.ancestors)}

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 
+from couchdiscover_sandbox.couchdb import peruser
 from couchdiscover_sandbox.couchdb.answers import (
     OK,
     RefusalError,
@@ -218,8 +219,17 @@ class Databases:
         except ConflictError:
             raise conflict() from None
         status = self._put(shards, document)
+        if shards.name == "_users" and not deleted:
+            self._create_user_database(shards, doc_id)
         done = {"ok": True, "id": doc_id, "rev": document.winner.name}
         return Response(200 if deleted and status == 201 else status, done)
+
+    def _create_user_database(self, users: ShardMap, user_id: str) -> None:
+        ranges = users.ranges_of(user_id)
+        holders = [node for hash_range in ranges for node in self._holders(users, hash_range)]
+        name = peruser.database_of(user_id)
+        if peruser.creates_database(user_id, holders) and self.find(name) is None:
+            self.create(name, q=1)
 
     def _create(self, request: Request, name: str) -> Response:
         if not _NAME.fullmatch(name):
@@ -262,7 +272,7 @@ class Databases:
 
     def _holders(self, shards: ShardMap, hash_range: str) -> list[Member]:
         """Returns the reachable nodes with a copy of a range, this node first."""
-        nodes = self._network.nodes
+        nodes = {**self._network.nodes, self._node.name: self._node}  # names can be duplicated
         names = [name for name in shards.by_range[hash_range] if self._reaches(name)]
         holders = [nodes[name] for name in names if name in nodes]
         holders.sort(key=lambda node: node is not self._node)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from email.utils import formatdate
 from urllib.parse import unquote
 
-from couchdiscover_sandbox.couchdb import files
+from couchdiscover_sandbox.couchdb import files, peruser
 from couchdiscover_sandbox.couchdb.accounts import Accounts
 from couchdiscover_sandbox.couchdb.answers import (
     OK,
@@ -121,6 +121,7 @@ class Node(Member):
                 for name in SYSTEM_DBS:
                     if self.databases.find(name) is None:
                         self.databases.create(name)
+            peruser.schedule_start(self, network)
             self._is_seeding = bool(set(self.seeds) - {self.name})
             self._seed(self.started_at)
 

@@ -1,0 +1,64 @@
+"""Finds volumes that do not come from one cluster, so that adopting them would hide databases."""
+
+from typing import NamedTuple
+
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.shards import ShardMap
+from couchdiscover.observe.join_conflicts import unknown_revisions
+from couchdiscover.parallel.readers import Readers
+
+
+def find_volume_conflicts(readers: Readers) -> dict[str, str]:
+    """Returns, by pod, a database that would hide documents after the nodes are joined.
+
+    Volumes of one cluster have the same shard maps, or one has an earlier revision. Two maps
+    without a common history hide the documents of one side. So does a map that was created again
+    since the nodes have their new names. Raises CouchFailure.
+    """
+    observation = readers.observation
+    if len(observation.clusters) < 2:
+        return {}
+    differences = _find_differences(observation)
+    maps_by_owner = dict[Node, list[ShardMap]]()
+    for difference in differences:
+        maps_by_owner.setdefault(difference.owner, []).append(difference.older)
+    unknown_by_owner = readers.ask(
+        maps_by_owner,
+        lambda owner: owner.name,
+        lambda reader, owner: unknown_revisions(reader, maps_by_owner[owner]),
+    ).complete()
+    conflicts = {}
+    for node, older, owner in differences:
+        latest = observation.maps[older.database]
+        is_created_again = older.suffix != latest.suffix and latest.names & observation.names
+        is_unrelated = older.revision in unknown_by_owner[owner].get(older.database, ())
+        if is_created_again or is_unrelated:
+            conflicts[node.pod] = f"{older.database} is another one on {owner.pod}"
+    return conflicts
+
+
+class _Difference(NamedTuple):
+    """A ``node`` has an ``older`` shard map than the one that CouchDB prefers. ``owner`` is a node
+    with the preferred one."""
+
+    node: Node
+    older: ShardMap
+    owner: Node
+
+
+def _find_differences(observation: Observation) -> list[_Difference]:
+    nodes = [node for node in observation.nodes if node.pod not in observation.duplicates]
+
+    def owner_of(database: str) -> Node:
+        latest = observation.maps[database].revision
+        holders = (node for node in nodes if database in node.maps)
+        return next(node for node in holders if node.maps[database].revision == latest)
+
+    return [
+        _Difference(node, node.maps[database], owner_of(database))
+        for node in nodes
+        for database in node.maps.differences(observation.maps)
+        if database in node.maps
+        if node.maps[database].revision != observation.maps[database].revision
+    ]

@@ -1,0 +1,171 @@
+"""One node with data becomes a cluster, in any order. No pod becomes Ready without its databases,
+and each message leads to a healthy cluster with all documents."""
+
+import pytest
+
+from tests.support.histories.actions import Actions, parse_settings
+from tests.support.histories.cluster import Cluster, FirstManifest
+from tests.support.nodes import Make, put, send_request
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.situations import finish_alone
+
+FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"
+UNNAMED = {FIRST: {"name": "nonode@nohost"}}
+SINGLE = {"couchdb": {"single_node": "true"}}
+
+BOTH_WAYS = "Scale to 1 replica, run `couchdiscover adopt`, and scale up. Or run `adopt` in a Job."
+JOB = "Run `couchdiscover adopt` in a Job."
+
+
+def unnamed_with_orders(make: Make, **options: object) -> Sandbox:
+    sandbox = form_cluster(make(1, pod_options=UNNAMED, **options))
+    sandbox.network.skip(60)
+    put(sandbox, FIRST, "/orders")
+    put(sandbox, FIRST, "/orders/first", {})
+    return sandbox
+
+
+def test_an_empty_pod_stays_out_beside_a_renamed_volume(make_sandbox: Make) -> None:
+    """It would answer 404, and an application would create the database again."""
+    sandbox = make_sandbox(3, volumes={FIRST: unnamed_with_orders(make_sandbox).volume(FIRST)})
+    run(sandbox, pod=FIRST).expect(0, changed=set())
+    run(sandbox, pod=SECOND).expect(6, BOTH_WAYS, changed=set())
+    run(sandbox, "adopt").expect(0)
+    run(sandbox, pod=SECOND).expect(0)
+    assert send_request(sandbox, SECOND, "/orders/first").ok
+
+
+def test_volumes_that_were_both_unnamed_are_not_one_cluster(make_sandbox: Make) -> None:
+    volumes = {
+        FIRST: unnamed_with_orders(make_sandbox).volume(FIRST),
+        SECOND: make_sandbox(1, pod_options=UNNAMED).volume(FIRST),
+    }
+    sandbox = make_sandbox(2, volumes=volumes, pod_options=UNNAMED)
+    run(sandbox, pod=SECOND).expect(6, "Set NODENAME", changed=set())
+    run(sandbox, pod=FIRST).expect(0, changed=set())
+
+
+@pytest.mark.parametrize("seconds", [0, 600], ids=["in the same second", "later"])
+def test_adopt_accepts_the_empty_system_databases_of_a_new_pod(
+    make_sandbox: Make, seconds: int
+) -> None:
+    """With ``single_node``, each unnamed node has created them."""
+    old = make_sandbox(1, pod_options=UNNAMED, ini=SINGLE, running=False)
+    new = make_sandbox(1, pod_options=UNNAMED, ini=SINGLE, running=False)
+    for sandbox, moment in ((old, 0), (new, seconds)):
+        sandbox.network.wall = lambda moment=moment: 1_800_000_000.0 + moment  # type: ignore[method-assign, misc]
+        sandbox.start(FIRST)
+    put(old, FIRST, "/orders")
+    put(old, FIRST, "/orders/first", {})
+    sandbox = make_sandbox(2, volumes={FIRST: old.volume(FIRST), SECOND: new.volume(FIRST)})
+    run(sandbox, pod=SECOND).expect(6, BOTH_WAYS)
+    run(sandbox, "adopt").expect(0)
+    run(sandbox).expect(0)
+    assert send_request(sandbox, SECOND, "/orders/first").ok
+
+
+@pytest.mark.parametrize("setting", [SINGLE, {"cluster": {"n": "1"}}], ids=["single_node", "n"])
+def test_the_advice_ends_a_hanging_rollout(make_sandbox: Make, setting: object) -> None:
+    """The template no longer has the setting, but Kubernetes replaces the first pod last."""
+    sandbox = form_cluster(make_sandbox(1, ini=setting))
+    sandbox._ini = {}
+    sandbox.scale(3)
+    run(sandbox, pod=THIRD).expect(6, "alone: couchdb-0.", "delete these pods to restart them")
+
+
+def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(2, pod_options={FIRST: {"name": "couchdb@127.0.0.1"}})
+    mount = {"name": "flags", "mountPath": "/opt/couchdb/etc/vm.args", "subPath": "vm.args"}
+    sandbox.edit_container(volumeMounts=[mount])
+    run(sandbox).expect(6, "Move -name from the mounted vm.args to ERL_FLAGS")
+
+
+@pytest.mark.parametrize("pod", [None, SECOND], ids=["a Job", "a pod"])
+def test_outdated_shard_maps_do_not_hide_two_clusters(make_sandbox: Make, pod: str | None) -> None:
+    sandbox = make_sandbox(2)
+    for name in sandbox.pods:
+        finish_alone(sandbox, name)
+    sandbox.rename(namespace="restored")
+    ended = run(sandbox, pod=pod).expect(6)
+    assert "separate clusters" in ended.err
+    assert "old node names" in ended.err
+
+
+def test_restored_snapshots_that_differ_become_ready(make_sandbox: Make) -> None:
+    """One volume has missed a deletion and a creation. Port forwarding needs all pods."""
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, FIRST, "/deleted")
+    sandbox.network.skip(60)
+    outdated = sandbox.volume(THIRD)
+    send_request(sandbox, FIRST, "/deleted", "DELETE")
+    put(sandbox, FIRST, "/created")
+    sandbox.network.skip(60)
+    volumes = {FIRST: sandbox.volume(FIRST), SECOND: sandbox.volume(SECOND), THIRD: outdated}
+    restored = make_sandbox(3, namespace="restored", volumes=volumes)
+    for pod in restored.pods:
+        assert len(run(restored, pod=pod).expect(0, changed=set()).json["warnings"]) == 1
+    assert "two_clusters" not in run(restored, "check").problems
+    run(restored, "adopt").expect(0)
+
+
+GROWTH = "write 0 a; age; set named=1; replicas 3"
+RESTORE = "write 0 a; age; restore {}"
+PARALLEL, NO_HOOK = "podManagementPolicy: Parallel", "without the postStart hook"
+
+ADVICE = {
+    # the first manifest, the history, and what the log of the empty pod says
+    "growth, Parallel": ("replicas=1 named=0", GROWTH, BOTH_WAYS),
+    "growth, OrderedReady": ("replicas=1 named=0 parallel=0", GROWTH, BOTH_WAYS),
+    "growth, hook": ("replicas=1 named=0 hook=1", GROWTH, "Scale to 1 replica"),
+    "growth, hook, in order": (
+        "replicas=1 named=0 hook=1 parallel=0",
+        GROWTH,
+        "Scale to 1 replica",
+    ),
+    "last empty, Parallel": ("", RESTORE.format(2), "Scale to 2 replicas"),
+    "last empty, OrderedReady": ("parallel=0", RESTORE.format(2), "Scale to 2 replicas"),
+    "last empty, hook": ("hook=1", RESTORE.format(2), "Scale to 2 replicas"),
+    "second empty, Parallel": ("", RESTORE.format(1), f"Delete nothing. {JOB}"),
+    "second empty, OrderedReady": ("parallel=0", RESTORE.format(1), f"{PARALLEL}. {JOB}"),
+    "second empty, hook": ("hook=1", RESTORE.format(1), f"again {NO_HOOK}. {JOB}"),
+    "second empty, hook, in order": (
+        "hook=1 parallel=0",
+        RESTORE.format(1),
+        f"Parallel and {NO_HOOK}",
+    ),
+    "first empty, Parallel": ("", RESTORE.format(0), JOB),
+    "first empty, OrderedReady": ("parallel=0", RESTORE.format(0), PARALLEL),
+    "first empty, hook": ("hook=1", RESTORE.format(0), NO_HOOK),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", ADVICE)
+def test_the_advice_of_an_empty_pod_leads_to_a_healthy_cluster(case: str) -> None:
+    manifest, history, advice = ADVICE[case]
+    with Cluster(FirstManifest(**parse_settings(manifest.split()))) as cluster:
+        actions = Actions(cluster)
+        for action in history.split("; "):
+            actions.play(action)
+        documents = actions.clients.stored()
+        assert advice in actions.referee.logs[cluster.unready_pods[0]].json["message"]
+        actions.limits.clear()  # nothing excuses a cluster that is not healthy
+        actions.play("follow")
+        actions.play("settle")
+        assert cluster.ready_pods == [FIRST, SECOND, THIRD]
+        assert all(documents <= actions.clients.served(pod) for pod in cluster.pods)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", ["parallel=1", "parallel=0"], ids=["Parallel", "OrderedReady"])
+def test_a_job_adopts_beside_an_empty_pod(policy: str) -> None:
+    """With ``OrderedReady``, the third pod does not exist before the adoption."""
+    with Cluster(FirstManifest(replicas=1, named=0, **parse_settings([policy]))) as cluster:
+        actions = Actions(cluster)
+        for action in GROWTH.split("; "):
+            actions.play(action)
+        actions.adopt().expect(0)
+        actions.wait()
+        assert cluster.ready_pods == [FIRST, SECOND, THIRD]
+        actions.check().expect(0)

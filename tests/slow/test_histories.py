@@ -1,0 +1,68 @@
+"""Histories of operators, Kubernetes and clients: see tests/support/histories/generator.py."""
+
+import pytest
+
+from couchdiscover.bootstrap import plan, stops
+from couchdiscover.engine.verdicts import Stage
+from tests.support.examples import ROOT
+from tests.support.guard import DRAWS, random_for
+from tests.support.histories.generator import choose_manifest, kind_of, play, shrink
+from tests.support.histories.limits import Limit
+
+RANDOM_HISTORIES = 40
+"""They take about two minutes of processor time."""
+
+FOUND = {
+    "the name first": "replicas=1 named=0: write 0 a; set named=1; replicas 3; write 1 a; settle",
+    "the replicas first": "replicas=1 named=0: write 0 a; replicas 3; set named=1; settle",
+    "a hanging rollout": "replicas=1 single=1: write 0 a; set single=0 replicas=3; settle",
+    "own system databases": "replicas=1 named=0 single=1: write 0 a; replicas 2; settle",
+    "two new pods in one second": "replicas=1 named=0 single=1: write 0 a; replicas 3; settle",
+    "renamed beside unnamed nodes": "init=0 named=0: write 2 a; set named=1; set init=1; repair",
+    "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
+}
+"""Histories that have shown a fault of the program."""
+
+
+@pytest.mark.parametrize("case", FOUND)
+def test_a_history_that_has_failed_before(case: str) -> None:
+    play(FOUND[case])
+
+
+@pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
+def test_a_random_history(draw: int, capsys: pytest.CaptureFixture[str]) -> None:
+    """After a failure, it shows only the shortest history with the same fault. Add that line to
+    ``FOUND``."""
+    chance = random_for("history", draw)
+    try:
+        play(choose_manifest(chance), chance)
+    except AssertionError as fault:
+        history = shrink(fault.__notes__[0], kind_of(fault))
+        capsys.readouterr()
+        play(history)
+        raise
+
+
+def test_the_generator_finds_and_shrinks_a_planted_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Here, each pod becomes Ready despite a problem that stops."""
+    monkeypatch.setattr(stops, "_may_serve_unchanged", lambda *_: True)
+    with pytest.raises(AssertionError) as raised:  # noqa: PT012
+        for draw in range(RANDOM_HISTORIES):
+            chance = random_for("planted", draw)
+            play(choose_manifest(chance), chance)
+    history, kind = raised.value.__notes__[0], kind_of(raised.value)
+    shortest = shrink(history, kind)
+    assert len(shortest) < len(history)
+    monkeypatch.undo()
+    play(shortest)
+
+
+def test_the_referee_notices_users_without_a_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plan, "enable_peruser", lambda _: Stage())
+    with pytest.raises(AssertionError, match="couch_peruser stays off"):
+        play(FOUND["a late node and a new user"])
+
+
+@pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
+def test_an_excuse_is_a_documented_limit(limit: Limit) -> None:
+    assert (ROOT / "docs" / "limits.md").read_text().count(limit.value) == 1

@@ -1,0 +1,354 @@
+"""What operators, Kubernetes and clients do in a history.
+
+An action is a method's name and its words, such as ``write 0 a``. A number stands for a pod. An
+action that is impossible does nothing, so a history can be shortened by leaving actions out.
+"""
+
+import re
+from dataclasses import replace
+
+from tests.support.guard import run_and_kill
+from tests.support.histories.clients import Clients
+from tests.support.histories.cluster import PERUSER_SECONDS, Cluster, Template
+from tests.support.histories.limits import Limit, said
+from tests.support.histories.referee import Referee
+from tests.support.nodes import DEAD, make_statefulset_old
+from tests.support.processes import Result
+
+ADVICE_ROUNDS = 6
+"""How many messages an operator follows before giving up."""
+
+NEEDS_A_PERSON = {
+    "two_clusters": {Limit.TWO_CLUSTERS},
+    "databases_diverged": {Limit.TWO_CLUSTERS},
+    "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER},
+    "shards_lost": {Limit.LAST_COPY},
+}
+"""Problems that no command solves, each with the limits of which one must apply."""
+
+SETTINGS_BY_ADVICE = {
+    "Set NODENAME": {"named": 1},
+    "Remove `[cluster] n = 1`": {"single": 0, "n": 3},
+    "Set COUCHDB_ERLANG_COOKIE": {"cookie": 1},
+}
+"""How an operator changes the template after a message with these words."""
+
+
+def parse_settings(words: tuple[str, ...] | list[str]) -> dict[str, int]:
+    """Returns the values of words such as ``named=0``."""
+    return {name: int(value) for name, _, value in (word.partition("=") for word in words)}
+
+
+def pod_of(number: str) -> str:
+    """Returns the name of a pod."""
+    return f"couchdb-{number}"
+
+
+class Actions:
+    """Each public method but ``play`` is an action."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.clients = Clients(cluster)
+        self.referee = Referee(cluster, self.clients)
+        self.limits = self.referee.limits
+        self.limits.add(Limit.NEW_STATEFULSET)
+        self._most_replicas = cluster.replicas
+        self._is_old = False
+        cluster.run_in_pod = self.referee.run_in_pod
+        cluster.after_removal = self._after_removal
+        cluster.control()
+
+    def play(self, action: str) -> None:
+        """Does an action. Then Kubernetes reacts, and a rollout goes on by one pod."""
+        print(action)  # noqa: T201 - pytest shows this if the test fails
+        verb, *words = action.split()
+        getattr(self, verb)(*words)
+        self._note_peruser()
+        self.cluster.publish()
+        self.cluster.network.skip(2)
+        self.cluster.control()
+
+    def _after_removal(self, pod: str) -> None:
+        """Applications do not pause while a pod is replaced."""
+        self.referee.logs.pop(pod, None)
+        if not self.cluster.has_old_volume(pod):
+            self.limits.add(Limit.LAST_COPY)
+            if self.cluster.template.single:
+                self.limits.add(Limit.SINGLE_NODE_MEMBER)
+        for other in self.cluster.ready_pods[:1]:
+            self.clients.write(other, "a")
+
+    def _apply(self, template: Template | None = None, replicas: int | None = None) -> None:
+        self.cluster.apply(template, replicas)
+        self._most_replicas = max(self._most_replicas, self.cluster.replicas)
+        if self._is_old:
+            make_statefulset_old(self.cluster)
+
+    def _note_peruser(self) -> None:
+        nodes = [self.cluster.node(pod) for pod in self.cluster.existing]
+        values = {node.config.get("couch_peruser", "enable") for node in nodes if node.running}
+        if "false" in values and "true" not in values:
+            self.limits.add(Limit.PERUSER_DISABLED)
+
+    def _note_creation(self, pod: str) -> None:
+        """A database that is created through a pod which ``run`` has not admitted, or has admitted
+        without its peers, can begin a second cluster."""
+        node = self.cluster.node(pod)
+        others = {self.cluster.node(other).name for other in self.cluster.existing}
+        is_connected = others <= node.connected and len(self.cluster.existing) == len(others)
+        is_whole = is_connected and len(others) == self._most_replicas
+        if not is_whole:
+            self.limits.add(Limit.TWO_CLUSTERS)
+
+    # --- the operator changes the StatefulSet ---
+
+    def set(self, *words: str) -> None:
+        """Changes the template, and can raise the replicas in the same change."""
+        changes = parse_settings(words)
+        replicas = max(self.cluster.replicas, changes.pop("replicas", 0))
+        self._apply(replace(self.cluster.template, **changes), replicas)
+
+    def replicas(self, number: str) -> None:
+        """Raises the replicas, or takes back pods that are not Ready."""
+        if {*self.cluster.pods[int(number) :]}.isdisjoint(self.cluster.ready_pods):
+            self._apply(replicas=int(number))
+
+    def parallel(self) -> None:
+        """Creates the StatefulSet again with ``Parallel``, and keeps the pods."""
+        self.cluster.is_parallel = True
+        self._apply()
+
+    def restore(self, *empty: str) -> None:
+        """Restores all volumes under other node names. These pods get no snapshot."""
+        cluster = self.cluster
+        for pod in sorted(cluster.existing):
+            cluster.remove(pod, keeps_volume=pod not in map(pod_of, empty))
+        cluster.move_to_another_service()
+        self._apply()
+
+    def delete(self, number: str) -> None:
+        """Deletes a pod, or ``all``."""
+        pods = sorted(self.cluster.existing) if number == "all" else [pod_of(number)]
+        for pod in self.cluster.existing.keys() & pods:
+            self.cluster.existing[pod].initializing = True  # it leaves the Service at once
+        for pod in pods:
+            self.cluster.remove(pod)
+
+    # --- Kubernetes, machines and the network ---
+
+    def lose(self, number: str) -> None:
+        """Replaces a pod and its volume."""
+        self.cluster.remove(pod_of(number), keeps_volume=False)
+
+    def evict(self, number: str) -> None:
+        """Deletes a pod. The new pod is Pending until the next ``wait``."""
+        self.cluster.remove(pod_of(number))
+        self.cluster.unschedulable.add(pod_of(number))
+
+    def restart(self, number: str) -> None:
+        """Restarts CouchDB's container."""
+        if self.cluster.is_running(pod_of(number)):
+            self.cluster.restart_container(pod_of(number))
+
+    def stop(self, number: str) -> None:
+        """CouchDB crashes, and stays down until the next ``wait``."""
+        if self.cluster.is_running(pod_of(number)):
+            self.cluster.stop(pod_of(number))
+
+    def separate(self, number: str) -> None:
+        """Closes Erlang's ports of a pod until the next ``wait``."""
+        if pod_of(number) in self.cluster.existing:
+            self.cluster.cut_off(pod_of(number))
+
+    def wait(self) -> None:
+        """All outages end, and Kubernetes does all that it can."""
+        self.cluster.heal()
+        self.cluster.schedule_all()
+        self.cluster.publish()
+        self.cluster.network.skip(60)
+        self.cluster.control(patiently=True)
+
+    def age(self) -> None:
+        """The StatefulSet becomes years old."""
+        self._is_old = True
+        self.limits.discard(Limit.NEW_STATEFULSET)
+        make_statefulset_old(self.cluster)
+
+    # --- clients, through the Service ---
+
+    def write(self, number: str, database: str) -> None:
+        """Writes a document. Creates the database if it does not exist."""
+        if (pod := pod_of(number)) in self.cluster.ready_pods:
+            if self.clients.ask(pod, "PUT", f"/{database}?q=1"):
+                self._note_creation(pod)
+            self.clients.write(pod, database)
+
+    def recreate(self, number: str, database: str, copies: str) -> None:
+        """Deletes a database, and creates it again with this number of copies."""
+        if (pod := pod_of(number)) in self.cluster.ready_pods:
+            self.clients.delete(pod, database)
+            self.cluster.network.skip(2)  # the names of its files contain the time in seconds
+            self.clients.ask(pod, "PUT", f"/{database}?q=1&n={copies}")
+            self._note_creation(pod)
+
+    def user(self, number: str) -> None:
+        """A new user signs up."""
+        if (pod := pod_of(number)) in self.cluster.ready_pods:
+            self.clients.add_user(pod)
+            self._note_creation(pod)
+
+    # --- the operator works by hand ---
+
+    def fauxton(self, number: str, button: str) -> None:
+        """Sends an action of the setup wizard."""
+        if (pod := pod_of(number)) in self.cluster.ready_pods:
+            self.clients.ask(pod, "POST", "/_cluster_setup", {"action": button})
+            self._note_creation(pod)
+
+    def create_users(self, number: str) -> None:
+        """Creates ``_users``, as CouchDB's log asks."""
+        if (pod := pod_of(number)) in self.cluster.ready_pods:
+            self.clients.ask(pod, "PUT", "/_users")
+            self._note_creation(pod)
+
+    def add_member(self, number: str, other: str) -> None:
+        """Writes the document of another pod's node, or of a ``dead`` one."""
+        pod, nodes = pod_of(number), self.cluster.nodes
+        if self.cluster.is_running(pod) and (other == "dead" or pod_of(other) in nodes):
+            name = DEAD if other == "dead" else nodes[pod_of(other)].name
+            self.clients.ask(pod, "PUT", f"/_node/_local/_nodes/{name}")
+            self.limits.add(Limit.EDITED_MEMBERS)
+
+    def remove_member(self, number: str, other: str) -> None:
+        """Deletes a member's document, which can be that of the node itself."""
+        pod, nodes = pod_of(number), self.cluster.nodes
+        if self.cluster.is_running(pod) and pod_of(other) in nodes:
+            path = f"/_node/_local/_nodes/{nodes[pod_of(other)].name}"
+            if document := self.clients.ask(pod, "GET", path):
+                self.clients.ask(pod, "DELETE", f"{path}?rev={document['_rev']}")
+                self.limits.add(Limit.EDITED_MEMBERS)
+
+    # --- the operator runs couchdiscover ---
+
+    def run(self) -> Result:
+        """Runs ``run`` in a Job."""
+        self._note_peruser()
+        return self.referee.run_job("run")
+
+    def late(self) -> None:
+        """Runs a Job that has needed minutes to start."""
+        self.cluster.network.skip(PERUSER_SECONDS)
+        self.run()
+
+    def exec(self, number: str) -> None:
+        """Runs ``run`` with ``kubectl exec``."""
+        if self.cluster.is_running(pod_of(number)):
+            self.referee.command("run", pod_of(number))
+
+    def kill(self, writes: str) -> None:
+        """Runs ``run`` in a Job, which is killed at this write."""
+        guard = run_and_kill(self.cluster, int(writes))
+        self.cluster.intercept = None
+        assert not guard.harmful, f"harmful write: a killed run\n{guard.harmful}"
+
+    def check(self) -> Result:
+        """Runs ``check`` in a Job."""
+        return self.referee.run_job("check")
+
+    def adopt(self) -> Result:
+        """Runs ``adopt`` in a Job."""
+        return self.referee.command("adopt")
+
+    # --- the operator follows the messages ---
+
+    def follow(self) -> bool:
+        """Does what the log of the first pod that stays out says, or else the last result. Returns
+        whether there was any advice."""
+        return any(self._follow(said(result)) for result in self._latest_results())
+
+    def _follow(self, text: str) -> bool:
+        changes = dict[str, int]()
+        for words, settings in SETTINGS_BY_ADVICE.items():
+            changes |= settings if words in text else {}
+        if changes:
+            self._apply(replace(self.cluster.template, **changes))
+            named = re.findall(r"couchdb-(\d)\b", text) if "elete these pods" in text else []
+            for number in sorted({*named, *(pod[-1] for pod in self.cluster.unready_pods)}):
+                self.delete(number)
+            return True
+        if match := re.search(r"Scale to (\d) replicas?, run `couchdiscover adopt`", text):
+            self._adopt_with_fewer_pods(int(match[1]))
+        elif "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
+            self._create_again(text)
+        elif "`couchdiscover adopt`" in text:
+            self.adopt()
+        elif match := re.search(r"Scale back to (\d)", text):
+            self._apply(replicas=int(match[1]))
+        elif "Erlang cookie" in text and self._has_several_cookies():  # Limit.NEW_COOKIE
+            self.delete("all")
+        else:
+            return False
+        return True
+
+    def _has_several_cookies(self) -> bool:
+        return len({node.cookie for node in map(self.cluster.node, self.cluster.existing)}) > 1
+
+    def _adopt_with_fewer_pods(self, replicas: int) -> None:
+        before = self.cluster.replicas
+        self._apply(replicas=replicas)
+        self.wait()
+        result = self.adopt()
+        is_reachable = self.cluster.ready_pods == self.cluster.pods
+        self.referee.expect(is_reachable, "port forwarding fails", result)
+        self._apply(replicas=before)
+
+    def _create_again(self, text: str) -> None:
+        template = self.cluster.template
+        if "podManagementPolicy: Parallel" in text:
+            self.parallel()
+        if "without the postStart hook" in text:
+            self._apply(replace(template, init=0))
+            for pod in self.cluster.unready_pods:
+                self.cluster.remove(pod)
+        self.wait()
+        if "`couchdiscover adopt`" in text:
+            self.adopt()
+        self._apply(template)
+
+    def repair(self) -> None:
+        """With a correct manifest, following the messages leads to a healthy cluster."""
+        template = self.cluster.template
+        kept = {name: getattr(template, name) for name in ("init", "hook", "peruser", "password")}
+        self._apply(Template(**kept), self._most_replicas)
+        for pod in self.cluster.unready_pods:  # Kubernetes does not replace these
+            self.cluster.remove(pod)
+        self.settle()
+
+    def settle(self) -> None:
+        """Follows the messages until a Job ends with 0. ``check`` must agree with the result."""
+        for _ in range(ADVICE_ROUNDS):
+            self.wait()
+            result = self.run()
+            if result.code == 0 and self.cluster.ready_pods == self.cluster.pods:
+                self.referee.expect(self.check().code == 0, "check disagrees", result)
+                self.referee.judge_new_users(result)
+                return
+            if self._needs_a_person():
+                return
+            if not self.follow():
+                break
+        self.referee.expect(self._needs_a_person(), f"stuck ({result.reason})", result)
+
+    def _needs_a_person(self) -> bool:
+        """Whether a result names a problem that a limit excuses."""
+        reasons = {result.reason for result in self._latest_results() if result.reason}
+        if reasons and Limit.EDITED_MEMBERS in self.limits:
+            return True
+        return any(NEEDS_A_PERSON.get(reason, set()) & self.limits for reason in reasons)
+
+    def _latest_results(self) -> list[Result]:
+        """Returns the results of the pods that stay out, and then the last result."""
+        logs, last = self.referee.logs, self.referee.last
+        failed = [logs[pod] for pod in self.cluster.unready_pods if pod in logs]
+        return [*failed, last] if last else failed

@@ -1,0 +1,79 @@
+"""The applications of a history. Like most, they create a database that they do not find."""
+
+import json
+from base64 import b64encode
+from typing import Any
+
+from couchdiscover_sandbox.couchdb import Volume
+from couchdiscover_sandbox.couchdb.config import verify
+from couchdiscover_sandbox.couchdb.peruser import USER_PREFIX, database_of
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.following import Documents
+from tests.support.histories.cluster import Cluster
+
+DATABASES = ("a", "b")
+PASSWORDS = ("password-1", "password-2")
+
+
+class Clients:
+    """Sends requests to the nodes, and knows which documents must be readable."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._deleted: Documents = set()
+        self._count = 0
+
+    def ask(self, pod: str, method: str, path: str, body: object = None) -> Any:
+        """Returns the body of a successful answer, else None."""
+        node = self._cluster.node(pod)
+        password = next(word for word in PASSWORDS if verify(node.config.admins["admin"], word))
+        login = b64encode(f"admin:{password}".encode()).decode()
+        headers = {"authorization": f"Basic {login}", "content-type": "application/json"}
+        answer = node.handle(Request.of(method, path, headers, json.dumps(body or {}).encode()))
+        return answer.body if isinstance(answer, Response) and answer.status < 300 else None
+
+    def new_name(self) -> str:
+        """Returns a name that no document or user has yet."""
+        self._count += 1
+        return f"n{self._count}"
+
+    def write(self, pod: str, database: str) -> bool:
+        """Writes a new document to an existing database. Returns whether that has succeeded."""
+        return self.ask(pod, "PUT", f"/{database}/{self.new_name()}") is not None
+
+    def add_user(self, pod: str) -> bool:
+        """Creates a user. Returns whether this user then has a database."""
+        name = self.new_name()
+        user = {"name": name, "password": "x", "roles": [], "type": "user"}
+        self.ask(pod, "PUT", f"/_users/{USER_PREFIX}{name}", user)
+        return self.ask(pod, "GET", f"/{database_of(name)}") is not None
+
+    def delete(self, pod: str, database: str) -> None:
+        """Deletes a database. A node that is away can keep files of it."""
+        documents = {document for document in self.stored() if document[0] == database}
+        if self.ask(pod, "DELETE", f"/{database}") is not None:
+            self._deleted |= documents
+
+    def served(self, pod: str) -> Documents:
+        """Returns the documents that a client finds through a pod."""
+        documents: Documents = set()
+        for database in DATABASES:
+            listing = self.ask(pod, "GET", f"/{database}/_all_docs") or {"rows": []}
+            documents |= {(database, row["id"]) for row in listing["rows"]}
+        return documents - self._deleted
+
+    def stored(self) -> Documents:
+        """Returns the documents on the volumes of the expected pods, also if these do not exist."""
+        documents: Documents = set()
+        for volume in self._volumes():
+            for path, file in volume.shards.items():
+                database = path.split("/")[2].partition(".")[0]
+                if database in DATABASES:
+                    documents |= {(database, name) for name in file.live}
+        return documents - self._deleted
+
+    def _volumes(self) -> list[Volume]:
+        cluster = self._cluster
+        volumes = cluster._volumes | {pod: cluster.node(pod).volume for pod in cluster.existing}
+        expected = (volumes.get(pod) for pod in cluster.pods)
+        return [volume for volume in expected if isinstance(volume, Volume)]

@@ -1,0 +1,292 @@
+"""The Kubernetes of a history: the StatefulSet controller, and a kubelet that repeats failed
+initContainers and postStart hooks."""
+
+import math
+import secrets
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import dataclass, fields, replace
+from typing import Any
+
+from couchdiscover_sandbox.manifests import Manifests, add
+from couchdiscover_sandbox.testbed import Pod
+from tests.support.sandbox import Sandbox
+
+VERSIONS = {33: "3.3.3", 34: "3.4.3", 35: "3.5.2"}
+
+PERUSER_SECONDS = 100
+"""``cluster_start_period``. At the sandbox's pace, a Job is late after a tenth of it."""
+
+HEAD_START = 0.5
+"""Seconds that a run gets before that of an earlier pod begins. Real pods start side by side."""
+
+ALL_PODS = 9
+"""More pods than any history has."""
+
+
+@dataclass(frozen=True)
+class Template:
+    """What pods get only when they are replaced. 0 is off, and the defaults are those of the
+    examples. ``password``, ``cookie`` and ``secret`` are the numbers of their values."""
+
+    init: int = 1
+    """Whether couchdiscover runs in the pods."""
+    hook: int = 0
+    """Whether it runs there in a postStart hook, and not in an initContainer."""
+    named: int = 1
+    single: int = 0
+    n: int = 3
+    peruser: int = 0
+    password: int = 1
+    cookie: int = 1
+    """With 0, each container makes up its own. The same holds for ``secret``."""
+    secret: int = 1
+
+    @property
+    def has_hook(self) -> bool:
+        """Whether a failure of couchdiscover kills CouchDB."""
+        return bool(self.init and self.hook)
+
+
+@dataclass(frozen=True)
+class FirstManifest(Template):
+    """The first template, and the rest of the StatefulSet."""
+
+    replicas: int = 3
+    parallel: int = 1
+    persistent: int = 1
+    version: int = 35
+
+    @property
+    def template(self) -> Template:
+        """The part that belongs to the pods."""
+        return Template(**{field.name: getattr(self, field.name) for field in fields(Template)})
+
+
+RunInPod = Callable[[str, float], bool]
+"""Runs couchdiscover in a pod for at most so many seconds. Returns whether it has succeeded."""
+
+
+class Cluster(Sandbox):
+    """A sandbox in which Kubernetes reacts when ``control`` is called. Time passes only on purpose,
+    so that a history can be repeated."""
+
+    run_in_pod: RunInPod
+
+    def __init__(self, first: FirstManifest) -> None:
+        super().__init__(0, replicas=first.replicas, pace=0.1, version=VERSIONS[first.version])
+        self.first = first
+        self.is_parallel = bool(first.parallel)
+        self.template = self._rolled_out = first.template
+        self.templates = dict[str, Template]()
+        """The template with which each pod was created."""
+        self.unschedulable = set[str]()
+        """Pods that stay Pending."""
+        self._cuts = set[tuple[str, str]]()
+        self.after_removal: Callable[[str], None] = lambda _: None
+        self.network.moment = 0.0
+        self.network.simulated = nullcontext  # type: ignore[assignment, method-assign]
+        self.network._epoch = math.floor(self.network._epoch)  # file names have whole seconds
+        self.network.random.seed(0)
+
+    @property
+    def ready_pods(self) -> list[str]:
+        """The pods to which the Service sends clients."""
+        return [pod for pod in sorted(self.existing) if self.is_ready(pod)]
+
+    @property
+    def unready_pods(self) -> list[str]:
+        """The other existing pods."""
+        return [pod for pod in sorted(self.existing) if not self.is_ready(pod)]
+
+    @property
+    def has_rolled_out(self) -> bool:
+        """Whether all pods have the present template."""
+        return all(self.templates[pod] == self.template for pod in self.existing)
+
+    def is_running(self, pod: str) -> bool:
+        """Whether a pod exists, and its CouchDB runs."""
+        return pod in self.nodes and self.nodes[pod].running
+
+    # --- the operator's requests ---
+
+    def apply(self, template: Template | None = None, replicas: int | None = None) -> None:
+        """Changes the StatefulSet, like ``kubectl apply``."""
+        self.template = template or self.template
+        if replicas is not None:
+            for pod in reversed(self.pods[replicas:]):
+                self.remove(pod)
+            self.replicas = replicas
+        self._deploy()
+
+    def remove(self, pod: str, *, keeps_volume: bool = True) -> None:
+        """Deletes a pod. The controller creates it again."""
+        if pod not in self.existing:
+            return
+        self._stop(pod)
+        if keeps_volume and self.first.persistent:
+            self._volumes[pod] = self._take_volume(pod)
+        self._delete(pod)
+        self.publish()
+        self.network.skip(5)
+        self.after_removal(pod)
+
+    def restart_container(self, pod: str) -> None:
+        """Restarts CouchDB's container. A hook runs again, but an initContainer does not."""
+        self.existing[pod].initializing |= self.templates[pod].has_hook
+        self.restart(pod)
+
+    def move_to_another_service(self) -> None:
+        """Gives new pods other node names, as a restore into another namespace does."""
+        self.deployment = replace(self.deployment, service=f"{self.deployment.service}-copy")
+
+    # --- outages ---
+
+    def cut_off(self, pod: str) -> None:
+        """Separates a pod's node from all other nodes."""
+        for other in self.existing.keys() - {pod}:
+            pair = self.node(pod).name, self.node(other).name
+            self._cuts.add(pair)
+            self.network.cut(*pair)
+
+    def heal(self) -> None:
+        """Ends all separations."""
+        for pair in sorted(self._cuts):
+            self.network.heal(*pair)
+        self._cuts.clear()
+
+    def schedule_all(self) -> None:
+        """Starts the Pending pods, and the containers that have stopped."""
+        self.unschedulable.clear()
+        for pod in sorted(self.existing):
+            if not self.is_running(pod):
+                self.set_phase(pod, "running")
+                self.restart_container(pod)
+
+    # --- what Kubernetes does ---
+
+    def control(self, *, patiently: bool = False) -> None:
+        """Creates and starts pods until nothing changes, and lets a rollout replace one pod.
+
+        With ``patiently``, the rollout goes as far as it can, and the kubelet repeats failed runs.
+        """
+        tried = set() if patiently else {*self.existing}
+        replacements = ALL_PODS if patiently else 1
+        while True:
+            if self._create_pods():
+                tried.clear()
+            if starting := [pod for pod in self._initializing_pods() if pod not in tried]:
+                has_succeeded = self._initialize(starting)
+                tried = set() if has_succeeded else tried.union(starting)
+            elif replacements and (outdated := self._next_to_replace()):
+                self.remove(outdated)
+                replacements -= 1
+            else:
+                return
+
+    def _create_pods(self) -> bool:
+        """Returns whether it has created a pod."""
+        before = len(self.existing)
+        for number, pod in enumerate(self.pods):
+            is_next = self.is_parallel or {*self.pods[:number]} <= {*self.ready_pods}
+            if pod in self.existing or not is_next:
+                continue
+            self.templates[pod] = self.template
+            self.create(pod).initializing = bool(self.template.init)
+            if pod in self.unschedulable:
+                self.set_phase(pod, "pending")
+            else:
+                self.start(pod)
+        return len(self.existing) > before
+
+    def _initializing_pods(self) -> list[str]:
+        scheduled = sorted(self.existing.keys() - self.unschedulable)
+        return [pod for pod in scheduled if self.existing[pod].initializing]
+
+    def _initialize(self, pods: list[str]) -> bool:
+        """Runs couchdiscover in these pods. Returns whether one run has succeeded."""
+        for pod in pods:
+            if not self.is_running(pod):
+                self.restart_container(pod)
+        for pod in pods[1:]:
+            self.run_in_pod(pod, HEAD_START)
+        for pod in pods:
+            if not self.existing[pod].initializing or self.run_in_pod(pod, math.inf):
+                continue
+            if self.templates[pod].has_hook:
+                self.stop(pod)
+        return any(not self.existing[pod].initializing for pod in pods)
+
+    def _next_to_replace(self) -> str | None:
+        """A rollout goes from the last pod to the first, and waits for each new pod to be Ready.
+        With ``OrderedReady``, it does nothing while any pod is not Ready."""
+        if not self.is_parallel and self.ready_pods != self.pods:
+            return None
+        for pod in reversed(self.pods):
+            if self.templates[pod] != self.template:
+                return pod
+            if not self.is_ready(pod):
+                return None
+        return None
+
+    # --- the objects in the API ---
+
+    def _deploy(self) -> None:
+        template = self.template
+        self.deployment = replace(
+            self.deployment,
+            password=f"password-{template.password}",
+            cookie=f"cookie-{template.cookie}" if template.cookie else "",
+            secret=f"{template.secret}" * 32 if template.secret else "",
+        )
+        self._ini = _ini_of(template)
+        self.manifests = Manifests()
+        add(self.manifests, self.deployment.text(self.replicas), "the history", "default")
+        self._edit_spec(self.statefulset["spec"])
+        for manifest in self.manifests.objects.values():
+            self.api.put(manifest)
+
+    def _edit_spec(self, spec: dict[str, Any]) -> None:
+        spec["podManagementPolicy"] = "Parallel" if self.is_parallel else "OrderedReady"
+        pod = spec["template"]["spec"]
+        couchdb = pod["containers"][0]
+        couchdb["readinessProbe"] = {"httpGet": {"path": "/_up", "port": 5984}}
+        if self.template.has_hook:
+            couchdb["lifecycle"] = {"postStart": {"exec": {"command": ["couchdiscover", "run"]}}}
+        if not self.template.named:
+            couchdb["env"] = [entry for entry in couchdb["env"] if entry["name"] != "NODENAME"]
+        if not self.first.persistent:
+            spec["volumeClaimTemplates"] = []
+            pod["volumes"] = [{"name": "data", "emptyDir": {}}]
+
+    def _options(self, name: str, pod: Pod) -> dict[str, Any]:
+        options = super()._options(name, pod)
+        return options if self.template.cookie else options | {"cookie": secrets.token_hex(8)}
+
+    def _publish_status(self) -> None:
+        super()._publish_status()
+        names = self.deployment
+        statefulset = self.api.get("StatefulSet", names.namespace, names.statefulset)
+        templates = [self.templates[pod] for pod in self.existing]
+        if self.has_rolled_out and self.ready_pods == self.pods:
+            self._rolled_out = self.template
+        statefulset["status"] |= {
+            "currentRevision": f"couchdb-{hash(self._rolled_out):x}",
+            "updateRevision": f"couchdb-{hash(self.template):x}",
+            "currentReplicas": templates.count(self._rolled_out),
+            "updatedReplicas": templates.count(self.template),
+        }
+        self.api.put(statefulset)
+
+
+def _ini_of(template: Template) -> dict[str, dict[str, str]]:
+    ini = {
+        "cluster": {"n": str(template.n)},
+        # A simulated node would lock all clients out, and CouchDB locks out only one address.
+        "chttpd_auth_lockout": {"mode": "off"},
+    }
+    if template.single:
+        ini["couchdb"] = {"single_node": "true"}
+    if template.peruser:
+        ini["couch_peruser"] = {"enable": "true", "cluster_start_period": str(PERUSER_SECONDS)}
+    return ini

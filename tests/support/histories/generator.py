@@ -1,0 +1,170 @@
+"""Random histories of ordinary actions by operators, Kubernetes and clients, on simulated nodes.
+
+A history is a line of text: the first manifest (``cluster.py``), and then actions (``actions.py``).
+``referee.py`` judges each command, and ``limits.py`` has the only excuses. To repeat a history:
+
+    play("replicas=1 named=0: write 0 a; replicas 3; set named=1; repair")
+"""
+
+import random
+from collections.abc import Iterator
+from dataclasses import asdict
+from itertools import chain
+
+from tests.support.histories.actions import Actions, parse_settings
+from tests.support.histories.cluster import Cluster, FirstManifest
+
+UNUSUAL = {
+    "parallel=0": 0.4,
+    "init=0": 0.35,
+    "hook=1": 0.25,
+    "peruser=1": 0.25,
+    "secret=0": 0.2,
+    "n=2": 0.1,
+    "persistent=0": 0.1,
+    "version=33": 0.1,
+}
+"""The shares of the first manifests that have each of these settings."""
+
+UNUSUAL_ALONE = {"named=0": 0.5, "single=1": 0.3, "n=1": 0.2, "cookie=0": 0.2}
+"""The same for settings that work only with one replica."""
+
+CHANGES = [
+    *["init=1", "named=1"] * 2,
+    *["single=0", "single=1", "n=1", "n=2", "n=3", "hook=0", "hook=1"],
+    *["password=2", "cookie=1", "cookie=2", "secret=1"],
+]
+"""Changes of the template. No operator removes NODENAME again."""
+
+WEIGHTS = {
+    "set {setting}": 8,
+    "set {setting} replicas=3": 4,
+    "write {ready} {database}": 10,
+    "user {ready}": 2,
+    "recreate {ready} {database} {copies}": 1,
+    "delete {pod}": 6,
+    "delete all": 2,
+    "evict {pod}": 4,
+    "lose {pod}": 4,
+    "restart {pod}": 2,
+    "stop {pod}": 1,
+    "separate {pod}": 1,
+    "wait": 6,
+    "fauxton {ready} {button}": 2,
+    "create_users {ready}": 0.5,
+    "add_member {pod} {other}": 0.5,
+    "add_member {pod} dead": 0.5,
+    "remove_member {pod} {other}": 0.5,
+    "run": 3,
+    "late": 2,
+    "exec {pod}": 1,
+    "kill {writes}": 1,
+    "check": 2,
+}
+"""The actions with their weights. Blind choices find nothing: most histories must get far."""
+
+GROWTH, RESIZING = 60, 6
+"""The weights of a change of the replicas: for one node, and for more."""
+
+
+def choose_manifest(chance: random.Random) -> str:
+    """Returns a first manifest that has worked so far."""
+    replicas = chance.choice((1, 1, 1, 2, 3))
+    shares = UNUSUAL | UNUSUAL_ALONE if replicas == 1 else UNUSUAL
+    unusual = [word for word, share in shares.items() if chance.random() < share]
+    return " ".join([f"replicas={replicas}", *unusual])
+
+
+def choose_actions(actions: Actions, chance: random.Random) -> Iterator[str]:
+    """Yields actions that are possible when they are asked for. The last one repairs the
+    cluster."""
+    cluster = actions.cluster
+    if not cluster.template.init and chance.random() < 0.7:
+        yield chance.choice(("run", "run", "late"))
+    if chance.random() < 0.8:
+        yield from ("write 0 a", "age")
+    for _ in range(chance.randint(3, 8)):
+        has_failed = actions.referee.last is not None and actions.referee.last.code != 0
+        yield "follow" if has_failed and chance.random() < 0.4 else _choose_action(cluster, chance)
+    if not cluster.template.init and chance.random() < 0.6:
+        yield "set init=1"
+    yield from ("wait", "check", "repair")
+
+
+def _choose_action(cluster: Cluster, chance: random.Random) -> str:
+    present = [f"{name}={value}" for name, value in asdict(cluster.template).items()]
+    ready = [pod[-1] for pod in cluster.ready_pods] or ["0"]
+    fewest = int(ready[-1]) + 1
+    sizes = [size for size in (1, 2, 3, 3) if size >= fewest and size != cluster.replicas] or [4]
+    weights = WEIGHTS | {"replicas {replicas}": GROWTH if cluster.replicas == 1 else RESIZING}
+    (action,) = chance.choices([*weights], [*weights.values()])
+    return action.format(
+        setting=chance.choice([change for change in CHANGES if change not in present]),
+        replicas=chance.choice(sizes),
+        pod=chance.choice(cluster.pods)[-1],
+        other=chance.choice(cluster.pods)[-1],
+        ready=chance.choice(ready),
+        database=chance.choice("aab"),
+        copies=chance.randint(1, 3),
+        writes=chance.randint(1, 6),
+        button=chance.choice(("finish_cluster", "enable_single_node")),
+    )
+
+
+def play(history: str, chance: random.Random | None = None) -> None:
+    """Plays a history, which ``chance`` continues.
+
+    Raises AssertionError at the first fault. Its first line is the kind of the fault, and its note
+    is the history so far.
+    """
+    manifest, given = _split(history)
+    done = list[str]()
+    random.seed(0)  # the pauses of the program are random
+    try:
+        with Cluster(FirstManifest(**parse_settings(manifest))) as cluster:
+            actions = Actions(cluster)
+            for action in chain(given, choose_actions(actions, chance) if chance else ()):
+                done.append(action)
+                actions.play(action)
+    except AssertionError as error:
+        error.add_note(_join(manifest, done))
+        raise
+
+
+def find_fault(history: str) -> str:
+    """Returns the kind of the first fault in a history, "" if there is none."""
+    try:
+        play(history)
+    except AssertionError as error:
+        return kind_of(error)
+    return ""
+
+
+def kind_of(fault: AssertionError) -> str:
+    """Returns the words that faults of one kind have in common."""
+    return str(fault).partition("\n")[0]
+
+
+def shrink(history: str, kind: str) -> str:
+    """Returns a history with a fault of the same kind, in which each part is needed."""
+    for shorter in _without_one_part(history):
+        if find_fault(shorter) == kind:
+            return shrink(shorter, kind)
+    return history
+
+
+def _without_one_part(history: str) -> Iterator[str]:
+    manifest, actions = _split(history)
+    for place in reversed(range(len(actions))):
+        yield _join(manifest, actions[:place] + actions[place + 1 :])
+    for word in manifest:
+        yield _join([other for other in manifest if other != word], actions)
+
+
+def _split(history: str) -> tuple[list[str], list[str]]:
+    manifest, _, actions = history.partition(":")
+    return manifest.split(), [action.strip() for action in actions.split(";") if action.strip()]
+
+
+def _join(manifest: list[str], actions: list[str]) -> str:
+    return f"{' '.join(manifest)}: {'; '.join(actions)}"

@@ -1,0 +1,49 @@
+"""The only excuses for a history. The value of each is a part of its line in docs/limits.md."""
+
+from collections.abc import Collection
+from enum import Enum
+
+from tests.support.processes import Result
+
+
+class Limit(Enum):
+    """What couchdiscover does not promise."""
+
+    PEERS_DOWN = "becomes Ready while its peers are down"
+    NEW_STATEFULSET = "cannot recognize a new StatefulSet on old volumes"
+    FIRST_POD_ALONE = "the first pod can become Ready alone"
+    TWO_CLUSTERS = "It does not merge"
+    RENAMED_VOLUME = "clients must wait until it has finished"
+    NO_WAIT_FOR_COPIES = "A pod does not wait for its copies"
+    READY_WITH_A_WARNING = "A member also becomes Ready, with a warning, if"
+    SINGLE_NODE_MEMBER = "creates its own `_users`"
+    NEW_COOKIE = "needs a restart of all pods at once"
+    LAST_COPY = "Only a backup brings back"
+    NEW_SECRET = "Sessions can fail during the rollout of a new"
+    PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"
+    EDITED_MEMBERS = "does not undo changes that you make in `_nodes`"
+
+
+WORDS = {
+    Limit.PEERS_DOWN: ["(unavailable)"],
+    Limit.FIRST_POD_ALONE: ["other pods could have a cluster"],
+    Limit.TWO_CLUSTERS: ["could hide"],
+    Limit.RENAMED_VOLUME: ["databases readable"],
+    Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],
+    Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read"],
+    Limit.LAST_COPY: ["all volumes"],
+    Limit.PERUSER_DISABLED: ["`[couch_peruser] enable` is false"],
+}
+"""The words with which a result tells the user that a limit applies."""
+
+
+def said(result: Result) -> str:
+    """Returns the message, the warnings, and what was not checked."""
+    report = result.json
+    return " | ".join([report["message"], *report["warnings"], *report["not_checked"]])
+
+
+def names(result: Result, limits: Collection[Limit]) -> bool:
+    """Whether a result tells the user of one of these limits."""
+    text = said(result)
+    return any(words in text for limit in limits for words in WORDS[limit])

@@ -1,0 +1,178 @@
+"""Runs the commands of a history, and judges each result as a user would."""
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from couchdiscover.errors import Interrupted
+from couchdiscover.net.deadline import Deadline
+from tests.support.guard import Guard
+from tests.support.histories.clients import Clients
+from tests.support.histories.cluster import Cluster
+from tests.support.histories.limits import Limit, names, said
+from tests.support.processes import Result
+from tests.support.promises import EXCUSED_BY_PHRASE, Promise
+from tests.support.runs import run
+
+SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
+"""With these limits, the pods do not have the same databases."""
+
+UNREADABLE = (
+    Limit.RENAMED_VOLUME,
+    Limit.LAST_COPY,
+    Limit.READY_WITH_A_WARNING,
+    Limit.NO_WAIT_FOR_COPIES,
+)
+"""With these limits, clients can miss documents."""
+
+LONGEST_PAUSE = 8.0
+"""Seconds to which the pauses of a run grow, so that a timeout costs few observations."""
+
+
+class Referee:
+    """Its methods raise AssertionError. The first line is the same for faults of one kind."""
+
+    def __init__(self, cluster: Cluster, clients: Clients) -> None:
+        self._cluster, self._clients = cluster, clients
+        self.logs = dict[str, Result]()
+        """How the last run in each pod has ended."""
+        self.last: Result | None = None
+        """The last result that the operator has seen."""
+        self.limits = set[Limit]()
+        """The limits that apply because of what has happened, whatever a result says."""
+
+    def run_in_pod(self, pod: str, seconds: float = math.inf) -> bool:
+        """Runs the initContainer or the hook. Returns whether it has succeeded."""
+        result = self.logs[pod] = self.command("run", pod, seconds)
+        self._cluster.existing[pod].initializing = result.code != 0
+        self._cluster.publish()
+        self._judge(result, pod)
+        return result.code == 0
+
+    def run_job(self, command: str) -> Result:
+        """Runs a command for the whole StatefulSet."""
+        result = self.command(command)
+        self._judge(result, None)
+        return result
+
+    def command(self, command: str, pod: str | None = None, seconds: float = math.inf) -> Result:
+        """Runs a command, and stops it if it still waits after these seconds. It must send no
+        harmful write, and hide no document. ``run`` itself checks the promises."""
+        cluster, clients = self._cluster, self._clients
+        served = {other: clients.served(other) for other in cluster.ready_pods}
+        guard = Guard(cluster)
+        with self._excused_sessions(), self._short_waits(seconds):
+            result = run(cluster, command, pod=pod, **self._variables(pod))
+        cluster.intercept = None
+        cluster.publish()
+        self.last = result
+        print(f"  {command} in {pod or 'a Job'}: {result.code} {said(result)} {result.steps}")  # noqa: T201
+        self.expect(not guard.harmful, "harmful write", result, detail=str(guard.harmful))
+        for other in served.keys() & cluster.ready_pods if result.changed else ():
+            if not served[other] <= clients.served(other):
+                cluster.network.skip(60)  # CouchDB could just be filling an empty copy
+                self.expect(served[other] <= clients.served(other), "hides documents", result)
+        return result
+
+    def expect(self, is_true: object, fault: str, result: Result, detail: str = "") -> None:
+        """Raises AssertionError if a result has a fault."""
+        kind = f"{fault}: {result.json['command']} ends with {result.code}"
+        assert is_true, f"{kind}\n{said(result)}\n{detail}"
+
+    def _variables(self, pod: str | None) -> dict[str, str]:
+        cluster = self._cluster
+        template = cluster.templates[pod] if pod else cluster.template
+        variables = {
+            "COUCHDISCOVER_TIMEOUT": "60s",
+            "COUCHDISCOVER_LOG_LEVEL": "INFO",
+            "COUCHDB_USER": "admin",
+            "COUCHDB_PASSWORD": f"password-{template.password}",
+        }
+        if template.password != cluster.first.password:  # as the page on rotation says
+            variables["COUCHDB_FORMER_PASSWORD"] = f"password-{cluster.first.password}"
+        if pod and template.has_hook:  # as in examples/poststart
+            variables["COUCHDISCOVER_WAIT_FOR_COPIES"] = "false"
+        return variables
+
+    @contextmanager
+    def _excused_sessions(self) -> Iterator[None]:
+        """``Limit.NEW_SECRET``"""
+        secrets = {self._cluster.templates[pod].secret for pod in self._cluster.existing}
+        with patch.dict(EXCUSED_BY_PHRASE, {"": Promise.SESSIONS} if len(secrets) > 1 else {}):
+            yield
+
+    @contextmanager
+    def _short_waits(self, patience: float) -> Iterator[None]:
+        network, sleep = self._cluster.network, Deadline.sleep
+        began = network.now()
+
+        def doze(deadline: Deadline, seconds: float) -> None:
+            waited = network.now() - began
+            if waited > patience:
+                raise Interrupted(15, "SIGTERM")
+            sleep(deadline, max(seconds, min(waited, LONGEST_PAUSE)))
+
+        with patch.object(Deadline, "sleep", doze):
+            yield
+
+    # --- after exit code 0 ---
+
+    def _judge(self, result: Result, pod: str | None) -> None:
+        """The admitted pods must be one service, unless the result names a limit."""
+        if result.code != 0 or names(result, SEPARATE):
+            return
+        if result.steps and result.json["command"] == "run" and not _has_left_work(result):
+            self.expect(not self.command("run", pod).changed, "changes twice", result)
+            self.last = result
+        for admitted in [pod] if pod else self._cluster.pods:
+            self._judge_node(result, admitted)
+        self._judge_members(result, self._admitted_pods() if pod else self._cluster.pods)
+
+    def _judge_node(self, result: Result, pod: str) -> None:
+        cluster, clients = self._cluster, self._clients
+        if result.json["command"] != "adopt":
+            self.expect(cluster.node(pod).running, "not running", result)
+        stored, has_unread_peers = clients.stored(), names(result, [Limit.PEERS_DOWN])
+        # An application would create a missing database again, which hides one of the two.
+        missing = {database for database, _ in stored} - {*clients.ask(pod, "GET", "/_all_dbs")}
+        is_new = Limit.NEW_STATEFULSET in self.limits
+        is_member = len(cluster.node(pod).members) > 1 and cluster.node(pod).dbs.live
+        self.expect(not missing or (has_unread_peers and (is_new or is_member)), "404", result)
+        is_told = has_unread_peers or names(result, UNREADABLE)
+        self.expect(stored <= clients.served(pod) or is_told, "lacks documents", result)
+
+    def _admitted_pods(self) -> list[str]:
+        """Returns the Ready pods whose runs have named no limit."""
+        logs = self.logs
+        ready = (pod for pod in self._cluster.ready_pods if pod in logs)
+        return [pod for pod in ready if not names(logs[pod], SEPARATE + UNREADABLE)]
+
+    def _judge_members(self, result: Result, pods: list[str]) -> None:
+        if Limit.EDITED_MEMBERS in self.limits and len(pods) < self._cluster.replicas:
+            return
+        wanted = {self._cluster.node(pod).name for pod in pods}
+        for pod in pods:
+            members = self._clients.ask(pod, "GET", "/_membership")["cluster_nodes"]
+            is_one_cluster = len(wanted & {*members}) == len(pods)
+            self.expect(is_one_cluster, "separate nodes", result)
+
+    def judge_new_users(self, result: Result) -> None:
+        """After a Job's exit code 0, each new user must get a database."""
+        cluster, clients = self._cluster, self._clients
+        if not all(cluster.templates[pod].peruser for pod in cluster.pods):
+            return
+        enabled = [
+            cluster.node(pod).config.is_true("couch_peruser", "enable") for pod in cluster.pods
+        ]
+        if not all(enabled) and names(result, [Limit.PERUSER_DISABLED]):
+            self.expect(Limit.PERUSER_DISABLED in self.limits, "couch_peruser stays off", result)
+            return
+        self.expect(all(enabled), "couch_peruser is off", result)
+        for pod in cluster.pods:
+            self.expect(clients.add_user(pod), "a user has no database", result)
+
+
+def _has_left_work(result: Result) -> bool:
+    """Whether a result says that another run has something to do."""
+    return "imed out" in said(result) or "`couchdiscover run" in said(result)
