@@ -7,7 +7,7 @@ from typing import assert_never
 from couchdiscover.bootstrap import steps as run_steps
 from couchdiscover.bootstrap.creation_lock import CreationLock
 from couchdiscover.bootstrap.steps import BootstrapStep
-from couchdiscover.cluster.nodes import SECRET, UNSAVED
+from couchdiscover.cluster.nodes import SECRET, UNSAVED, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, NoAnswer
@@ -164,8 +164,7 @@ def _send(step: BootstrapStep, writer: NodeWriter, readers: Readers, watch: Copy
             _remove_old_name(writer, step)
         case run_steps.DeleteEmptyDatabases():
             for database in step.databases:
-                shard_map = readers.node(step.pod).maps[database]
-                _delete_empty_database(writer, shard_map, readers)
+                _delete_empty_database(writer, readers.node(step.pod), database, readers)
         case run_steps.FinishCluster():
             _finish(writer, step, readers)
         case run_steps.CreateDatabase():
@@ -292,7 +291,7 @@ def _remove_old_name(writer: NodeWriter, step: run_steps.RemoveOldName) -> None:
     writer.delete_member(step.name, str(old["_rev"]))
 
 
-def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, readers: Readers) -> None:
+def _delete_empty_database(writer: NodeWriter, node: Node, database: str, readers: Readers) -> None:
     """Deletes an empty database of a node that has not joined yet.
 
     Only this revision of the shard map is deleted. So nothing is lost if another run adds the node
@@ -301,7 +300,8 @@ def _delete_empty_database(writer: NodeWriter, shard_map: ShardMap, readers: Rea
 
     Raises CouchFailure if the database is not empty any more.
     """
-    files = [shard_map.file(range_) for range_ in shard_map.by_range]
+    shard_map = node.maps[database]
+    files = [file for file in map(shard_map.file, shard_map.by_range) if file in node.files]
     if any(writer.holds_documents(shard_map.database, file) for file in files):
         raise CouchFailure(f"{shard_map.database} is not empty any more")
     writer.delete_map(shard_map.database, shard_map.revision)

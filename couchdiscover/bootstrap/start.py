@@ -219,7 +219,9 @@ def _after_timeout(
     warnings = [*warnings_of(problems), _timeout_warning(wait)]
     if _wait_for_joins(observation) and not any(remaining_stages(observation)):
         return Done(_describe_own_node(observation), [*warnings, TOO_FEW_COPIES])
-    if observation.is_in_main_cluster and not (node.is_standalone and observation.expects_several):
+    # A node that lists the members, but has never reached one, knows no database.
+    is_member = observation.is_in_main_cluster and node.finished
+    if is_member and not (node.is_standalone and observation.expects_several):
         return Done(
             f"{node.pod} becomes Ready after the timeout.", warnings, not_checked=[UNFINISHED]
         )

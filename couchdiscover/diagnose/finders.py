@@ -101,7 +101,7 @@ def how_to_name(observation: Observation) -> str:
     the variable does not help if that file is mounted."""
     if volume_at(observation.topology.volumes, VM_ARGS) is None:
         return "Set NODENAME to the pod's fully qualified host name"
-    return "Move -name from the mounted vm.args to ERL_FLAGS, with the pod's full host name"
+    return "Move -name from the mounted vm.args to ERL_FLAGS, with the pod's host name"
 
 
 def name_without_host(observation: Observation) -> Subjects:
@@ -277,6 +277,12 @@ def _join_conflicts(observation: Observation) -> Subjects:
 def members_stale(observation: Observation) -> Subjects:
     """Members without a pod that do not answer, in a finished cluster."""
     return absent_members(observation, finished=True)
+
+
+def members_unknown(observation: Observation) -> Subjects:
+    """The same before the setup is finished. ``adopt`` removes the old names of volumes."""
+    old_names = volumes.pods_by_old_name(observation).keys() | volumes.retired_names(observation)
+    return without_details(absent_members(observation, finished=False).keys() - old_names)
 
 
 def members_scaled_away(observation: Observation) -> Subjects:

@@ -232,7 +232,7 @@ PROBLEMS = (
     Problem(
         ProblemKey.SINGLE_NODE_CONFIGURED,
         finders.single_node_configured,
-        "Nodes are configured to run alone: {}. New databases would have one copy only. Remove "
+        "Nodes are configured to run alone: {}. New databases get one copy. Remove "
         "`[cluster] n = 1` and `[couchdb] single_node = true`, and delete these pods to restart "
         "them. Or use `--allow-one-copy`.",
         BLOCKS_CHANGES,
@@ -311,7 +311,7 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.MEMBERS_UNKNOWN,
-        lambda observation: finders.absent_members(observation, finished=False),
+        finders.members_unknown,
         "Members have no pod and do not answer: {}. Remove them from `[cluster] seedlist`, and "
         "restart the pods. Then delete their documents in /_node/_local/_nodes.",
         BLOCKS_EXCEPT_ADOPT,
@@ -796,9 +796,9 @@ PROBLEMS = (
     Problem(
         ProblemKey.PERUSER_DISABLED,
         pods_where(lambda node: node.config.peruser == "false"),
-        "`[couch_peruser] enable` is false: {}. CouchDB sets this if `_users` does not exist 5 s "
-        "after its start. To create a database for each user, send "
-        '"true" to `PUT /_node/_local/_config/couch_peruser/enable` there.',
+        "`[couch_peruser] enable` is false: {}. CouchDB sets this if it starts without `_users`. "
+        'To create a database for each user, send "true" to /_node/_local/_config/couch_peruser/'
+        "enable there.",
         INFORMS,
     ),
     Problem(

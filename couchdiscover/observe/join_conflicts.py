@@ -84,7 +84,7 @@ def _compare(readers: Readers, node: Node, member: Node, new_databases: set[str]
     unknown = _select(readers.of_pod(member.pod), node.maps.values(), known=False)
     if own := unknown - node.blank:
         return _Difference(f"has its own databases: {join_names(own)}")
-    under_old_name = {name for name in unknown if node.name not in node.maps[name].names}
+    under_old_name = {name for name in unknown if node.maps[name].names != {node.name}}
     duplicates = frozenset(name for name in unknown if name in member.maps or name in new_databases)
     duplicates |= under_old_name  # `adopt` could not tell two volumes with one old name apart
     new_databases.update(unknown - duplicates)

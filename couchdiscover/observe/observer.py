@@ -18,6 +18,7 @@ from couchdiscover.cluster.nodes import (
     UnavailableNode,
     have_equal_maps,
     host_of,
+    is_local,
     release_of,
 )
 from couchdiscover.cluster.observation import Observation, Unaware
@@ -541,10 +542,13 @@ def _read_blank(reader: NodeReader, node: Node, maps: ShardMaps) -> frozenset[st
 
 def _is_only_on(node: Node, shard_map: ShardMap) -> bool:
     """Whether only this node's volume has a database, under its present name or a former one."""
-    if shard_map.names <= {node.name}:
+    named = shard_map.names - {node.name}
+    members = node.members - {node.name}
+    if not named or all(map(is_local, named | members)):
         return True
-    was_alone = len(shard_map.names) == 1 and node.members <= {node.name, *shard_map.names}
-    return was_alone and all(shard_map.file(range_) in node.files for range_ in shard_map.by_range)
+    # Otherwise a single other name could be that of a member, which would have the files.
+    has_all_files = all(shard_map.file(range_) in node.files for range_ in shard_map.by_range)
+    return len(shard_map.names) == 1 and members <= named and has_all_files
 
 
 def _prior_members(observation: Observation) -> NodeNames:

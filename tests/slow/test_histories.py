@@ -19,6 +19,11 @@ FOUND = {
     "own system databases": "replicas=1 named=0 single=1: write 0 a; replicas 2; settle",
     "two new pods in one second": "replicas=1 named=0 single=1: write 0 a; replicas 3; settle",
     "renamed beside unnamed nodes": "init=0 named=0: write 2 a; set named=1; set init=1; repair",
+    "renamed before the setup": "init=0 hook=1 named=0: write 0 a; set init=1; repair",
+    "an empty member that cannot connect": "hook=1 persistent=0: set cookie=2",
+    "system databases on two names of one node": (
+        "replicas=1 hook=1 named=0: write 0 a; replicas 3; follow; set single=1; follow; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program."""

@@ -120,6 +120,8 @@ class Guard:
                 shards = node.map_of(name)
                 paths = map(shards.path, shards.by_range) if shards else ()
                 return "the database has documents" if any(map(node_has(node), paths)) else ""
+            case ["_node", "_local", "_dbs", _] if request.json().get("new_edits") is False:
+                return ""  # copies the shard maps of other members, as replication does
             case ["_node", "_local", "_dbs", _]:
                 maps = request.json().get("docs", [request.json()])
                 errors = [self._check_map(node, shard_map) for shard_map in maps]

@@ -49,6 +49,8 @@ WEIGHTS = {
     "restart {pod}": 2,
     "stop {pod}": 1,
     "separate {pod}": 1,
+    "restore": 1,
+    "restore {pod}": 1,
     "wait": 6,
     "fauxton {ready} {button}": 2,
     "create_users {ready}": 0.5,

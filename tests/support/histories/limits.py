@@ -27,7 +27,7 @@ class Limit(Enum):
 WORDS = {
     Limit.PEERS_DOWN: ["(unavailable)"],
     Limit.FIRST_POD_ALONE: ["other pods could have a cluster"],
-    Limit.TWO_CLUSTERS: ["could hide"],
+    Limit.TWO_CLUSTERS: ["could hide", "CouchDB ignores copies"],
     Limit.RENAMED_VOLUME: ["databases readable"],
     Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],
     Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read"],
