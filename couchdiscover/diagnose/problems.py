@@ -232,7 +232,7 @@ PROBLEMS = (
     Problem(
         ProblemKey.SINGLE_NODE_CONFIGURED,
         finders.single_node_configured,
-        "Nodes are configured to run alone: {}. New databases get one copy. Remove "
+        "Nodes are configured to run alone, with one copy: {}. Remove "
         "`[cluster] n = 1` and `[couchdb] single_node = true`, and delete these pods to restart "
         "them. Or use `--allow-one-copy`.",
         BLOCKS_CHANGES,

@@ -74,8 +74,9 @@ class Actions:
         self.referee.logs.pop(pod, None)
         if not self.cluster.has_old_volume(pod):
             self.limits.add(Limit.LAST_COPY)
-            if self.cluster.template.single:
-                self.limits.add(Limit.SINGLE_NODE_MEMBER)
+        nodes = map(self.cluster.node, self.cluster.existing)
+        if self.cluster.template.single and any(len(node.members) > 1 for node in nodes):
+            self.limits.add(Limit.SINGLE_NODE_MEMBER)
         for other in self.cluster.ready_pods[:1]:
             self.clients.write(other, "a")
 
