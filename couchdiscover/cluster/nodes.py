@@ -181,6 +181,14 @@ class Node(Struct, frozen=True, eq=False):
         return self.members <= {self.name}
 
     @property
+    def names_before_data(self) -> NodeNames:
+        """Other names of its own pod, if it lists only these and has no data. A volume keeps each
+        name with which it was started."""
+        others = self.members - {self.name}
+        are_own = all(host_of(name).partition(".")[0] == self.pod for name in others)
+        return others if are_own and self.blank.issuperset(self.maps) else frozenset()
+
+    @property
     def finished(self) -> bool:
         """Whether the node reports a finished setup, or did so before it lost its copies of
         ``_users``."""

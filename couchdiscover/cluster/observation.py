@@ -206,15 +206,16 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     def unused_names(self) -> NodeNames:
         """Members whose names no node uses any more.
 
-        The node had this name before it got one that other nodes can reach, or it was drained and
-        removed. A space comes from a seed list, a dollar sign from a variable that was not
-        replaced.
+        The node had this name before it got one that other nodes can reach, or before it had data,
+        or it was drained and removed. A space comes from a seed list, a dollar sign from a variable
+        that was not replaced.
         """
-        drained = self.cordoned - self.connected
+        given_up = self.cordoned.union(*(node.names_before_data for node in self.nodes))
+        gone = given_up - self.connected
         former = {
             name
             for name in self.members_without_pod
-            if is_local(name) or name in drained or " " in name or "$" in name
+            if is_local(name) or name in gone or " " in name or "$" in name
         }
         seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
         return frozenset(former) - self.mapped.keys() - seeds

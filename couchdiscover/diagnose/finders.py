@@ -504,11 +504,12 @@ def renamed_pods(observation: Observation) -> Subjects:
 def node_name_changed(observation: Observation) -> Subjects:
     """Pods with a new node name, while other nodes still run under names that the shard maps have:
     a rolling change of NODENAME, which must stop at its first pod."""
-    names = observation.mapped.keys()
-    if all(map(is_local, names & observation.names)):
+    mapped, renamed = observation.mapped.keys(), renamed_pods(observation)
+    kept_names = {node.name for node in observation.nodes if node.pod not in renamed}
+    if all(map(is_local, kept_names & mapped)):
         return {}
-    renamed = _pods_where(observation, lambda node: node.name not in names and not node.adopting)
-    return {pod: text for pod, text in renamed_pods(observation).items() if pod in renamed}
+    pods = _pods_where(observation, lambda node: node.name not in mapped and not node.adopting)
+    return {pod: text for pod, text in renamed.items() if pod in pods}
 
 
 def shard_maps_outdated(observation: Observation) -> Subjects:

@@ -22,7 +22,7 @@ NEEDS_A_PERSON = {
     "two_clusters": {Limit.TWO_CLUSTERS},
     "databases_diverged": {Limit.TWO_CLUSTERS},
     "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER},
-    "shards_lost": {Limit.LAST_COPY},
+    "shards_lost": {Limit.LAST_COPY, Limit.RENAMED_VOLUME},
 }
 """Problems that no command solves, each with the limits of which one must apply."""
 
@@ -101,6 +101,8 @@ class Actions:
         is_whole = is_connected and len(others) == self._most_replicas
         if not is_whole:
             self.limits.add(Limit.TWO_CLUSTERS)
+        if not node.members <= others:
+            self.limits.add(Limit.RENAMED_VOLUME)
 
     # --- the operator changes the StatefulSet ---
 
@@ -283,17 +285,20 @@ class Actions:
         elif "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
             self._create_again(text)
         elif "`couchdiscover adopt`" in text:
-            self.adopt()
+            self._follow_cookie_advice(said(self.adopt()))
         elif match := re.search(r"Scale back to (\d)", text):
             self._apply(replicas=int(match[1]))
-        elif "Erlang cookie" in text and self._has_several_cookies():  # Limit.NEW_COOKIE
-            self.delete("all")
         else:
-            return False
+            return self._follow_cookie_advice(text)
         return True
 
-    def _has_several_cookies(self) -> bool:
-        return len({node.cookie for node in map(self.cluster.node, self.cluster.existing)}) > 1
+    def _follow_cookie_advice(self, text: str) -> bool:
+        """``Limit.NEW_COOKIE``"""
+        cookies = {node.cookie for node in map(self.cluster.node, self.cluster.existing)}
+        if "Erlang cookie" not in text or len(cookies) < 2:
+            return False
+        self.delete("all")
+        return True
 
     def _adopt_with_fewer_pods(self, replicas: int) -> None:
         before = self.cluster.replicas

@@ -8,7 +8,7 @@ from unittest.mock import patch
 from couchdiscover.errors import Interrupted
 from couchdiscover.net.deadline import Deadline
 from tests.support.guard import Guard
-from tests.support.histories.clients import Clients
+from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
 from tests.support.histories.limits import Limit, names, said
 from tests.support.processes import Result
@@ -130,17 +130,22 @@ class Referee:
         self._judge_members(result, self._admitted_pods() if pod else self._cluster.pods)
 
     def _judge_node(self, result: Result, pod: str) -> None:
-        cluster, clients = self._cluster, self._clients
-        if result.json["command"] != "adopt":
-            self.expect(cluster.node(pod).running, "not running", result)
-        stored, has_unread_peers = clients.stored(), names(result, [Limit.PEERS_DOWN])
+        clients = self._clients
+        self.expect(self._cluster.is_running(pod), "not running", result)
+        stored = clients.stored()
         # An application would create a missing database again, which hides one of the two.
-        missing = {database for database, _ in stored} - {*clients.ask(pod, "GET", "/_all_dbs")}
-        is_new = Limit.NEW_STATEFULSET in self.limits
-        is_member = len(cluster.node(pod).members) > 1 and cluster.node(pod).dbs.live
-        self.expect(not missing or (has_unread_peers and (is_new or is_member)), "404", result)
-        is_told = has_unread_peers or names(result, UNREADABLE)
+        databases = {*clients.ask(pod, "GET", "/_all_dbs")}
+        has_all = databases >= {database for database, _ in stored}
+        self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
+        is_told = names(result, [Limit.PEERS_DOWN, *UNREADABLE])
         self.expect(stored <= clients.served(pod) or is_told, "lacks documents", result)
+
+    def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
+        if names(result, [Limit.RENAMED_VOLUME]) and databases.intersection(DATABASES):
+            return True
+        is_member = len(self._cluster.node(pod).members) > 1 and bool(databases)
+        is_new = Limit.NEW_STATEFULSET in self.limits
+        return names(result, [Limit.PEERS_DOWN]) and (is_member or is_new)
 
     def _admitted_pods(self) -> list[str]:
         """Returns the Ready pods whose runs have named no limit."""
