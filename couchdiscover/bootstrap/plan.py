@@ -354,17 +354,27 @@ def create_databases(observation: Observation, coordinator: Node) -> SetupStage:
 
 def enable_peruser(observation: Observation) -> SetupStage:
     """Enables ``couch_peruser`` again where CouchDB has disabled it, because the node did not know
-    ``_users`` yet (src/couch_peruser/src/couch_peruser.erl). That happens only before a volume is
-    verified. Later, the user has disabled it."""
-    if not observation.wants_peruser:
-        return Stage()
+    ``_users`` yet (src/couch_peruser/src/couch_peruser.erl)."""
     return Stage(
         [
             run_steps.EnablePeruser(node.pod)
             for node in observation.verifiable_nodes
-            if node.config.peruser == "false" and not node.has_verified_volume
+            if node.config.peruser == "false" and _started_without_users(observation, node)
         ]
     )
+
+
+def _started_without_users(observation: Observation, node: Node) -> bool:
+    """Whether a node is new in a cluster that uses ``couch_peruser``. On any other node, the user
+    has disabled it."""
+    if node.has_verified_volume:
+        return False
+    if node.name not in observation.prior:
+        return observation.wants_peruser
+    # Its volume was lost, or an earlier run has added it. But before the first run, no volume is
+    # verified, however old it is.
+    verified = (other for other in observation.nodes if other.has_verified_volume)
+    return any(other.config.peruser == "true" for other in verified)
 
 
 def sync_settings(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:

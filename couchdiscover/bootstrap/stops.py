@@ -69,7 +69,8 @@ def _may_serve_unchanged(observation: Observation, stops: Sequence[FoundProblem]
         if problem.key == ProblemKey.SHARD_MAPS_OUTDATED
         for pod in problem.subjects
     }
-    if node.pod in renamed_pods and node.maps.keys() - SYSTEM_DATABASES:
+    has_applications = bool(node.maps.keys() - SYSTEM_DATABASES)
+    if node.pod in renamed_pods and (has_applications or not observation.expects_several):
         # The only exception: restored snapshots can differ by a database, and port forwarding
         # lets `adopt` reach only pods whose initContainers have ended.
         return True
@@ -119,7 +120,10 @@ def _way_to_adopt(observation: Observation) -> str:
     if topology.has_hook:
         changes.append("without the postStart hook")
     job = "Run `couchdiscover adopt` in a Job."
-    return f"Create the StatefulSet again {' and '.join(changes)}. {job}" if changes else job
+    if not changes:
+        return job
+    precaution = "Stop all clients. " if topology.has_hook else ""  # this pod would be Ready
+    return f"{precaution}Create the StatefulSet again {' and '.join(changes)}. {job}"
 
 
 def _replicas_without_empty_pods(observation: Observation) -> int | None:

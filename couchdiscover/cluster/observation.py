@@ -210,8 +210,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         or it was drained and removed. A space comes from a seed list, a dollar sign from a variable
         that was not replaced.
         """
-        given_up = self.cordoned.union(*(node.names_before_data for node in self.nodes))
-        gone = given_up - self.connected
+        gone = (self.cordoned | self._names_before_data()) - self.connected
         former = {
             name
             for name in self.members_without_pod
@@ -219,6 +218,14 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
         }
         seeds = frozenset().union(*(node.config.seeds for node in self.nodes))
         return frozenset(former) - self.mapped.keys() - seeds
+
+    def _names_before_data(self) -> NodeNames:
+        """Returns the former names of empty nodes that are to join a cluster here. Without such a
+        cluster, a name could be that of a pod with the data in another namespace."""
+        if not any(node.has_databases for node in self.nodes):
+            return frozenset()
+        names = frozenset().union(*(node.names_before_data for node in self.nodes))
+        return names.difference(*(node.members for node in self.nodes if node.has_databases))
 
     @property
     def first_node(self) -> Node:

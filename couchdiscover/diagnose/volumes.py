@@ -66,8 +66,10 @@ def pods_by_old_name(observation: Observation) -> Mapping[str, tuple[str, ...]]:
     ]
     for name in sorted(old_names - pods_by_name.keys()):
         candidates = [node for node, files in unassigned if files & observation.mapped[name]]
+        # Any volume can have had a name such as nonode@nohost, so only its files count.
+        possible = candidates if is_local(name) else [node for node, _ in unassigned]
         likeliest = (
-            [node for node, _ in unassigned if name in former_names_of(node)[:1]]
+            [node for node in possible if name in former_names_of(node)[:1]]
             or [node for node in candidates if name in former_names_of(node)]
             or [
                 node

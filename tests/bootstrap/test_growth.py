@@ -74,6 +74,20 @@ def test_the_advice_ends_a_hanging_rollout(make_sandbox: Make, setting: object) 
     run(sandbox, pod=THIRD).expect(6, "alone: couchdb-0.", "delete these pods to restart them")
 
 
+def test_a_lone_renamed_node_without_data_becomes_ready(make_sandbox: Make) -> None:
+    unnamed = form_cluster(make_sandbox(1, pod_options=UNNAMED))
+    sandbox = make_sandbox(1, volumes={FIRST: unnamed.volume(FIRST)})
+    run(sandbox, pod=FIRST).expect(0, changed=set())
+    run(sandbox, "adopt").expect(0)
+
+
+def test_an_empty_node_keeps_a_member_that_could_have_the_data(make_sandbox: Make) -> None:
+    """The member has the same pod name in another namespace."""
+    sandbox = make_sandbox(1)
+    put(sandbox, FIRST, "/_node/_local/_nodes/couchdb@couchdb-0.couchdb.old.svc.cluster.local", {})
+    run(sandbox, pod=FIRST).expect(6, reason="members_unknown")
+
+
 def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, pod_options={FIRST: {"name": "couchdb@127.0.0.1"}})
     mount = {"name": "flags", "mountPath": "/opt/couchdb/etc/vm.args", "subPath": "vm.args"}

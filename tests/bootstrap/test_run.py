@@ -178,6 +178,14 @@ def test_peruser_is_enabled_on_a_node_that_joins_late(make_sandbox: Make, pod: s
     assert ask(sandbox, "couchdb-2", PERUSER) == "true"
 
 
+def test_a_rollout_may_disable_peruser_before_the_first_run(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2, ini={"couch_peruser": {"enable": "false"}}))
+    for pod in sandbox.pods:
+        del sandbox.node(pod).dbs.local["couchdiscover"]  # the volume marker
+    put(sandbox, "couchdb-0", PERUSER, "true")
+    run(sandbox, pod="couchdb-1").expect(0, steps=[])
+
+
 def test_a_run_warns_if_all_nodes_have_disabled_peruser(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, ini={"couch_peruser": {"enable": "true"}})
     sandbox.network.skip(60)

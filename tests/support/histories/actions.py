@@ -7,6 +7,7 @@ action that is impossible does nothing, so a history can be shortened by leaving
 import re
 from dataclasses import replace
 
+from couchdiscover_sandbox.couchdb.member import NO_NAME
 from tests.support.guard import run_and_kill
 from tests.support.histories.clients import Clients
 from tests.support.histories.cluster import PERUSER_SECONDS, Cluster, Template
@@ -93,15 +94,17 @@ class Actions:
             self.limits.add(Limit.PERUSER_DISABLED)
 
     def _note_creation(self, pod: str) -> None:
-        """A database that is created through a pod which ``run`` has not admitted, or has admitted
-        without its peers, can begin a second cluster."""
-        node = self.cluster.node(pod)
-        others = {self.cluster.node(other).name for other in self.cluster.existing}
-        is_connected = others <= node.connected and len(self.cluster.existing) == len(others)
-        is_whole = is_connected and len(others) == self._most_replicas
-        if not is_whole:
+        """A client that creates a database on a node apart from the data begins a second
+        cluster."""
+        cluster, node = self.cluster, self.cluster.node(pod)
+        connected = {
+            other for other in cluster.existing if cluster.node(other).name in node.connected
+        }
+        if node.name == NO_NAME:
+            connected = {pod}
+        if (self.clients.pods_with_data() | {cluster.pods[0]}) - connected:
             self.limits.add(Limit.TWO_CLUSTERS)
-        if not node.members <= others:
+        if not node.members <= {cluster.node(other).name for other in cluster.existing}:
             self.limits.add(Limit.RENAMED_VOLUME)
 
     # --- the operator changes the StatefulSet ---
@@ -318,6 +321,9 @@ class Actions:
             for pod in self.cluster.unready_pods:
                 self.cluster.remove(pod)
         self.wait()
+        if "postStart" in text and "Stop all clients" not in text:
+            for pod in self.cluster.ready_pods:
+                self.clients.ask(pod, "PUT", "/a")
         if "`couchdiscover adopt`" in text:
             self.adopt()
         self._apply(template)

@@ -65,15 +65,32 @@ class Clients:
     def stored(self) -> Documents:
         """Returns the documents on the volumes of the expected pods, also if these do not exist."""
         documents: Documents = set()
-        for volume in self._volumes():
+        for volume in self._volumes().values():
             for path, file in volume.shards.items():
                 database = path.split("/")[2].partition(".")[0]
                 if database in DATABASES:
                     documents |= {(database, name) for name in file.live}
         return documents - self._deleted
 
-    def _volumes(self) -> list[Volume]:
+    def pods_with_data(self) -> set[str]:
+        """Returns the expected pods whose volumes have more than their own empty system
+        databases."""
+        return {pod for pod, volume in self._volumes().items() if _has_data(volume)}
+
+    def _volumes(self) -> dict[str, Volume]:
         cluster = self._cluster
         volumes = cluster._volumes | {pod: cluster.node(pod).volume for pod in cluster.existing}
-        expected = (volumes.get(pod) for pod in cluster.pods)
-        return [volume for volume in expected if isinstance(volume, Volume)]
+        return {
+            pod: volume
+            for pod, volume in volumes.items()
+            if pod in cluster.pods and isinstance(volume, Volume)
+        }
+
+
+def _has_data(volume: Volume) -> bool:
+    documents = (name for file in volume.shards.values() for name in file.live)
+    has_own = any(not name.startswith("_") for name in (*volume.dbs.live, *documents))
+    is_shared = any(
+        len(names) > 1 for shards in volume.maps() for names in shards.by_range.values()
+    )
+    return has_own or is_shared
