@@ -95,7 +95,7 @@ def test_an_empty_half_of_a_copy_with_many_updates(make_sandbox: Make) -> None:
 def test_an_empty_half_next_to_more_documents_than_are_compared(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only CouchDB's checkpoint shows that the half is complete."""
+    """Without ``--wait``, ``check`` needs the checkpoint of a synchronization."""
     monkeypatch.setattr(comparison, "REVISIONS", 3)
     monkeypatch.setattr(comparison, "PAGES", 2)
     sandbox = form_cluster(make_sandbox(3))
@@ -105,7 +105,9 @@ def test_an_empty_half_next_to_more_documents_than_are_compared(
         put(sandbox, "couchdb-0", f"/big/{name}", {})
     sandbox.network.skip(60)
     split(sandbox, "big", "couchdb-2")
-    ask(sandbox, "couchdb-0", "/big/_sync_shards", "POST")
+    run(sandbox).expect(0)
+    run(sandbox, "check", "--wait").expect(0)
+    ask(sandbox, "couchdb-0", "/big/_sync_shards", "POST")  # as docs/problems.md advises
     sandbox.network.skip(120)
     assert run(sandbox, "check").problems == {}
 

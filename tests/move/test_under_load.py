@@ -140,9 +140,12 @@ def conflicts(sandbox: Sandbox) -> int:
 
 
 def run_with_kills(sandbox: Sandbox, *words: str) -> None:
-    """Kills the command at random moments, and once a node. Then runs the command to its end."""
+    """Kills the command at random moments, and once a node. Then runs the command to its end.
+    This last run has to take over the lease of the killed run by itself."""
     chance = random_for(words)
     for number in range(KILLS):
+        for pod in sandbox.pods:  # otherwise it would be killed while it waits for the lease
+            put(sandbox, pod, "/_node/_local/_config/couchdiscover/moving", "")
         process = start(sandbox, *words)
         time.sleep(chance.uniform(2, 30))
         process.kill()
@@ -150,8 +153,6 @@ def run_with_kills(sandbox: Sandbox, *words: str) -> None:
         if number == KILLS // 2:
             sandbox.stop("couchdb-1", kill=True)
             sandbox.start("couchdb-1")
-        for pod in sandbox.pods:  # otherwise the next command would wait for the killed one
-            put(sandbox, pod, "/_node/_local/_config/couchdiscover/moving", "")
     ended = start(sandbox, *words).wait(1500)
     ended.expect(0)
 
