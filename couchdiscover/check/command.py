@@ -45,8 +45,7 @@ class Check(Planner[Never]):
     def plan(self, observation: Observation) -> Verdict[Never]:
         may_wait = self.session.settings.wait
         problems = find_problems(observation, Role.WAIT if may_wait else Role.CHECK)
-        if self.session.settings.write_test:
-            problems = require_ready_pod(observation, problems)
+        problems = require_ready_pod(observation, problems)
         self.session.history.problems = problems
         return plan_check(observation, problems, may_wait=may_wait)
 

@@ -9,15 +9,20 @@ from couchdiscover.bootstrap.plan import remaining_stages
 from couchdiscover.bootstrap.steps import RemoveOldName
 from couchdiscover.cluster.observation import Observation, describe_cluster
 from couchdiscover.diagnose.coverage import verified_nodes
-from couchdiscover.diagnose.finders import pod_not_ready
+from couchdiscover.diagnose.finders import pod_not_ready, probe_refused, without_details
 from couchdiscover.diagnose.keys import ProblemKey
-from couchdiscover.diagnose.problems import Effect, FoundProblem, warnings_of
+from couchdiscover.diagnose.problems import Effect, FoundProblem, sentence, warnings_of
 from couchdiscover.engine.steps import SetupStep
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait, final_check, refusal
 from couchdiscover.output.listing import SHOWN, counted, join_names
 
 FRAGILE = {ProblemKey.FILES_UNMAPPED}
 """An application would create these databases again, which hides their files."""
+
+NO_READY_POD = (
+    "No pod is Ready: {}. The Service sends them no requests. If this lasts, see `kubectl describe "
+    "pod`."
+)
 
 
 def plan_check(
@@ -29,7 +34,9 @@ def plan_check(
     if verdict := refusal(observation, problems):
         return verdict
     # If all nodes answer, a problem explains more than the steps that are missing because of it.
-    is_explained = not observation.unavailable and any(problem.error for problem in problems)
+    # But pods that are not Ready are often the result of these steps being missing.
+    causes = [problem for problem in problems if problem.key != ProblemKey.POD_NOT_READY]
+    is_explained = not observation.unavailable and any(problem.error for problem in causes)
     if not is_explained and (wait := wait_for_run(observation, for_clients=may_wait)):
         return wait
     result = final_check(observation, problems)
@@ -42,16 +49,22 @@ def plan_check(
 def require_ready_pod(
     observation: Observation, problems: Sequence[FoundProblem]
 ) -> list[FoundProblem]:
-    """Makes an error of pods that are not Ready, if no pod is left for clients."""
-    unready = pod_not_ready(observation)
-    if any(node.up == "ok" and node.pod not in unready for node in observation.nodes):
+    """Returns the problems, with an error if each expected pod is known not to be Ready.
+
+    This error comes last, because the other problems could be its cause. It is not in the table of
+    problems, because moves share the column of ``check --wait``, and need no Ready pod.
+    """
+    pods = observation.topology.pod_names
+    unready = observation.topology.unready_pods.union(probe_refused(observation))
+    if not pods or not unready.issuperset(pods):
         return [*problems]
-    return [
-        replace(problem, effect=Effect.ERROR)
-        if problem.key == ProblemKey.POD_NOT_READY
-        else problem
-        for problem in problems
-    ]
+    key = ProblemKey.POD_NOT_READY
+    others = [problem for problem in problems if problem.key != key]
+    errors = [replace(problem, effect=Effect.ERROR) for problem in problems if problem.key == key]
+    if not errors:  # the table only has pods whose nodes could serve clients
+        text = sentence(NO_READY_POD, without_details(pods))
+        errors = [FoundProblem(key, Effect.ERROR, tuple(pods), text)]
+    return [*others, *errors]
 
 
 def refuse_loss(observation: Observation, problems: Sequence[FoundProblem]) -> Refuse | None:

@@ -3,7 +3,8 @@
 import pytest
 
 from tests.support.nodes import Make, ask, create_database_on, create_documents, put
-from tests.support.runs import form_cluster, run
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
 from tests.support.situations import configure
 
 pytestmark = pytest.mark.slow
@@ -73,7 +74,7 @@ def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", ["--for=serving", "--write-test"])
+@pytest.mark.parametrize("words", ["--for=healthy", "--for=serving", "--write-test"])
 @pytest.mark.parametrize("cause", ["`config`", "`kubectl describe pod`"])
 def test_clients_need_a_ready_pod(make_sandbox: Make, words: str, cause: str) -> None:
     sandbox = form_cluster(make_sandbox(2))
@@ -91,3 +92,57 @@ def test_clients_need_a_ready_pod(make_sandbox: Make, words: str, cause: str) ->
     assert any(": couchdb-1." in text and cause in text for text in warnings)
     take_out("couchdb-0")
     assert run(sandbox, "check", words).expect(3, cause).problems["pod_not_ready"] == "error"
+
+
+def set_initializing(sandbox: Sandbox, *, is_initializing: bool) -> None:
+    """While an initContainer runs, a pod is not Ready."""
+    for pod in sandbox.existing.values():
+        pod.initializing = is_initializing
+    sandbox.publish()
+
+
+@pytest.mark.parametrize("purpose", ["--for=healthy", "--for=serving"])
+def test_check_waits_for_a_ready_pod(make_sandbox: Make, purpose: str) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    set_initializing(sandbox, is_initializing=True)
+    run(sandbox, "check", purpose, "--wait", "--timeout=5s").expect(4, "not Ready")
+    call_after_requests(
+        sandbox, "/statefulsets/", lambda: set_initializing(sandbox, is_initializing=False), times=4
+    )
+    run(sandbox, "check", purpose, "--wait").expect(0)
+
+
+def test_the_missing_setup_is_named_before_the_pods_that_wait_for_it(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    set_initializing(sandbox, is_initializing=True)
+    run(sandbox, "check").expect(3, "Run `couchdiscover run`")
+
+
+def test_no_pod_is_ready_in_maintenance_mode(make_sandbox: Make) -> None:
+    """The message names the cause."""
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
+    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "nolb")
+    set_initializing(sandbox, is_initializing=True)
+    ended = run(sandbox, "check").expect(3, reason="maintenance_mode")
+    assert ended.problems["pod_not_ready"] == "error"
+
+
+def test_unknown_readiness_is_not_an_error(make_sandbox: Make) -> None:
+    """The controller has not counted the pods, and v1 Endpoints list all of them as addresses."""
+    sandbox = form_cluster(make_sandbox(2))
+    set_initializing(sandbox, is_initializing=True)
+    sandbox.api.forbid("list", "endpointslices")
+    sandbox.api.put(sandbox.api.get("StatefulSet", "default", "couchdb") | {"status": {}})
+    run(sandbox, "check").expect(0)
+
+
+def test_no_pod_is_expected_with_0_replicas(make_sandbox: Make) -> None:
+    run(make_sandbox(0), "check").expect(0, "scaled to 0", problems={})
+
+
+def test_a_move_needs_no_ready_pod(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(4))
+    set_initializing(sandbox, is_initializing=True)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    run(sandbox, "scale", "--replicas=3").expect(0)

@@ -994,10 +994,19 @@ def a_setting_that_was_sent_through_the_service(make: Make) -> Iterator[Sandbox]
     configure(sandbox, sandbox.pods, "cors/origins", "app://notes.example")
 
 
-@situation("pod_not_ready", WARNS)
+@situation("pod_not_ready", (0, 0, 3, 4))
 def a_login_that_was_required_over_http(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     configure(sandbox, sandbox.pods, "chttpd/require_valid_user", "true")
     yield sandbox
     configure(sandbox, sandbox.pods, "chttpd/require_valid_user_except_for_up", "true")
+
+
+@situation("pod_not_ready", WARNS)
+def a_login_that_was_required_on_one_node(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make)
+    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
+    configure(sandbox, ["couchdb-1"], "chttpd/require_valid_user", "true")
+    yield sandbox
+    configure(sandbox, ["couchdb-1"], "chttpd/require_valid_user_except_for_up", "true")
