@@ -76,13 +76,21 @@ class Bootstrap(Planner[BootstrapStep]):
             return f"Checking {pod} of {statefulset}."
         return f"Checking {statefulset} ({nodes})."
 
+    def describe_pods(self, topology: Topology) -> str:
+        """Says how many of the expected pods have an address, if the Endpoints can tell."""
+        if any(pod.may_be_unlisted for pod in topology.expected):
+            return ""
+        found = sum(bool(pod.addresses) for pod in topology.expected)
+        expected = len(topology.expected)
+        pods = f"{'' if found == expected else f'{found} of '}{counted(expected, 'pod')}"
+        statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
+        return f"Found {pods} in {statefulset} and its Endpoints."
+
     def plan(self, observation: Observation) -> Verdict[BootstrapStep]:
         if not self._has_observed:  # later, the cluster could be the work of this run
             self._has_observed = True
             _log_clusters(observation)
             self._awaits_new_nodes = not any(node.finished for node in observation.nodes)
-            if self._awaits_new_nodes:
-                _log_pods(observation.topology)
         if self._awaits_new_nodes and observation.nodes and not observation.unavailable:
             self._awaits_new_nodes = False
             _log_new_nodes(observation, has_enabled=self._has_enabled)
@@ -156,16 +164,6 @@ def _log_clusters(observation: Observation) -> None:
     for cluster in observation.existing_clusters:
         kind = "a cluster" if cluster.finished else "an unfinished cluster"
         introduce(f"Found {kind} with {counted(len(cluster.names), 'member')}.")
-
-
-def _log_pods(topology: Topology) -> None:
-    """Logs how many of the expected pods have an address, if the Endpoints can tell."""
-    if any(pod.may_be_unlisted for pod in topology.expected):
-        return
-    found, expected = sum(bool(pod.addresses) for pod in topology.expected), len(topology.expected)
-    pods = f"{'' if found == expected else f'{found} of '}{counted(expected, 'pod')}"
-    statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
-    introduce(f"Found {pods} in {statefulset} and its Endpoints.")
 
 
 def _log_new_nodes(observation: Observation, *, has_enabled: bool) -> None:

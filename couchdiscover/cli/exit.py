@@ -4,6 +4,7 @@ import logging
 import os
 import stat
 import sys
+from enum import Enum, auto
 from pathlib import Path
 
 import typer
@@ -18,12 +19,24 @@ from couchdiscover.output.listing import LONGEST
 from couchdiscover.output.log import LOGGER, Style, conclude, current_style
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.output.report import Report
-from couchdiscover.output.text import as_text, for_terminal
+from couchdiscover.output.text import Logged, as_text, for_terminal
 
 DEFAULT_TERMINATION_LOG = Path("/dev/termination-log")
 
 JSON_PIECES = 10_000
 """Pieces of JSON to write at once. A usual report needs only one write."""
+
+
+class Streams(Enum):
+    """How the result (stdout) and the log (stderr) reach their reader, who should get each step,
+    each warning and the last line once."""
+
+    TERMINAL = auto()
+    """Both go to a terminal. The result comes last, and ends with the message."""
+    MERGED = auto()
+    """Both go to one file, or to pipes, as in a container. The result omits what the log has."""
+    SEPARATE = auto()
+    """The result is read without the log, so it is complete."""
 
 
 def end(
@@ -48,8 +61,10 @@ def end(
             for pieces in batches(report.as_json(), JSON_PIECES):
                 typer.echo("".join(pieces), nl=False)
         elif style is not Style.HOOK:
-            _print_text(report, style, level, is_plan=bool(history.planned))
-            level = logging.DEBUG if is_on_terminal() else level
+            streams = _find_streams()
+            _print_text(report, style, _find_logged(streams, level), is_plan=bool(history.planned))
+            if streams is Streams.TERMINAL:
+                level = logging.DEBUG  # the result has shown the message
         _write_termination_message(report.message, outputs.termination_log)
         conclude(level, whole if style is Style.HOOK else ending.message)
     except Interrupted as error:
@@ -62,15 +77,28 @@ def is_on_terminal() -> bool:
     return sys.stdout.isatty() and sys.stderr.isatty()
 
 
-def _print_text(report: Report, style: Style, level: int, *, is_plan: bool) -> None:
-    """The message appears once: a terminal shows the result, and a container's log, which merges
-    both streams, has the log's line. ``level`` is the level of this line."""
+def _find_streams() -> Streams:
+    if is_on_terminal():
+        return Streams.TERMINAL
+    return Streams.SEPARATE if _stdout_is_separate() else Streams.MERGED
+
+
+def _print_text(report: Report, style: Style, logged: Logged, *, is_plan: bool) -> None:
     if style is Style.TERMINAL:
         typer.echo(for_terminal(report, is_plan=is_plan))
-        return
-    with_message = is_on_terminal() or _stdout_is_separate() or not LOGGER.isEnabledFor(level)
-    if text := as_text(report, is_plan=is_plan, with_message=with_message):
+    elif text := as_text(report, is_plan=is_plan, logged=logged):
         typer.echo(text)
+
+
+def _find_logged(streams: Streams, level: int) -> Logged:
+    """Returns what the reader of the result has in the log, given the level of its last line."""
+    if streams is Streams.SEPARATE:
+        return Logged()
+    return Logged(
+        steps=LOGGER.isEnabledFor(logging.INFO),
+        warnings=LOGGER.isEnabledFor(logging.WARNING),
+        message=streams is Streams.MERGED and LOGGER.isEnabledFor(level),
+    )
 
 
 def _stdout_is_separate() -> bool:

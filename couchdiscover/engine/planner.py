@@ -9,6 +9,7 @@ from couchdiscover.copies.search import Depth
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
+from couchdiscover.kube.topology import Topology
 from couchdiscover.settings import Settings
 
 OwnStep = TypeVar("OwnStep", bound=Step)
@@ -26,6 +27,10 @@ class Planner(ABC, Generic[OwnStep]):
     @abstractmethod
     def announce(self, nodes: str, statefulset: str) -> str:
         """Returns the first line of the log, from "3 nodes" and "StatefulSet default/couchdb"."""
+
+    def describe_pods(self, topology: Topology) -> str:
+        """Returns the second line of the log, which comes before any node is asked. "" for none."""
+        return ""
 
     @abstractmethod
     def plan(self, observation: Observation) -> Verdict[OwnStep]:

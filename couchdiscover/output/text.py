@@ -6,6 +6,8 @@ run that has nothing to do.
 
 from collections.abc import Sequence
 
+from msgspec import Struct
+
 from couchdiscover.output.listing import first_of
 from couchdiscover.output.report import NodeReport, Report
 from couchdiscover.output.terminal import USUAL_WIDTH, terminal_width, wrap
@@ -18,12 +20,21 @@ DISPENSABLE = ("NODE NAME", "ADDRESS", "VERSION", "ZONE")
 """The columns that a terminal loses, in this order, until the table fits."""
 
 
-def as_text(report: Report, *, is_plan: bool, with_message: bool) -> str:
-    """Returns a line for each node, the steps, the problems and the result. Without
-    ``with_message``, the result is left to the log."""
+class Logged(Struct, frozen=True):
+    """The parts of the result that its reader has in the log, so that the result omits them."""
+
+    steps: bool = False
+    warnings: bool = False
+    message: bool = False
+
+
+def as_text(report: Report, *, is_plan: bool, logged: Logged) -> str:
+    """Returns a line for each node, the steps, the problems and the result, without what is
+    ``logged``. Planned steps are never logged."""
     lines = align(_node_rows(report.nodes)) if report.nodes else []
-    lines += _step_lines(report, is_plan=is_plan)
-    return "\n".join(lines + _result_lines(report, with_message=with_message))
+    if is_plan or not logged.steps:
+        lines += _step_lines(report, is_plan=is_plan)
+    return "\n".join(lines + _result_lines(report, logged))
 
 
 def for_terminal(report: Report, *, is_plan: bool) -> str:
@@ -31,7 +42,7 @@ def for_terminal(report: Report, *, is_plan: bool) -> str:
     table = _narrow_table(report.nodes) if report.nodes else []
     lines = [_with_pod(node.pod, node.message) for node in report.nodes if node.message]
     lines += _step_lines(report, is_plan=True) if is_plan else []
-    lines += _result_lines(report, with_message=True)
+    lines += _result_lines(report, Logged())
     return "\n".join([*table, *map(wrap, lines)])
 
 
@@ -47,15 +58,16 @@ def _step_lines(report: Report, *, is_plan: bool) -> list[str]:
     return [title, first_of(steps, "\n", "\n  and ", shown=SHOWN_STEPS)]
 
 
-def _result_lines(report: Report, *, with_message: bool) -> list[str]:
+def _result_lines(report: Report, logged: Logged) -> list[str]:
     lines = list[str]()
     problems = report.problems or ()
     for problem in problems:
         lines.append(f"{problem.severity.capitalize()}: {problem.message}")
         lines.append(f"  Details: {problem.docs_url}")
     shown = {problem.message for problem in problems}
-    lines += [f"Warning: {warning}" for warning in report.warnings if warning not in shown]
-    if with_message:
+    if not logged.warnings:
+        lines += [f"Warning: {warning}" for warning in report.warnings if warning not in shown]
+    if not logged.message:
         lines.append(report.message)
     if report.exit_code:
         lines.append(f"Details: {report.docs_url}")

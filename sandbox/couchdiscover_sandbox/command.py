@@ -10,14 +10,15 @@ def start(
 ) -> "subprocess.Popen[str]":
     """Starts couchdiscover with these arguments and exactly this environment.
 
-    It writes to the outputs of this process, or to the file descriptor ``output``.
+    It writes its result and its log to this process's stdout, or to the file descriptor ``output``.
+    With both in one stream, it prints each step only once.
     """
     return subprocess.Popen(  # noqa: S603 - our own program
         [sys.executable, "-m", "couchdiscover", *arguments],
         env=environment,
         stdin=subprocess.DEVNULL,
         stdout=output,
-        stderr=output,
+        stderr=subprocess.STDOUT,
         text=True,
         errors="replace",
     )

@@ -90,6 +90,34 @@ def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
     assert ended.last_line == ended.termination
 
 
+def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox: Make) -> None:
+    log = run(make_sandbox(3), pod=None, **USUAL).err
+    assert log.index("Found 3 pods") < log.index("couchdb-0 at ") < log.index("All 3 nodes answer")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
+def test_the_log_of_a_job_says_everything_once(make_sandbox: Make, level: str) -> None:
+    """A container has a pipe for each stream. The size causes a warning."""
+    command = [sys.executable, "-m", "couchdiscover", "--size=2", f"--log-level={level}"]
+    variables = make_sandbox(3).environment()
+    ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
+    for text in ("Added couchdb-1", "ignores the other pods", "The cluster is ready."):
+        assert (ended.stdout + ended.stderr).count(text) == 1, text
+
+
+def test_a_result_that_is_read_without_the_log_is_complete(make_sandbox: Make) -> None:
+    result = run(make_sandbox(3), "--size=2", pod=None, **USUAL).out
+    for text in ("Added couchdb-1", "ignores the other pods", "The cluster is ready."):
+        assert text in result
+
+
+@pytest.mark.slow
+def test_the_log_says_that_it_leaves_out_steps(make_sandbox: Make) -> None:
+    log = run(make_sandbox(13), pod=None, **USUAL).err
+    assert log.count("The log leaves out further steps of the kind add_node.") == 1
+
+
 def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 3), "--phase=before", "--replicas=2")
     assert ended.last_line.startswith("Cannot move")

@@ -185,7 +185,7 @@ def accelerate_demo(pauses: float) -> None:
         if output == subprocess.DEVNULL:
             outputs = [os.open(os.devnull, os.O_WRONLY) for _ in range(2)]
         else:
-            outputs = [os.dup(number if output is None else output) for number in (1, 2)]
+            outputs = [os.dup(1 if output is None else output) for _ in range(2)]
         status_reader, status = os.pipe()
         order = json.dumps([list(words), dict(environment)]).encode()
         socket.send_fds(ours, [order], [*outputs, status])
