@@ -229,6 +229,8 @@ def _announce(session: Session, planner: Planner[OwnStep]) -> None:
     topology = session.topology()
     statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
     introduce(planner.announce(counted(len(topology.expected), "node"), statefulset))
+    if pods := planner.describe_pods(topology):
+        introduce(pods)
 
 
 def _end(session: Session, verdict: Done[Step] | Refuse) -> str:
@@ -274,10 +276,12 @@ def _counts_down(wait: Wait, earlier: Wait | None) -> bool:
     return (earlier.progress.work, earlier.pods) == (wait.progress.work, wait.pods)
 
 
-def _known_cause(session: Session) -> str | None:
-    """Returns why the pods cannot start or have no DNS names, None if nothing is known."""
+def _warn_of_flaws(session: Session) -> None:
+    """Before a command gives up: warns of flaws in the StatefulSet or its Service that could be why
+    nodes are unavailable. The last line still says what was observed."""
     observation = session.history.observation
-    return observation.topology.service_problem if observation else None
+    if observation is not None and observation.unavailable:
+        session.warn(f"{flaw}." for flaw in observation.topology.flaws)
 
 
 # --- inspect ---
@@ -293,7 +297,8 @@ def _not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
     if isinstance(wait, _WaitForApi):
         return TimedOut(f"Nothing is known about the cluster. {wait.reason}")
     starts = "The cluster is not ready. Expected", "The cluster is not ready:"
-    return Incomplete(f"{wait.describe(*starts, _known_cause(session))}.")
+    _warn_of_flaws(session)
+    return Incomplete(f"{wait.describe(*starts)}.")
 
 
 def _report_plan(session: Session, plan: Apply[Step]) -> None:
@@ -381,7 +386,8 @@ class _Waiter:
         return replace(wait, failure=failure)
 
     def _timed_out(self, wait: Wait) -> TimedOut:
-        text = wait.describe("Timed out waiting for", "Timed out:", _known_cause(self._session))
+        _warn_of_flaws(self._session)
+        text = wait.describe("Timed out waiting for", "Timed out:")
         is_full = wait.failure is not None and len(f"{text}. {wait.advice}") > LONGEST
         return TimedOut(f"{text}." if is_full else f"{text}. {wait.advice}".rstrip())
 
@@ -553,6 +559,8 @@ class _StepRunner(Generic[OwnStep]):
             if line not in self._stage_lines:
                 self._stage_lines.add(line)
                 LOGGER.info(line)
+        elif self._log_lines[step.key] == STEP_LINES + 1:
+            LOGGER.info(f"The log leaves out further steps of the kind {step.key}.")
 
 
 def _failed(step: Step, reason: str) -> str:

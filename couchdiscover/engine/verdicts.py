@@ -54,13 +54,12 @@ class Wait(Struct, frozen=True):
     failure: Failure | None = None
     """The last real failure, which could be why the wait does not end. The loop adds it."""
 
-    def describe(self, before_pods: str, before_reason: str, cause: str | None = None) -> str:
+    def describe(self, before_pods: str, before_reason: str) -> str:
         """Returns a text without a final period, for example "Waiting for couchdb-1 to answer".
 
-        A known ``cause`` in the StatefulSet or its Service replaces all other reasons. The last
-        failure is always within the part of a message that is never cut off.
+        The last failure is always within the part of a message that is never cut off.
         """
-        text, room = self._describe(before_pods, before_reason, cause), LONGEST - 5
+        text, room = self._describe(before_pods, before_reason), LONGEST - 5
         if self.failure is None or self.failure.reason.rstrip(".") in text[:room]:
             return text
         if self.failure.reason.rstrip(".") in text:
@@ -70,9 +69,9 @@ class Wait(Struct, frozen=True):
         )
         return clip(text, room - len(last)) + last
 
-    def _describe(self, before_pods: str, before_reason: str, cause: str | None) -> str:
-        if cause or not self.pods:
-            return f"{before_reason} {cause or self.reason}".rstrip(".")
+    def _describe(self, before_pods: str, before_reason: str) -> str:
+        if not self.pods:
+            return f"{before_reason} {self.reason}".rstrip(".")
         pods_by_task: dict[str, list[str]] = {}
         for pod, task in self.pods.items():
             pods_by_task.setdefault(task, []).append(pod)

@@ -22,7 +22,7 @@ from couchdiscover.kube.names import is_subdomain, parse_pod_name
 from couchdiscover.kube.objects import Container, DataKind, Port, Reference
 from couchdiscover.kube.service import ServiceProblem, check_service
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.kube.target import Target, suggest
+from couchdiscover.kube.target import Target, runs_beside_main_process, suggest
 from couchdiscover.kube.topology import Place, Pod, Topology
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.output.redaction import Confidential
@@ -87,6 +87,7 @@ class Discovery(Confidential, Struct):
             self._suggestion = self._suggestion or suggest(self.kube, self.target.namespace)
             raise Missing(f"{missing} {self._suggestion}") from None
         self._check_start_order()
+        self._check_own_container()
         ordinals = self._ordinals()
         names, excess_pods = self._pod_names(ordinals.expected), self._pod_names(ordinals.excess)
         self._check_settings_source(names)
@@ -106,7 +107,8 @@ class Discovery(Confidential, Struct):
             departing_pods=self._departing_pods(service, {*names, *excess_pods}),
             unpublished=service.hides_unready,
             warnings=tuple(self._warnings),
-            service_problem=obstacle or (service.problem.text if service.problem else None),
+            service_problem=service.problem.text if service.problem else None,
+            start_obstacle=obstacle or None,
             replicas=statefulset.spec.replicas,
             created_pods=statefulset.created_pods,
             ready_pods=statefulset.status.ready_replicas,
@@ -167,6 +169,19 @@ class Discovery(Confidential, Struct):
                 f"initContainer {init} would wait forever: it runs couchdiscover before container "
                 f"{container.name} starts. Make CouchDB a native sidecar before it, or use a "
                 "postStart hook or a Job."
+            )
+
+    def _check_own_container(self) -> None:
+        """Raises InvalidConfig if this process is a container that Kubernetes always restarts."""
+        own_pod, statefulset = self.target.own_pod, self._statefulset
+        if own_pod is None or runs_beside_main_process(self.settings.environment):
+            return
+        name = statefulset.restarts_couchdiscover()
+        if name and statefulset.has_present_template(own_pod.ordinal):
+            raise InvalidConfig(
+                f"Container {name} only runs couchdiscover, which exits. Kubernetes would restart "
+                "it forever, and the pod would not stay Ready. Use an initContainer without "
+                "restartPolicy after CouchDB's native sidecar, a postStart hook or a Job."
             )
 
     def _check_settings_source(self, names: Sequence[str]) -> None:
@@ -238,6 +253,8 @@ class Discovery(Confidential, Struct):
             problem = check_service(self.kube, namespace, name, statefulset)
         may_omit_pods = listing.may_omit_pods or (problem is not None and problem.hides_pods)
         self._service_works = not (problem or may_omit_pods)
+        if len(pod_names) <= 1 and not may_omit_pods:
+            problem = None  # it only concerns DNS names, which a single node does not need
         places, unready = listing.places(namespace), listing.unready_pods(namespace)
         return _ServiceState(
             name, addresses, problem, may_omit_pods, listing.hides_unready, places, unready

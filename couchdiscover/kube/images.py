@@ -23,6 +23,10 @@ _OFFICIAL_IMAGE = re.compile(
 )
 """The official image of CouchDB, also from a mirror."""
 
+_HOOK_IMAGE = re.compile(r"(.*/)?couchdiscover/couchdb([:@].*)?")
+"""Our image for postStart hooks (Containerfile). It has the entry point of the official image, but
+starts as ``IMAGE_USER``."""
+
 IMAGE_USER = 5984
 """The user ID of ``couchdb``, which owns the files in the official image."""
 
@@ -67,6 +71,14 @@ _RUN_COMMAND = re.compile(
 """A command line with ``couchdiscover run``, or with ``couchdiscover`` alone, which does the
 same."""
 
+_ONLY_RUN_COMMAND = re.compile(
+    r"(\S*sh -\w*c (exec )?)?(\S*python\S* -m )?(\S*/)?couchdiscover( (run\b|-)[^;&|\n]*)?"
+)
+"""A command line that has nothing but ``couchdiscover run`` and its options."""
+
+_IDLE_COMMAND = re.compile(r"\bsleep (infinity|[0-9]{4,})|\btail -f /dev/null")
+_COUCHDB_COMMAND = re.compile(r"couchdb|entrypoint")
+
 
 def is_couchdb(container: Container) -> bool:
     """Whether the image has the name of CouchDB."""
@@ -80,10 +92,26 @@ def is_search_server(container: Container) -> bool:
 
 def runs_couchdiscover(container: Container) -> bool:
     """Whether a container runs ``couchdiscover run``, by its command or by its image."""
+    return bool(_RUN_COMMAND.search(_command_line(container)))
+
+
+def only_runs_couchdiscover(container: Container) -> bool:
+    """Whether ``couchdiscover run`` is the whole command of a container, which ends with it."""
+    return bool(_ONLY_RUN_COMMAND.fullmatch(_command_line(container)))
+
+
+def is_idle(container: Container) -> bool:
+    """Whether a container only sleeps. It may have CouchDB's image, but runs no CouchDB."""
+    command = _command_line(container)
+    return bool(_IDLE_COMMAND.search(command)) and not _COUCHDB_COMMAND.search(command)
+
+
+def _command_line(container: Container) -> str:
+    """Returns the command and the arguments. Of entry points, it knows only our own."""
     words = [*container.command, *container.args]
     if not container.command and _COUCHDISCOVER_IMAGE.fullmatch(container.image):
         words.insert(0, "couchdiscover")
-    return bool(_RUN_COMMAND.search(" ".join(words)))
+    return " ".join(words).strip()
 
 
 def restarts_in_maintenance(container: Container) -> bool:
@@ -134,15 +162,23 @@ def start_obstacle(
     volumes: Mapping[str, Volume],
     sets: Callable[[str], object],
 ) -> str:
-    """Returns why the official image cannot start with this security context and these volumes, ""
-    if no reason is known. ``sets`` returns whether the container has a variable."""
-    if container.command or not _OFFICIAL_IMAGE.fullmatch(container.image):
+    """Returns why the official entry point cannot start with this security context and these
+    volumes, "" if no reason is known. ``sets`` returns whether the container has a variable."""
+    is_official = bool(_OFFICIAL_IMAGE.fullmatch(container.image))
+    if container.command or not (is_official or _has_hook_image(container)):
         return ""
-    if _forbids_root(context):
+    if is_official and _forbids_root(context):
         reason = f"starts as root, which securityContext prevents. {_USE_IMAGE_USER}"
     else:
         reason = _write_obstacle(context, volumes, sets)
-    return f"Container {container.name} cannot start: the official image {reason}" if reason else ""
+    return f"Container {container.name} cannot start: its image {reason}" if reason else ""
+
+
+def _has_hook_image(container: Container) -> bool:
+    """Whether a container has our image for postStart hooks. People push it under names of their
+    own, so the hook counts, too."""
+    hook = str(container.lifecycle.get("postStart", ""))
+    return "couchdiscover" in hook or bool(_HOOK_IMAGE.fullmatch(container.image))
 
 
 def _forbids_root(context: Json) -> bool:

@@ -23,15 +23,25 @@ def check_service(
 
     Raises NotReadyYet if the API does not answer.
     """
-    template = statefulset.spec.template
-    pod = template.spec
+    return _read_and_judge(kube, namespace, name, statefulset) or _judge_dns_policy(statefulset)
+
+
+def _judge_dns_policy(statefulset: StatefulSet) -> ServiceProblem | None:
+    pod = statefulset.spec.template.spec
     policy_of_host = "ClusterFirst" if pod.host_network else "Default"
-    if pod.dns_policy == policy_of_host:
-        policy = "ClusterFirstWithHostNet" if pod.host_network else "ClusterFirst"
-        return ServiceProblem(
-            "The pods use the DNS of their host, so nodes cannot resolve each other's names. "
-            f"Set dnsPolicy: {policy}"
-        )
+    if pod.dns_policy != policy_of_host:
+        return None
+    policy = "ClusterFirstWithHostNet" if pod.host_network else "ClusterFirst"
+    return ServiceProblem(
+        "The pods use the DNS of their host, so nodes cannot resolve each other's names. "
+        f"Set dnsPolicy: {policy}"
+    )
+
+
+def _read_and_judge(
+    kube: Kube, namespace: str, name: str, statefulset: StatefulSet
+) -> ServiceProblem | None:
+    template = statefulset.spec.template
     try:
         return _judge(name, kube.service(namespace, name).spec, statefulset)
     except Forbidden:

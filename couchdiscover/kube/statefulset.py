@@ -75,6 +75,20 @@ class StatefulSet(Object):
         expected = min(status.replicas, self.spec.replicas) if status.update_revision else 0
         return status.updated_replicas < expected
 
+    def has_present_template(self, ordinal: int) -> bool:
+        """Whether the status shows that a pod was created from the present template.
+
+        The status only counts such pods. But a rolling update begins at the highest ordinal.
+        """
+        status = self.status
+        if not self.outdated:
+            return True
+        is_counted = status.observed_generation == self.metadata.generation
+        if not is_counted or self.spec.update_strategy.type != "RollingUpdate":
+            return False
+        old_pods = min(status.replicas, self.spec.replicas) - status.updated_replicas
+        return ordinal >= self.spec.ordinals.start + old_pods
+
     @property
     def rollout(self) -> bool:
         """Whether Kubernetes is replacing pods by pods with a newer template.
@@ -120,14 +134,15 @@ class StatefulSet(Object):
         """Returns the container that runs CouchDB, which may be a native sidecar.
 
         Without a ``wanted`` name it is found by its name, by its image, or because it is the only
-        one. Raises InvalidConfig if it cannot be determined.
+        one that is not idle. Raises InvalidConfig if it cannot be determined.
         """
         containers = self.spec.template.spec.long_running
         if not wanted:
             containers = self._without_search_servers(containers)
         by_name = [container for container in containers if container.name == (wanted or "couchdb")]
-        by_image = [container for container in containers if images.is_couchdb(container)]
-        for candidates in [by_name] if wanted else [by_name, by_image, containers]:
+        busy = [container for container in containers if not images.is_idle(container)]
+        by_image = [container for container in busy if images.is_couchdb(container)]
+        for candidates in [by_name] if wanted else [by_name, by_image, busy, containers]:
             if len(candidates) == 1:
                 return candidates[0]
         names = ", ".join(sorted(container.name for container in containers)) or "none"
@@ -157,6 +172,12 @@ class StatefulSet(Object):
             if init.restart_policy != "Always" and images.runs_couchdiscover(init):
                 return init.name
         return None
+
+    def restarts_couchdiscover(self) -> str | None:
+        """Returns the name of an ordinary container or a native sidecar whose whole command is
+        ``couchdiscover run``, None if there is none."""
+        containers = filter(images.only_runs_couchdiscover, self.spec.template.spec.long_running)
+        return next((container.name for container in containers), None)
 
     def obstacle(self, container: Container, sets: Callable[[str], object]) -> str:
         """Returns why no pod of this template can start, "" if no reason is known.

@@ -1,5 +1,6 @@
 """Determines the StatefulSet of a command, and whether couchdiscover runs in one of its pods."""
 
+import os
 import re
 import socket
 from collections.abc import Mapping
@@ -67,6 +68,16 @@ def suggest(kube: Kube, namespace: str) -> str:
             if options:
                 return f"These have CouchDB: {first_of(options, ', ', shown=SUGGESTED)}."
     return NO_DEPLOYMENTS
+
+
+def runs_beside_main_process(environment: Mapping[str, str]) -> bool:
+    """Whether this process is in a container, but is not the process with which the container ends.
+
+    That process has PID 1. A hook, ``kubectl exec`` and the child of a script have other PIDs, as
+    do all processes of a pod with ``shareProcessNamespace`` or ``hostPID``. A rehearsal runs in no
+    container.
+    """
+    return "KUBERNETES_SERVICE_HOST" in environment and os.getpid() != 1
 
 
 def _own_pod(environment: Mapping[str, str]) -> PodIdentity | None:

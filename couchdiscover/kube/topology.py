@@ -57,8 +57,9 @@ class Topology(Struct, frozen=True):
     ``expected`` has the expected pods, ordered by ordinal; it is empty if the StatefulSet is scaled
     to 0. ``excess_pods`` are the names of pods above ``--size``. ``departing_pods`` are the
     names of pods that still have an address after a scale-down. ``unpublished`` is true if the
-    headless Service hides pods that are not ready. ``service_problem`` says why the pods cannot
-    start or have no DNS names, None if nothing is known.
+    headless Service hides pods that are not ready. ``service_problem`` says why the pods lack
+    addresses or DNS names that they need, and ``start_obstacle`` why they cannot start. Both are
+    None if nothing is known, and have no final period.
 
     ``replicas`` is ``spec.replicas``. ``created_pods`` is the number of existing pods, None until
     the controller has counted them. ``ready_pods`` is the number of those that are Ready, and
@@ -87,6 +88,7 @@ class Topology(Struct, frozen=True):
     unpublished: bool = False
     warnings: tuple[str, ...] = ()
     service_problem: str | None = None
+    start_obstacle: str | None = None
     replicas: int | None = None
     created_pods: int | None = None
     ready_pods: int = 0
@@ -113,6 +115,11 @@ class Topology(Struct, frozen=True):
         """The expected pod with the lowest ordinal, None if the StatefulSet is scaled to 0."""
         return next(iter(self.pod_names), None)
 
+    @property
+    def flaws(self) -> list[str]:
+        """What is known to be wrong with the StatefulSet or its Service."""
+        return [flaw for flaw in (self.start_obstacle, self.service_problem) if flaw]
+
     def without(self, names: Collection[str]) -> "Topology":
         """Returns the topology in which these pods are not expected, like those above a size."""
         if not names:
@@ -123,8 +130,6 @@ class Topology(Struct, frozen=True):
 
     def absent_because(self, name: str) -> str:
         """Returns why a pod has no published address, "" if not known."""
-        if self.service_problem:
-            return self.service_problem
         if self.replicas is not None and name in self.pod_names[self.replicas :]:
             return f"StatefulSet {self.statefulset} has only {self.replicas} replicas"
         if self.created_pods is not None and name in self.pod_names[self.created_pods :]:
@@ -132,6 +137,9 @@ class Topology(Struct, frozen=True):
                 "the pod does not exist yet. With OrderedReady, the previous pod must be Ready "
                 "first. If it never is, create the StatefulSet with podManagementPolicy: Parallel"
             )
+        pod = self.pod(name)
+        if self.service_problem and pod is not None and pod.may_be_unlisted:
+            return self.service_problem
         return ""
 
     def pod(self, name: str) -> Pod | None:

@@ -25,6 +25,10 @@ _OFFICIAL = re.compile(
     r"((.*/)?(library|apache|[^/]*(docker|hub|mirror|proxy|cache)[^/]*)/)?couchdb([:@].*)?"
 )
 """The official image, also from a mirror."""
+_HOOK_IMAGE = re.compile(r"(.*/)?couchdiscover/couchdb([:@].*)?")
+"""couchdiscover's image for postStart hooks, which is built from the official image."""
+_IDLE_COMMAND = re.compile(r"\bsleep (infinity|[0-9]{4,})|\btail -f /dev/null")
+_COUCHDB_COMMAND = re.compile(r"couchdb|entrypoint")
 _COUCHDB = re.compile(r"(.*/)?couchdb([:@].*)?")
 _ROOT_IMAGE = re.compile(r"(docker\.io/)?(library/)?(busybox|alpine|debian|ubuntu)([:@].*)?")
 """Images for small jobs in a pod that set no user."""
@@ -61,6 +65,19 @@ def is_search_server(image: str) -> bool:
     return _SEARCH_SERVER.fullmatch(image) is not None
 
 
+def is_idle(container: Container) -> bool:
+    """Whether a container only sleeps. It may have CouchDB's image, but runs no CouchDB."""
+    command = " ".join([*container.command, *container.args])
+    return bool(_IDLE_COMMAND.search(command)) and not _COUCHDB_COMMAND.search(command)
+
+
+def _has_hook_image(container: Container) -> bool:
+    """Whether a container has couchdiscover's image for postStart hooks. People push it under names
+    of their own, so the hook counts, too."""
+    hook = " ".join(container.lifecycle.post_start.exec.get("command", []))
+    return "couchdiscover" in hook or _HOOK_IMAGE.fullmatch(container.image) is not None
+
+
 @dataclass(frozen=True, slots=True)
 class Startup:
     """How CouchDB starts, or in ``crash`` why it does not. ``notes`` name what is not simulated."""
@@ -94,10 +111,11 @@ def read_startup(
     """
     notes = []
     is_official = _OFFICIAL.fullmatch(container.image) is not None
-    if not is_official:
+    if not is_official and not _HOOK_IMAGE.fullmatch(container.image):
         notes.append(f"image {container.image}: the official image was simulated instead")
     command = " ".join([*container.command, *container.args])
-    is_skipped = is_official and not _is_set_up(container)
+    has_entry_point = is_official or _has_hook_image(container)
+    is_skipped = has_entry_point and not _is_set_up(container)
     if is_skipped and "etc/" in command:
         is_skipped = False
         notes.append(f"the command of container {container.name}, which writes its own settings")

@@ -56,6 +56,13 @@ class Invocation:
             values.append(value)
         return values[0], values[1]
 
+    @property
+    def is_restarted(self) -> bool:
+        """Whether couchdiscover is the program of a container that Kubernetes restarts after each
+        exit code. A script could keep the container running."""
+        program, *_ = self.container.command or ["couchdiscover"]
+        return self.kind == "container" and posixpath.basename(program) == "couchdiscover"
+
     def variables(self, manifests: Manifests, fields: Mapping[str, str]) -> dict[str, str]:
         """Returns its environment in a pod with these fields.
 

@@ -201,6 +201,17 @@ class Rehearsal:
         if kind != "initContainer" or couchdb_container(sandbox.spec) in spec.init_containers:
             sandbox.start(name)
 
+    def _end(self, invocation: Invocation, name: str, code: int) -> None:
+        """Does what Kubernetes does after couchdiscover has exited in a pod."""
+        if invocation.is_restarted:
+            self.sandbox.existing[name].trouble = (
+                f"Container {invocation.container.name} has ended, and Kubernetes would restart it "
+                "forever. `run` must not be an ordinary container or a native sidecar. Use an "
+                "initContainer, a postStart hook or a Job."
+            )
+        elif code == 0:
+            self._release(name)
+
     def _release(self, name: str) -> None:
         """Continues the start of a pod after couchdiscover has succeeded in it."""
         pod = self.sandbox.existing[name]
@@ -294,6 +305,7 @@ class Rehearsal:
         if self.invocation is not None:
             fields = self._fields(self.sandbox.pods[0])
             variables = self.invocation.variables(self.sandbox.manifests, fields)
+        self.update_pods()  # ``check`` needs a Ready pod
         credentials = {name: variables[name] for name in _CREDENTIALS if name in variables}
         return self._command(["check", *self._target()], credentials)
 
@@ -326,8 +338,7 @@ class Rehearsal:
                     codes[name] = _exit_code(process.returncode)
                     self.echo(f"--- {name}: exit code {codes[name]}")
                     self.echo(output.read_text(errors="replace").rstrip())
-                    if codes[name] == 0:
-                        self._release(name)
+                    self._end(invocation, name, codes[name])
                 is_over = any(codes.values()) or time.monotonic() > deadline
                 if is_over and len(codes) == len(processes):
                     break
@@ -343,6 +354,9 @@ class Rehearsal:
         arguments = [expand(text, variables) for text in invocation.arguments] or ["run"]
         environment = {**self._environment(), **self.sandbox.environment(name), **variables}
         del environment["COUCHDISCOVER_STATEFULSET"]  # couchdiscover finds it by the pod's name
+        # A hook reaches its node on loopback before the pod has an address. Simulated nodes
+        # listen only at their own addresses.
+        environment.setdefault("POD_IP", self.sandbox.existing[name].address)
         with output.open("wb") as file:
             arguments = [*arguments, "--timeout", self.timeout]
             return command.start(arguments, environment, file.fileno()), output

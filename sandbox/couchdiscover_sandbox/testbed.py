@@ -23,7 +23,14 @@ from couchdiscover_sandbox.couchdb import Network, Node, Volume
 from couchdiscover_sandbox.couchdb.config import Sections, ini_sections
 from couchdiscover_sandbox.faults import find_faults
 from couchdiscover_sandbox.http import Answer, Handler, Loop, Request, Response, Server, forward
-from couchdiscover_sandbox.image import ETC, Startup, is_search_server, read_startup, runs_couchdb
+from couchdiscover_sandbox.image import (
+    ETC,
+    Startup,
+    is_idle,
+    is_search_server,
+    read_startup,
+    runs_couchdb,
+)
 from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
 from couchdiscover_sandbox.kubernetes import KubernetesApi, kubeconfig
 from couchdiscover_sandbox.loopback import Addresses
@@ -103,11 +110,13 @@ class Pod:
 def couchdb_container(spec: StatefulSetSpec) -> Container | None:
     """Returns the container that runs CouchDB, None if that is unclear.
 
-    The image decides. If it does not identify a container, the name ``couchdb`` does.
+    The image decides. If it does not identify a container, the name ``couchdb`` does. An idle
+    container counts only if it has this name, or is the only one.
     """
     containers = [c for c in spec.template.spec.long_running if not is_search_server(c.image)]
-    with_couchdb = [container for container in containers if runs_couchdb(container.image)]
-    for candidates in (with_couchdb, containers):
+    busy = [c for c in containers if c.name == "couchdb" or not is_idle(c)]
+    with_couchdb = [container for container in busy if runs_couchdb(container.image)]
+    for candidates in (with_couchdb, busy, containers):
         named = [container for container in candidates if container.name == "couchdb"]
         if len(candidates) == 1 or named:
             return (named or candidates)[0]

@@ -2,6 +2,8 @@
 
 import json
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -107,6 +109,15 @@ def test_without_couchdb_the_nodes_are_simulated(tmp_path: Path) -> None:
     assert reads == ["couchdb-1", "couchdb-2"]
 
 
+@pytest.mark.slow
+def test_a_pipe_gets_each_step_once() -> None:
+    """Without the fork server, which would choose the streams of the commands itself."""
+    command = [sys.executable, "-m", "couchdiscover", "demo", "--simulated"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert ended.stdout.count("Added couchdb-1 to the cluster.") == 1
+    assert ended.stderr == ""
+
+
 @pytest.mark.skipif(not has_builds(), reason="CouchDB is not downloaded on this platform")
 @pytest.mark.slow
 def test_a_download_that_cannot_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -164,6 +175,10 @@ COOKIE, POD = {"COUCHDB_ERLANG_COOKIE": "c"}, {"POD_NAME": ""}
 NAME = {"NODENAME": "$(POD_NAME).db.default.svc.cluster.local"}
 USUAL = CREDENTIALS | COOKIE | POD | NAME
 SEEDS = [f"couchdb@db-{n}.db.default.svc.cluster.local" for n in range(2)]
+WITH_HOOK: dict[str, object] = {
+    "image": "ghcr.io/couchdiscover/couchdb:1.0.0-couchdb3.5.2.1",
+    "lifecycle": {"postStart": {"exec": {"command": ["couchdiscover", "run"]}}},
+}
 
 
 def secure(**context: object) -> dict[str, object]:
@@ -193,6 +208,9 @@ def mounted(path: str) -> dict[str, object]:
         (USUAL, secure(readOnlyRootFilesystem=True), "", 4, "local.d"),
         (USUAL, mounted("/opt/couchdb/etc/local.d"), "", 4, "subPath"),
         (USUAL, {"image": "example.com/own/couchdb", **secure(runAsUser=1000)}, "", 0, ""),
+        (USUAL, WITH_HOOK | secure(runAsUser=1000), "", 4, "vm.args"),
+        (USUAL, WITH_HOOK | secure(runAsNonRoot=True), "", 0, ""),
+        (USUAL, WITH_HOOK | {"command": ["couchdb"]}, "", 4, "docker-entrypoint.sh"),
         # variables, in the order of their definition
         (CREDENTIALS | COOKIE | NAME | POD, {}, "", 6, "Define the variable above"),
         ({**USUAL, "COUCHDB_PASSWORD": "$(NODENAME)"}, {}, "", 2, "looks like a placeholder"),

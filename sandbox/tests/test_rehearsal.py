@@ -92,9 +92,9 @@ def test_a_container_overrides_the_user_of_the_pod() -> None:
     assert not faults(runAsUser=0, runAsNonRoot=False)
 
 
-def rehearse(objects: list[Object]) -> tuple[int, str]:
+def rehearse(objects: list[Object], timeout: str = "1s") -> tuple[int, str]:
     text = json.dumps({"kind": "List", "items": objects}).encode()
-    words = ["demo", "--manifest", "-", "--timeout", "1s"]
+    words = ["demo", "--manifest", "-", "--timeout", timeout]
     ended = fork_server().fork(words, {"PATH": "/usr/bin:/bin"}, stdin=text).wait(300)
     return ended.code, ended.out
 
@@ -112,3 +112,28 @@ def test_the_pod_of_a_job() -> None:
     code, output = rehearse([*with_helper("containers", {}), {"apiVersion": "batch/v1", **job}])
     assert code == 4
     assert "Job form cannot start" in output
+
+
+@pytest.mark.parametrize(
+    ("place", "fields", "code"),
+    [
+        ("containers", {}, 2),
+        ("initContainers", {"restartPolicy": "Always"}, 2),
+        ("containers", {"args": ["run", "--scope=statefulset"]}, 3),
+        ("containers", {"command": ["sh", "-c", "couchdiscover run && sleep infinity"]}, 0),
+    ],
+    ids=["an ordinary container", "a native sidecar", "for the whole StatefulSet", "a wrapper"],
+)
+def test_run_in_a_container_that_is_restarted(place: str, fields: Object, code: int) -> None:
+    objects = with_helper(place, {"image": "couchdiscover", **fields})
+    objects[-1]["spec"]["replicas"] = 1
+    ended, output = rehearse(objects, "2m")
+    assert ended == code, output
+    assert ("must not be an ordinary container" in output) is (code != 0)
+
+
+def test_an_idle_container_with_the_image_of_couchdb() -> None:
+    """As in the README, but CouchDB's container is named db."""
+    idle = {"image": "couchdb", "command": ["tini", "sleep", "infinity"]}
+    code, output = rehearse(with_helper("containers", idle), "2m")
+    assert code == 0, output

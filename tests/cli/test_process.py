@@ -123,11 +123,36 @@ def test_a_signal_ends_a_run_while_a_node_does_not_answer(
     ended.expect(code, result="interrupted")
 
 
-def test_as_the_first_process_of_a_container(make_sandbox: Make) -> None:
-    """Signals have no default handler for PID 1."""
+def pid_namespace() -> list[str]:
+    """Returns the words that start a command with PID 1. Skips the test if that is not possible."""
     namespace = ["unshare", "--fork", "--pid", "--mount-proc"]
     if not shutil.which("unshare") or subprocess.run([*namespace, "true"], check=False).returncode:
         pytest.skip("needs a PID namespace, but `unshare` is missing or not permitted")
+    return namespace
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "code"), [('exec "$@"', 2), ('"$@" && true', 0)], ids=["the container", "beside it"]
+)
+def test_only_an_ordinary_container_itself_is_refused(
+    make_sandbox: Make, script: str, code: int
+) -> None:
+    """In the same pod, a hook and ``kubectl exec`` do not have PID 1."""
+    sandbox = make_sandbox(1)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    containers = statefulset["spec"]["template"]["spec"]["containers"]
+    containers.append({"name": "join", "image": "couchdiscover"})
+    sandbox.api.put(statefulset)
+    in_pod = {**os.environ, **sandbox.environment("couchdb-0"), "KUBERNETES_SERVICE_HOST": "api"}
+    command = [*pid_namespace(), "sh", "-c", script, "sh", *COMMAND]
+    ended = subprocess.run(command, env=in_pod, timeout=MAX_SECONDS, check=False)
+    assert ended.returncode == code
+
+
+def test_as_the_first_process_of_a_container(make_sandbox: Make) -> None:
+    """Signals have no default handler for PID 1."""
+    namespace = pid_namespace()
     sandbox = make_sandbox(1)
     arrived = block(sandbox, "/")
     process = subprocess.Popen([*namespace, *COMMAND], env={**os.environ, **sandbox.environment()})

@@ -372,7 +372,7 @@ def test_a_template_that_cannot_start_is_corrected(
     advised(sandbox, "run", code, advice)
     fix(statefulset)
     sandbox.api.put(statefulset)
-    assert "cannot start" not in advised(sandbox, "run", 4, "Timed out").last_line
+    assert "cannot start" not in advised(sandbox, "run", 4, "Timed out").err
     for pod in sandbox.pods:
         start_pod(sandbox, pod)
     assert_healthy(sandbox)
@@ -395,6 +395,21 @@ def test_couchdb_becomes_a_sidecar(make_sandbox: Make) -> None:
     pod["containers"] = [{"name": "idle", "image": "pause"}]
     sandbox.api.put(statefulset)
     advised(sandbox, "run", 0, "", pod="couchdb-1")
+    assert_healthy(sandbox)
+
+
+def test_an_ordinary_container_becomes_an_initcontainer(make_sandbox: Make) -> None:
+    sandbox = settled(make_sandbox)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    pod, ours = pod_spec(statefulset), {"name": "cluster", "image": "couchdiscover"}
+    pod["containers"].append(ours)
+    sandbox.api.put(statefulset)
+    refused = advised(sandbox, "run", 2, "Use an initContainer without restart", pod="couchdb-1")
+    assert refused.requests == []
+    pod["initContainers"] = [couchdb_container(statefulset) | {"restartPolicy": "Always"}, ours]
+    pod["containers"] = [{"name": "idle", "image": "pause"}]
+    sandbox.api.put(statefulset)
+    run(sandbox, pod="couchdb-1").expect(0)
     assert_healthy(sandbox)
 
 

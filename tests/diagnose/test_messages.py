@@ -27,6 +27,7 @@ from tests.support.nodes import (
     send_request,
 )
 from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
 from tests.support.situations import configure, make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
@@ -167,3 +168,42 @@ def test_a_user_is_created_while_users_is_deleted_on_real_nodes(
     gc.unfreeze()  # the command calls gc.freeze()
     (warning,) = run(sandbox, "check").json["warnings"]
     assert re.search(r"could have documents .*/_users\.\d+ on couchdb-1", warning)
+
+
+def give_service_an_address(sandbox: Sandbox) -> None:
+    """Makes the headless Service an ordinary one."""
+    service = sandbox.api.get("Service", "default", "couchdb")
+    service["spec"]["clusterIP"] = "10.96.0.9"
+    sandbox.api.put(service)
+
+
+def test_a_single_node_needs_no_headless_service(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1)
+    give_service_an_address(sandbox)
+    new = run(sandbox, "check", "--wait", "--timeout=5s").expect(
+        4, "not finished the cluster setup"
+    )
+    formed = run(sandbox).expect(0)
+    sandbox.stop("couchdb-0")
+    stopped = run(sandbox, "check").expect(3, "couchdb-0 to answer: connection refused")
+    assert "headless" not in new.err + formed.err + stopped.err
+
+
+@pytest.mark.parametrize(
+    ("words", "code"), [(["check"], 3), (["run", "--timeout=5s"], 4)], ids=["check", "run"]
+)
+def test_known_flaws_do_not_replace_the_observed_cause(
+    make_sandbox: Make, words: list[str], code: int
+) -> None:
+    sandbox = make_sandbox(2, running=False)
+    give_service_an_address(sandbox)
+    sandbox.edit_container(securityContext={"runAsNonRoot": True})
+    ended = run(sandbox, *words).expect(code, "to answer: connection refused")
+    assert "is not headless" in str(ended.json["warnings"])
+    assert "cannot start" in str(ended.json["warnings"])
+
+
+def test_a_known_flaw_does_not_hide_that_a_pod_does_not_exist(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(1, replicas=2)
+    give_service_an_address(sandbox)
+    run(sandbox, "run", "--timeout=5s").expect(4, "the pod does not exist yet")

@@ -151,11 +151,113 @@ def test_a_template_with_which_no_pod_can_start(kubernetes: Environment) -> None
     container = {"name": "couchdb", "image": "couchdb", "securityContext": {"runAsNonRoot": True}}
     template = {"spec": {"containers": [container]}}
     kubernetes.change(spec={"template": template}, status={"readyReplicas": 0})
-    assert "runAsUser: 5984" in str(kubernetes.discover().topology().service_problem)
+    assert "runAsUser: 5984" in str(kubernetes.discover().topology().start_obstacle)
     kubernetes.change(status={"readyReplicas": 1})
-    assert kubernetes.discover().topology().service_problem is None
+    assert kubernetes.discover().topology().start_obstacle is None
     kubernetes.change(**rolling({}, readyReplicas=2))
-    assert "runAsUser: 5984" in str(kubernetes.discover().topology().service_problem)
+    assert "runAsUser: 5984" in str(kubernetes.discover().topology().start_obstacle)
+
+
+HOOK = {"postStart": {"exec": {"command": ["sh", "-c", "exec timeout 130 couchdiscover run"]}}}
+
+
+@pytest.mark.parametrize(
+    ("image", "lifecycle", "context", "obstacle"),
+    [
+        ("ghcr.io/couchdiscover/couchdb:1.0.0", {}, {"runAsUser": 1000}, "vm.args"),
+        ("example.com/team/db:1", HOOK, {"runAsUser": 1000}, "vm.args"),
+        ("example.com/team/db:1", HOOK, {"runAsNonRoot": True}, ""),
+        ("example.com/team/db:1", {}, {"runAsUser": 1000}, ""),
+    ],
+    ids=["by its name", "by the hook", "it does not start as root", "an unknown image"],
+)
+def test_the_image_for_hooks(image: str, lifecycle: Object, context: Object, obstacle: str) -> None:
+    container = parse({"name": "couchdb", "image": image, "lifecycle": lifecycle}, Container)
+    found = images.start_obstacle(container, context, {}, {"NODENAME": "set"}.get)
+    assert obstacle in found
+    assert bool(found) == bool(obstacle)
+
+
+@pytest.mark.parametrize("image", ["couchdb:3", "example.com/own:1"], ids=["official", "own"])
+@pytest.mark.parametrize(
+    "idle",
+    [["tini", "sleep", "infinity"], ["sh", "-c", "trap 'exit 0' TERM; sleep infinity & wait"]],
+    ids=["README", "a script"],
+)
+def test_an_idle_container_is_not_couchdb(image: str, idle: list[str]) -> None:
+    pod = {
+        "initContainers": [{"name": "db", "image": image, "restartPolicy": "Always"}],
+        "containers": [{"name": "idle", "image": "couchdb", "command": idle}],
+    }
+    parsed = parse({"spec": {"template": {"spec": pod}}}, statefulset.StatefulSet)
+    assert parsed.container(None).name == "db"
+
+
+def add_container(kubernetes: Environment, place: str, **fields: object) -> None:
+    """Adds a container with couchdiscover's image to ``containers`` or ``initContainers``."""
+    changed = kubernetes.api.get("StatefulSet", "couch", "couchdb")
+    container = {"name": "join", "image": "example.com/couchdiscover:1", **fields}
+    changed["spec"]["template"]["spec"].setdefault(place, []).append(container)
+    kubernetes.api.put(changed)
+
+
+def refuses_container(discovery: Discovery) -> bool:
+    try:
+        discovery.topology()
+    except InvalidConfig as error:
+        return "Container join only runs couchdiscover" in str(error)
+    return False
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_refused"),
+    [
+        pytest.param({}, True, id="the image's own command"),
+        pytest.param({"args": ["run", "--timeout=1m"]}, True, id="arguments"),
+        pytest.param({"command": ["python3", "-m", "couchdiscover"]}, True, id="a module"),
+        pytest.param({"command": ["sh", "-c", "exec couchdiscover run\n"]}, True, id="a shell"),
+        pytest.param(
+            {"command": ["sh", "-c", "couchdiscover run && sleep infinity"]}, False, id="a wrapper"
+        ),
+        pytest.param({"command": ["sleep", "infinity"]}, False, id="idle tools"),
+        pytest.param({"args": ["check"]}, False, id="another command"),
+    ],
+)
+def test_run_as_an_ordinary_container(
+    kubernetes: Environment, fields: Object, is_refused: bool
+) -> None:
+    add_container(kubernetes, "containers", **fields)
+    assert refuses_container(kubernetes.discover(own=True)) is is_refused
+    assert not refuses_container(kubernetes.discover()), "a Job"
+
+
+def test_run_as_a_native_sidecar(kubernetes: Environment) -> None:
+    add_container(kubernetes, "initContainers", restartPolicy="Always")
+    assert refuses_container(kubernetes.discover(own=True))
+
+
+@pytest.mark.parametrize(
+    ("rollout", "is_refused"),
+    [
+        pytest.param(rolling({}, updatedReplicas=1), False, id="an old pod"),
+        pytest.param(rolling({}, updatedReplicas=2), True, id="a new pod"),
+        pytest.param(rolling({"type": "OnDelete"}, updatedReplicas=2), False, id="OnDelete"),
+        pytest.param(rolling({}, updatedReplicas=3, observedGeneration=0), False, id="not counted"),
+    ],
+)
+def test_an_ordinary_container_during_a_rollout(
+    kubernetes: Environment, rollout: Object, is_refused: bool
+) -> None:
+    """In an old pod, this process could be an initContainer. It runs in the second of three."""
+    add_container(kubernetes, "containers")
+    kubernetes.change(**rollout)
+    assert refuses_container(kubernetes.discover(own=True)) is is_refused
+
+
+def test_the_dns_policy_does_not_hide_a_missing_service(kubernetes: Environment) -> None:
+    kubernetes.change(spec={"template": {"spec": {"dnsPolicy": "Default"}}})
+    kubernetes.api.remove("Service", "couch", "couchdb")
+    assert "does not exist" in str(kubernetes.discover().topology().service_problem)
 
 
 # --- addresses ---
