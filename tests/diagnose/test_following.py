@@ -99,7 +99,7 @@ def test_allow_one_copy(make_sandbox: Make) -> None:
     advised(sandbox, "check", 0, "`couchdiscover rebalance`, or use `--allow-one-copy`")
     assert "copies_too_few" not in run(sandbox, "check", "--allow-one-copy").problems
     configure(sandbox, sandbox.pods, "cluster/n", "1")
-    advised(sandbox, "run", 6, "or use `--allow-one-copy`")
+    advised(sandbox, "run", 6, "Or use `--allow-one-copy`")
     succeed(sandbox, "run --allow-one-copy", "check --allow-one-copy")
     assert_readable(sandbox, FIRST | {single})
 
@@ -441,7 +441,9 @@ def test_a_name_that_does_not_resolve(make_sandbox: Make, monkeypatch: pytest.Mo
     separate(sandbox, "couchdb-3")
     resolves = "couchdiscover.observe.connectivity._resolves"
     monkeypatch.setattr(resolves, lambda host: ".other." not in host)
-    advised(sandbox, "run", 4, "Set NODENAME to couchdb-3.couchdb.default.svc.cluster.local")
+    advised(
+        sandbox, "run", 4, "Set NODENAME or -name to couchdb-3.couchdb.default.svc.cluster.local"
+    )
     restart_with_own_name(sandbox, "couchdb-3")
     advised(sandbox, "run", 3, "if they are gone for good, delete their documents in /_node/_local")
     remove_member(sandbox, "couchdb-0", wrong)
