@@ -24,9 +24,13 @@ FOUND = {
     "system databases on two names of one node": (
         "replicas=1 hook=1 named=0: write 0 a; replicas 3; follow; set single=1; follow; repair"
     ),
-    "empty volumes with old names": "init=0: write 0 a; fauxton 0 finish_cluster; restore; set init=1; repair",
+    "empty volumes with old names": (
+        "init=0: write 0 a; fauxton 0 finish_cluster; restore; set init=1; repair"
+    ),
     "an adoption that has begun": "init=0: set cookie=2; write 1 b; restore; set init=1; repair",
-    "a database after a restore": "replicas=2 init=0 hook=1: run; restore; write 0 b; set init=1; repair",
+    "a database after a restore": (
+        "replicas=2 init=0 hook=1: run; restore; write 0 b; set init=1; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program."""
