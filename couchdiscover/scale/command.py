@@ -33,7 +33,8 @@ from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 from couchdiscover.settings import RELEASE_VARIABLE, ScalePhase
 
 IF_HELM_GIVES_UP = (
-    "If Helm stops waiting, {state}. To continue, repeat the Helm command with a longer --timeout."
+    "If you use Helm's command line and it stops waiting, {state}. To continue, repeat the command "
+    "with a longer --timeout."
 )
 """Helm's own message names only the Job. But Helm then prints the Job's log."""
 
@@ -116,7 +117,8 @@ class Scaler:
         if replicas == 0:
             raise Unsafe(
                 "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
-                "sure that its PVCs stay (`whenScaled: Retain`), and use Helm's --no-hooks."
+                "sure that its PVCs stay (`whenScaled: Retain`), and skip the hooks (Helm: "
+                "--no-hooks, Argo CD: --strategy apply)."
             )
         if replicas != change.old:
             self._require_volumes(statefulset)

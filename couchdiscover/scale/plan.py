@@ -291,8 +291,8 @@ def judge_rollback(observation: Observation, version: str) -> Verdict[Never]:
     if unknown or not observation.nodes:
         text = (
             f"Cannot tell whether CouchDB {version} can read the volumes of these pods: "
-            f"{join_names(unknown) or 'all'}. Start them. If no newer release has run there, skip "
-            "this hook with Helm's option --no-hooks, and keep the replicas."
+            f"{join_names(unknown) or 'all'}. Start them. If no newer release has run there, keep "
+            "the replicas, and skip this hook (Helm: --no-hooks, Argo CD: --strategy apply)."
         )
         return unconfirmed(observation, unknown) or Refuse(
             Unsafe(text, ProblemKey.RELEASE_ROLLED_BACK)

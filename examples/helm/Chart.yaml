@@ -8,5 +8,6 @@ dependencies:
     repository: https://apache.github.io/couchdb-helm
   - name: couchdiscover
     version: 1.0.0
+    condition: couchdiscover.enabled
     # If you copy this folder: oci://ghcr.io/couchdiscover/charts, once version 1.0.0 is published.
     repository: file://../../charts/couchdiscover

@@ -71,7 +71,7 @@ def test_the_advice_ends_a_hanging_rollout(make_sandbox: Make, setting: object) 
     sandbox = form_cluster(make_sandbox(1, ini=setting))
     sandbox._ini = {}
     sandbox.scale(3)
-    run(sandbox, pod=THIRD).expect(6, "alone: couchdb-0.", "delete these pods to restart them")
+    run(sandbox, pod=THIRD).expect(6, "one copy: couchdb-0.", "delete these pods to restart them")
 
 
 def test_a_lone_renamed_node_without_data_becomes_ready(make_sandbox: Make) -> None:

@@ -1029,7 +1029,7 @@ def test_pods_are_started_before_a_rollback(make_sandbox: Make) -> None:
 
 def test_a_stop_skips_the_hook(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox)
-    advised(sandbox, f"{BEFORE} --replicas=0", 6, "and use Helm's --no-hooks")
+    advised(sandbox, f"{BEFORE} --replicas=0", 6, "skip the hooks (Helm: --no-hooks")
     sandbox.scale_with_claims(0)
     succeed(sandbox, f"{BEFORE} --replicas=3")
     sandbox.scale_with_claims(3)
@@ -1045,7 +1045,7 @@ def test_a_failed_upgrade_is_rolled_back_without_the_hook(make_sandbox: Make) ->
     with_image("couchdb:3.5.2")(statefulset)
     sandbox.api.put(statefulset)
     hook = f"{BEFORE} --replicas=3 --couchdb-version=3.3.3"
-    advised(sandbox, hook, 6, "skip this hook with Helm's option --no-hooks, and keep the replicas")
+    advised(sandbox, hook, 6, "keep the replicas, and skip this hook (Helm: --no-hooks")
     with_image("couchdb:3.3.3")(statefulset)
     sandbox.api.put(statefulset)
     start_pod(sandbox, "couchdb-2")

@@ -10,17 +10,14 @@ import yaml
 
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
-from tests.support import argocd
 from tests.support.clients import writing_client
 from tests.support.examples import EXAMPLES
 from tests.support.helm import (
     CHART,
-    CLUSTER_CHART,
     OFFICIAL_CHART,
     TIMED_OUT,
     ClusterRelease,
     assert_failed,
-    render,
 )
 from tests.support.kubectl import Json, Namespace
 
@@ -105,25 +102,6 @@ def test_a_first_installation_is_corrected(namespace: Namespace, cluster: Cluste
 
 
 @pytest.mark.timeout(1800)
-def test_the_phases_of_argo_cd(namespace: Namespace, cluster: ClusterRelease) -> None:
-    def sync(replicas: int) -> None:
-        values = [*cluster.values, f"replicas={replicas}"]
-        argocd.sync(namespace, render(CLUSTER_CHART, *values, namespace=namespace.name).values())
-
-    def state() -> object:
-        generation = namespace.get(STATEFULSET)["metadata"]["generation"]
-        return generation, namespace.uids(*namespace.pods()), identity(namespace)
-
-    sync(4)
-    first, uids, secrets = state(), namespace.uids(*STAYING), identity(namespace)
-    with writing_client(namespace, FIRST, "db-couchdb"):
-        sync(4)
-        assert state() == first
-        sync(3)
-    namespace.assert_data_on(FIRST, 3)
-    assert (namespace.uids(*STAYING), identity(namespace)) == (uids, secrets)
-
-
 def official_values(cluster: ClusterRelease, folder: Path) -> Path:
     """Writes the values of a release with another name, and with its own Secret."""
     values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]

@@ -1,6 +1,9 @@
 """Renders the chart and ``examples/helm``, because ``helm lint`` misses much."""
 
 import json
+import re
+import shutil
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -175,3 +178,36 @@ def test_the_versions_are_those_of_the_program() -> None:
     _, dependency = yaml.safe_load((EXAMPLES / "helm" / "Chart.yaml").read_text())["dependencies"]
     versions = {chart["version"], chart["appVersion"], image.split(":")[1], dependency["version"]}
     assert versions == {__version__}
+
+
+def test_the_example_renders_while_the_subchart_is_switched_off(example: Path) -> None:
+    objects = render(example, UUID, "couchdiscover.enabled=false")
+    assert "StatefulSet/db-couchdb" in objects
+    assert not [name for name in objects if "couchdiscover" in name]
+
+
+@pytest.mark.parametrize("is_enabled", [True, False], ids=["switched on", "switched off"])
+def test_the_includes_of_the_readme(tmp_path: Path, is_enabled: bool) -> None:
+    readme = (CHART / "README.md").read_text()
+    (before,) = re.findall(r"```yaml\n(.*?)```", readme, re.DOTALL)
+    (notes,) = re.findall(r"`({{ with .*)` to your `NOTES.txt`", readme)
+    dependency = {"name": CHART.name, "version": __version__, "condition": "couchdiscover.enabled"}
+    parent = {"apiVersion": "v2", "name": "a", "version": "1.0.0", "dependencies": [dependency]}
+    shutil.copytree(CHART, tmp_path / "charts" / CHART.name)
+    (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(parent))
+    (tmp_path / "templates").mkdir()
+    (tmp_path / "templates" / "before.yaml").write_text(textwrap.dedent(before))
+    (tmp_path / "templates" / "NOTES.txt").write_text(notes)
+    objects = render(tmp_path, f"couchdiscover.enabled={is_enabled},replicas=3,image.tag=3.5.2")
+    assert (f"Job/{BEFORE}" in objects) is is_enabled
+
+
+def test_the_includes_accept_a_missing_subchart(tmp_path: Path) -> None:
+    """Another dependency can have loaded the templates, although the parent's own is off."""
+    chart = Path(shutil.copytree(CHART, tmp_path / "chart"))
+    missing = ".Subcharts.couchdiscover"
+    (chart / "templates" / "parent.yaml").write_text(
+        f'{{{{ include "couchdiscover.before" (dict "chart" {missing} "replicas" 3) }}}}'
+        f'{{{{ include "couchdiscover.notes" {missing} }}}}'
+    )
+    assert f"Job/{BEFORE}" not in render(chart)

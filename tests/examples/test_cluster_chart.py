@@ -1,11 +1,8 @@
 """Renders ``charts/couchdb-cluster``. ``tests/e2e`` installs it."""
 
 import json
-import os
 import re
 import shutil
-import subprocess
-import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -251,6 +248,7 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("config.couchdb.database_dir=/tmp", "the PVC is mounted"),
         ("config.chttpd.bind_address=127.0.0.1", "no other pod"),
         ("couchdbVersion=new", "couchdbVersion"),
+        ("config.couchdb.database_dir=./data/../a", "the PVC is mounted"),
         ("storage.subPath=../a", "subPath"),
         ("initResources.limit.cpu=1", "initResources"),
         ("podSecurityContext.runAsUsr=1", "runAsUsr"),
@@ -346,34 +344,3 @@ def test_the_image_of_an_application(make_sandbox: Make) -> None:
         play(sandbox, render(CLUSTER_CHART, values, f"couchdbVersion={version}"), BEFORE).expect(
             code
         )
-
-
-@pytest.mark.parametrize(
-    ("data", "sub_path", "mode", "advice"),
-    [
-        ("", "", 0o777, ""),
-        ("a/b", "a/b", 0o777, ""),
-        (".snapshot", "", 0o777, ""),
-        ("a/b", "", 0o777, 'subPath to "a/b"'),
-        ("", "a", 0o777, 'subPath to ""'),
-        ("", "", 0o555, "chown -R"),
-    ],
-)
-def test_the_check_of_the_volume(data: str, sub_path: str, mode: int, advice: str) -> None:
-    with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's folders
-        volume = Path(name)
-        for folder in (data, sub_path):
-            (volume / folder).mkdir(parents=True, exist_ok=True)
-        (volume / data / "_dbs.couch").touch()
-        for path in (*volume.rglob("*"), volume):
-            path.chmod(mode)
-        ended = subprocess.run(
-            ["sh", "-c", (CLUSTER_CHART / "files" / "check-volume.sh").read_text()],
-            env={"PATH": os.defpath, "VOLUME": name, "DATA": str(volume / sub_path)},
-            user=None if os.geteuid() else 5984,  # root can write everywhere
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-    assert ended.returncode == bool(advice)
-    assert advice in ended.stderr

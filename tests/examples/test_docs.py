@@ -32,6 +32,7 @@ DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
 DOCUMENTS += [ROOT / "tests" / "README.md", ROOT / "examples" / "README.md"]
 DOCUMENTS += sorted(ROOT.glob("charts/*/README.md"))
 OF_HELM = {"--set", "--no-hooks", "--reuse-values", "--atomic", "--rollback-on-failure", "--logs"}
+OF_ARGO_CD = {"--strategy"}
 README = (ROOT / "README.md").read_text()
 
 
@@ -79,7 +80,7 @@ def test_mentioned_options_and_variables_exist() -> None:
     for path in (path for path in texts() if path.suffix == ".md"):
         spans = re.findall(r"`((?:couchdiscover |--)[^`]*)`", path.read_text())
         mentioned = {name for span in spans for name in re.findall(r"(?<!\S)--?[a-z][a-z-]*", span)}
-        assert mentioned <= options | {"-h", "--help", "--target", *OF_HELM}, path
+        assert mentioned <= options | {"-h", "--help", "--target", *OF_HELM, *OF_ARGO_CD}, path
     variables = {RELEASE_VARIABLE, *(str(option.envvar) for option in parameters)}
     assert find_matches(r"\bCOUCHDISCOVER_[A-Z_]+\b", texts()) <= variables
 

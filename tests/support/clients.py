@@ -35,10 +35,15 @@ for number, database in enumerate(itertools.cycle(databases)):
 
 @contextmanager
 def writing_client(
-    namespace: Namespace, pod: str, service: str, databases: Sequence[str] = DATABASES
+    namespace: Namespace,
+    pod: str,
+    service: str,
+    databases: Sequence[str] = DATABASES,
+    least_share: float = 0.8,
 ) -> Iterator[Counter[str]]:
     """Writes and counts during the block. Then asserts that ``pod`` can read each acknowledged
-    document. Yields the writes by their HTTP status, or "refused" for a refused connection."""
+    document, and that this share of the writes was acknowledged. Yields the writes by their HTTP
+    status, or "refused" for a refused connection."""
     statuses = Counter[str]()
     for database in databases:
         assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
@@ -80,7 +85,7 @@ def writing_client(
     print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
     print(_describe_counts(writes))  # noqa: T201
     statuses.update(status for status, *_ in writes)
-    assert len(acknowledged) > 0.8 * len(writes)
+    assert len(acknowledged) > least_share * len(writes)
     listed = {
         (database, row["id"])
         for database in databases

@@ -1,17 +1,25 @@
 # Refuses a volume on which CouchDB would fail, or start as an empty node. $VOLUME is the whole volume, $DATA the part that
 # CouchDB gets, and $FOLDER the database_dir below that.
 refuse() { echo "$*" >&2; exit 1; }
+has_data() { [ -e "$1/_dbs.couch" ] || ls -d "$1"/shards/????????-???????? >/dev/null 2>&1; }
+find_data() { # prints a file or folder that only CouchDB's data has. Hidden folders can be snapshots
+  find "$VOLUME" -mindepth 1 -name '.*' -prune -o \
+    \( -name _dbs.couch -o -path '*/shards/????????-????????' \) -print -quit 2>/dev/null
+}
 
-if [ ! -e "$DATA$FOLDER/_dbs.couch" ]; then
-  for place in "$VOLUME" "$VOLUME"/* "$VOLUME"/*/* "$VOLUME"/*/*/*; do
-    [ -e "$place$FOLDER/_dbs.couch" ] || continue
-    path=${place#"$VOLUME"}
-    refuse "The volume has CouchDB's data in another folder, so this node would start empty." \
-      "Set storage.subPath to \"${path#/}\", and then delete this pod."
-  done
+folder=$DATA${FOLDER%/}
+if ! has_data "$folder" && found=$(find_data || true) && [ -n "$found" ]; then
+  place=${found%/_dbs.couch}
+  place=${place%/shards/????????-????????}
+  place=${place#"$VOLUME"}
+  sub_path=${place%"${FOLDER%/}"}
+  fix="Set storage.subPath to \"${sub_path#/}\""
+  [ "$sub_path${FOLDER%/}" = "$place" ] || fix="$fix, remove config.couchdb.database_dir"
+  refuse "The volume has CouchDB's data in the folder \"${place:-/}\", so this node would start empty." \
+    "Have you changed a value? $fix, and then delete this pod." \
+    "If you have moved this pod's files aside on purpose, rename their folder so that it begins with a dot."
 fi
 
-folder=$DATA$FOLDER
 [ -e "$folder" ] || folder=$DATA
 for path in "$folder" "$folder/_dbs.couch" "$folder/shards"; do
   [ -w "$path" ] || [ ! -e "$path" ] ||

@@ -36,8 +36,8 @@
 {{- if has (get $settings "chttpd.bind_address") (list "127.0.0.1" "::1") }}
 {{- fail "Invalid config.chttpd.bind_address: no other pod could reach CouchDB. Remove this value." }}
 {{- end }}
-{{- if not (regexMatch `^(\.|/opt/couchdb)/data(/|$)` (dig "couchdb.database_dir" "./data" $settings)) }}
-{{- fail "Invalid config.couchdb.database_dir: the PVC is mounted at /opt/couchdb/data. Remove this value." }}
+{{- if not (regexMatch `^(\.|/opt/couchdb)/data(/[-\w][-.\w]*)*/?$` (dig "couchdb.database_dir" "./data" $settings)) }}
+{{- fail "Invalid config.couchdb.database_dir: the PVC is mounted at /opt/couchdb/data. Remove this value, or name a visible folder below that." }}
 {{- end }}
 {{- if has (dig "couchdb.uuid" "none" $settings) (list "" "replace-with-your-own") }}
 {{- fail "Invalid config.couchdb.uuid. Set your cluster's UUID. For a new cluster, use the output of `openssl rand -hex 16`." }}

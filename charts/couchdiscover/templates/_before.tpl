@@ -12,6 +12,7 @@ The hook has permissions of its own, which are hooks, too. It runs before Helm c
 the chart's other objects. They are not deleted after the hook, because its Job goes on if Helm stops waiting.
 */}}
 {{- define "couchdiscover.before" -}}
+{{- if .chart }}{{/* the subchart can be switched off */}}
 {{- $name := printf "%s-before" (include "couchdiscover.name" .chart) }}
 {{- $events := "pre-install,pre-upgrade,pre-rollback" }}
 {{- if not (regexMatch "^[0-9]+$" (toString .replicas)) }}
@@ -38,4 +39,5 @@ the chart's other objects. They are not deleted after the hook, because its Job 
 {{ include "couchdiscover.reader" (dict "chart" .chart "name" $name "annotations" $annotations "lists" true) }}
 ---
 {{ include "couchdiscover.hook" (dict "chart" .chart "name" $name "account" $name "events" $events "args" $args) }}
+{{- end }}
 {{- end }}

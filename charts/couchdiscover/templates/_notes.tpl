@@ -1,5 +1,6 @@
 {{/* Helm does not show the notes of a dependency, so a parent chart includes them. Takes this chart's context. */}}
 {{- define "couchdiscover.notes" -}}
+{{- if . }}{{/* the subchart can be switched off */}}
 {{- $kubectl := printf "kubectl --namespace %s" .Release.Namespace -}}
 To see what couchdiscover has verified:
 
@@ -12,4 +13,5 @@ To get the administrator's password:
 To reach the database at http://localhost:5984/:
 
   {{ $kubectl }} port-forward statefulset/{{ include "couchdiscover.statefulset" . }} 5984
+{{- end }}
 {{- end }}

@@ -1,6 +1,8 @@
 {{- /* Tells couchdiscover's hook the coming size and release, so that it can drain before Helm removes pods. */ -}}
+{{- with .Subcharts.couchdiscover }}
 {{ include "couchdiscover.before" (dict
-  "chart" .Subcharts.couchdiscover
-  "replicas" .Values.couchdb.clusterSize
-  "couchdbVersion" .Values.couchdb.image.tag
+  "chart" .
+  "replicas" $.Values.couchdb.clusterSize
+  "couchdbVersion" $.Values.couchdb.image.tag
 ) }}
+{{- end }}

@@ -7,6 +7,7 @@
 {{- fail "The official chart would render random secrets. Set couchdb.createAdminSecret=false, and name your Secret in couchdb.extraSecretName." }}
 {{- end }}
 
+{{- if .Subcharts.couchdiscover }}
 {{- $hooks := .Subcharts.couchdiscover }}
 {{- $name := include "couchdb.fullname" .Subcharts.couchdb }}
 {{- if ne $name (include "couchdiscover.statefulset" $hooks) }}
@@ -16,4 +17,5 @@
 {{- $secret := .Values.couchdb.extraSecretName | default $name }}
 {{- if ne $secret (include "couchdiscover.secret" $hooks) }}
 {{- fail (printf "The hooks could not read the password. Set couchdiscover.secret=%s." $secret) }}
+{{- end }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- /* Creates the Secret once, under the name and the keys that the official chart expects, unless you have your own. */}}
 {{- $couchdb := .Values.couchdb }}
-{{- if not $couchdb.extraSecretName }}
+{{- if and .Subcharts.couchdiscover (not $couchdb.extraSecretName) }}
 {{- $name := include "couchdb.fullname" .Subcharts.couchdb }}
 {{ include "couchdiscover.credentials" (dict "chart" .Subcharts.couchdiscover "variables" (dict
   "SECRET_NAME" $name

@@ -25,7 +25,7 @@ from pathlib import Path
 from couchdiscover_sandbox.conda import UnavailableError, has_builds, install
 from couchdiscover_sandbox.release import chosen_homes, download_couchdb
 from tests.e2e.cluster.history import FORMER, extract
-from tests.e2e.cluster.programs import HELM, HELM_3, KIND, KUBERNETES
+from tests.e2e.cluster.programs import ARGO_CD, HELM, HELM_3, KIND, KUBERNETES
 
 CANNOT_START = 77
 """The exit code with which Automake and Meson report a skipped test."""
@@ -55,7 +55,9 @@ def main(command: Sequence[str]) -> int:
         if dist := os.getenv("E2E_DIST"):
             package_charts(Path(dist) / "charts")
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
-            if not dist:  # only the long tests need it
+            if not dist:  # only the long tests need these
+                if has_builds():
+                    install(ARGO_CD, print)
                 extract(FORMER, "couchdiscover", Path(work) / "former")
             engine = find_engine()
             code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START

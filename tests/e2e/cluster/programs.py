@@ -75,3 +75,26 @@ KUBERNETES = PackageSet(
         ),
     ),
 )
+
+ARGO_CD = PackageSet(
+    "Argo CD",
+    "3.4.3",
+    (
+        Package(
+            "linux-64/argocd-cli-3.4.3-ha770c72_0.conda",
+            69_853_193,
+            "168a21319ac98dd1275f133484d08936e771acf57e2de4f2eea80fae611d4fe4",
+        ),
+        Package(
+            "linux-64/redis-server-8.8.0-h9a70dda_0.conda",
+            11_470_147,
+            "5b3e688329464e616cb933e24486ddb267390a742d37a4a72be98ddf586f51a7",
+        ),
+        Package(
+            "linux-64/openssl-3.6.5-h781a0a9_0.conda",
+            3_195_299,
+            "9c1533f1cf784f0e250919c0c9762d0b0e6bc727a79290ffb7cea1ceca1d038c",
+        ),
+    ),
+)
+"""The package of the command line also has the controller and the servers."""

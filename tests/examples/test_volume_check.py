@@ -1,0 +1,107 @@
+"""The script with which a pod of the chart checks its volume before CouchDB starts."""
+
+import os
+import re
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from tests.support.helm import CLUSTER_CHART
+
+SCRIPT = (CLUSTER_CHART / "files" / "check-volume.sh").read_text()
+MAPS, SHARD = "_dbs.couch", "shards/00000000-ffffffff/orders.1700000000.couch"
+
+
+@dataclass(frozen=True)
+class Values:
+    """``storage.subPath``, and the part of ``database_dir`` below the data folder."""
+
+    sub_path: str = ""
+    folder: str = ""
+
+    def __str__(self) -> str:
+        return f"subPath '{self.sub_path}' and ./data{self.folder}"
+
+    @property
+    def place(self) -> str:
+        """The folder of the volume in which CouchDB has its data."""
+        return f"{self.sub_path}{self.folder}".strip("/")
+
+
+VALUES = [
+    Values(),
+    Values("a"),
+    Values("shards"),
+    Values("a/b/c/d/e"),
+    Values("", "/db"),
+    Values("a", "/db/"),
+]
+
+
+@pytest.fixture
+def volume() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's folders
+        yield Path(name)
+
+
+def put(volume: Path, place: str, file: str = MAPS) -> None:
+    (volume / place / file).parent.mkdir(parents=True, exist_ok=True)
+    (volume / place / file).touch()
+
+
+def check(volume: Path, values: Values, mode: int = 0o777) -> str:
+    """Returns the refusal, or "" if CouchDB may start."""
+    data = volume / values.sub_path
+    data.mkdir(parents=True, exist_ok=True)  # as the kubelet does
+    for path in (*volume.rglob("*"), volume):
+        path.chmod(mode)
+    ended = subprocess.run(
+        ["sh", "-c", SCRIPT],
+        env={"PATH": os.defpath, "VOLUME": str(volume), "DATA": str(data), "FOLDER": values.folder},
+        user=None if os.geteuid() else 5984,  # root can write everywhere
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ended.returncode == bool(ended.stderr)
+    return ended.stderr
+
+
+@pytest.mark.parametrize("values", VALUES, ids=str)
+def test_a_new_volume_passes_and_so_does_its_data(volume: Path, values: Values) -> None:
+    assert check(volume, values) == ""
+    put(volume, values.place)
+    assert check(volume, values) == ""
+
+
+@pytest.mark.parametrize("file", [MAPS, SHARD], ids=["shard maps", "only shard files"])
+@pytest.mark.parametrize(("old", "new"), [*permutations(VALUES, 2)], ids=str)
+def test_each_change_is_refused_and_its_advice_works(
+    volume: Path, old: Values, new: Values, file: str
+) -> None:
+    put(volume, old.place, file)
+    refusal = check(volume, new)
+    (sub_path,) = re.findall(r'Set storage.subPath to "(.*?)"', refusal)
+    advised = Values(
+        sub_path, "" if "remove config.couchdb.database_dir" in refusal else new.folder
+    )
+    assert advised.place == old.place
+    assert check(volume, advised) == ""
+
+
+def test_files_that_were_moved_aside_get_advice_for_one_pod(volume: Path) -> None:
+    """The user wants one node refilled. A new subPath would concern all pods."""
+    put(volume, "old")
+    assert "rename their folder so that it begins with a dot" in check(volume, Values())
+    (volume / "old").rename(volume / ".old")
+    assert check(volume, Values()) == ""
+
+
+def test_a_volume_of_another_user_is_refused(volume: Path) -> None:
+    put(volume, "")
+    assert "chown -R" in check(volume, Values(), mode=0o555)

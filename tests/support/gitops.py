@@ -1,0 +1,128 @@
+"""The Application of the page on Argo CD, and the page's commands for it."""
+
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+
+from tests.support.examples import EXAMPLES, ROOT
+from tests.support.kubectl import Json, Namespace
+from tests.support.waiting import wait_until
+
+PAGE = ROOT / "docs" / "gitops.md"
+
+SYNC_SECONDS = 900
+FINAL_PHASES = ("Succeeded", "Failed", "Error")
+
+
+def commands_for(symptom: str) -> list[str]:
+    """Returns the commands in the row of the page's table that contains these words."""
+    rows = (line for line in PAGE.read_text().splitlines() if line.startswith("|"))
+    (remedy,) = (row.split("|")[2] for row in rows if symptom in row.split("|")[1])
+    return re.findall(r"`((?:argocd|kubectl) [^`]+)`", remedy)
+
+
+def read_application(repository: Path, namespace: Namespace) -> Json:
+    """Returns the page's Application for a local copy of the charts, with the images to test, and
+    with the values for a strict namespace."""
+    blocks = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    (text,) = (block for block in blocks if "kind: Application" in block)
+    application: Json = yaml.safe_load(text)
+    source = application["spec"]["source"]
+    _commit_charts(repository, source["targetRevision"])
+    source["repoURL"] = repository.as_uri()
+    own = source["helm"]["valuesObject"]
+    values = yaml.safe_load((EXAMPLES / "values" / "strict.yaml").read_text())
+    values["couchdiscover"] |= own.pop("couchdiscover")
+    values["couchdiscover"]["image"] = namespace.images["ghcr.io/couchdiscover/couchdiscover"]
+    values["image"] = namespace.images["docker.io/library/couchdb"]
+    own |= values
+    return application
+
+
+def _commit_charts(repository: Path, tag: str) -> None:
+    shutil.copytree(ROOT / "charts", repository / "charts", symlinks=True)
+    git = [
+        "git",
+        "-C",
+        str(repository),
+        "-c",
+        "user.name=test",
+        "-c",
+        "user.email=test@example.org",
+    ]
+    for command in (["init", "-q"], ["add", "."], ["commit", "-qm", "The charts"], ["tag", tag]):
+        subprocess.run([*git, *command], check=True)
+
+
+@dataclass
+class Application:
+    """An Application of a running Argo CD. ``environment`` is that of the command ``argocd``."""
+
+    namespace: Namespace
+    manifest: Json
+    environment: Mapping[str, str]
+
+    @property
+    def values(self) -> Json:
+        """The values of the chart."""
+        values: Json = self.manifest["spec"]["source"]["helm"]["valuesObject"]
+        return values
+
+    @property
+    def operation(self) -> Json:
+        """The state of the running sync, or of the last one. Empty before the first sync."""
+        found = json.loads(self.shell("kubectl get -n argocd application db -o json"))
+        operation: Json = found.get("status", {}).get("operationState", {})
+        return operation
+
+    def apply(self, **values: object) -> None:
+        """Creates the Application, or changes its values."""
+        self.values.update(values)
+        self.shell("kubectl apply --filename=-", json.dumps(self.manifest))
+
+    def shell(self, command: str, text: str | None = None) -> str:
+        """Runs a command, and returns its output. Raises AssertionError."""
+        ended = subprocess.run(
+            ["bash", "-c", command],
+            input=text,
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=SYNC_SECONDS,
+            check=False,
+        )
+        assert ended.returncode == 0, f"{command}: {ended.stdout[-2000:]}{ended.stderr}"
+        return ended.stdout
+
+    def follow(self, symptom: str) -> str:
+        """Runs the page's commands for a symptom, and returns their output."""
+        return "".join(self.shell(command) for command in commands_for(symptom))
+
+    def sync_to(self, phase: str, **values: object) -> str:
+        """Changes values, and waits until the automated sync has ended in this phase. Returns its
+        message."""
+        self.apply(**values)
+        return self.wait_for_sync(phase)
+
+    def wait_for_sync(self, phase: str) -> str:
+        """Waits until a sync of the present values has ended in this phase. Returns its message."""
+        self.wait_until(lambda operation: operation["phase"] in FINAL_PHASES)
+        operation = self.operation
+        assert operation["phase"] == phase, operation.get("message")
+        return str(operation.get("message"))
+
+    def wait_until(self, holds: Callable[[Json], bool]) -> None:
+        """Waits until the state of a sync of the present values meets a condition."""
+
+        def is_reached() -> bool:
+            operation = self.operation
+            source = operation.get("syncResult", {}).get("source", {})
+            return source.get("helm", {}).get("valuesObject") == self.values and holds(operation)
+
+        wait_until(is_reached, SYNC_SECONDS, pause=2)
