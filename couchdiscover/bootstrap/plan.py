@@ -367,10 +367,10 @@ def enable_peruser(observation: Observation) -> SetupStage:
 def _started_without_users(observation: Observation, node: Node) -> bool:
     """Whether a node is new in a cluster that uses ``couch_peruser``. On any other node, the user
     has disabled it."""
-    if node.has_verified_volume:
-        return False
     if node.name not in observation.prior:
         return observation.wants_peruser
+    if node.has_verified_volume:
+        return False
     # Its volume was lost, or an earlier run has added it. But before the first run, no volume is
     # verified, however old it is.
     verified = (other for other in observation.nodes if other.has_verified_volume)

@@ -127,7 +127,7 @@ def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
     """
     policy, topology = observation.policy, observation.topology
     node = observation.node(observation.own_pod)
-    is_empty = not any(other.finished or other.has_databases for other in observation.nodes)
+    is_empty = _are_all_empty(observation)
     if policy.start_alone or node is None or not is_empty:
         return None
     option = "If there is no cluster, use --start-alone." if node.pod == topology.first else ""
@@ -149,10 +149,18 @@ def _wait_for_joins(observation: Observation) -> Wait | None:
     """Keeps the pods of a first installation from becoming Ready before all have joined. Databases
     that clients create earlier would get too few copies."""
     node = observation.node(observation.own_pod)
-    is_empty = not any(other.finished or other.has_databases for other in observation.nodes)
+    is_empty = _are_all_empty(observation)
     may_wait = observation.topology.starts_together and not observation.policy.start_alone
     missing = _unjoined_pods(observation, node) if node and is_empty and may_wait else ()
     return Wait(dict.fromkeys(missing, "to join the cluster")) if missing else None
+
+
+def _are_all_empty(observation: Observation) -> bool:
+    """Whether no node can serve a database. Files without any shard map do not count: a member
+    can have created them on a lost volume."""
+    return not any(
+        node.finished or (node.has_databases and node.maps) for node in observation.nodes
+    )
 
 
 def _unjoined_pods(observation: Observation, node: Node | None) -> list[str]:

@@ -15,7 +15,6 @@ from couchdiscover.cluster.nodes import (
     Unavailability,
     host_of,
     is_address,
-    is_local,
 )
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
@@ -286,8 +285,11 @@ def members_unknown(observation: Observation) -> Subjects:
 
 
 def members_scaled_away(observation: Observation) -> Subjects:
-    """Those of these members that a scale-down has removed."""
-    return without_details(former_ordinals(observation, members_stale(observation)))
+    """Those of these members that a scale-down has removed. A name with the ordinal of an expected
+    pod is a former name of this pod."""
+    expected = {pod.ordinal for pod in observation.topology.expected}
+    ordinals = former_ordinals(observation, members_stale(observation))
+    return without_details(name for name, ordinal in ordinals.items() if ordinal not in expected)
 
 
 def members_scaled_away_with_data(observation: Observation) -> Subjects:
@@ -502,11 +504,16 @@ def renamed_pods(observation: Observation) -> Subjects:
 
 
 def node_name_changed(observation: Observation) -> Subjects:
-    """Pods with a new node name, while other nodes still run under names that the shard maps have:
+    """Pods with a new node name, while their peers still run under names that the shard maps have:
     a rolling change of NODENAME, which must stop at its first pod."""
     mapped, renamed = observation.mapped.keys(), renamed_pods(observation)
-    kept_names = {node.name for node in observation.nodes if node.pod not in renamed}
-    if all(map(is_local, kept_names & mapped)):
+    old_names = volumes.pods_by_old_name(observation).keys()
+
+    def is_former_peer(node: Node) -> bool:
+        has_kept_name = node.pod not in renamed and node.name in mapped
+        return has_kept_name and not old_names.isdisjoint(node.members - {node.name})
+
+    if not any(map(is_former_peer, observation.nodes)):
         return {}
     pods = _pods_where(observation, lambda node: node.name not in mapped and not node.adopting)
     return {pod: text for pod, text in renamed.items() if pod in pods}

@@ -31,6 +31,14 @@ FOUND = {
     "a database after a restore": (
         "replicas=2 init=0 hook=1: run; restore; write 0 b; set init=1; repair"
     ),
+    "a second restore before the adoption": ": restore; restore 2; repair",
+    "a new database beside a restore": "init=0: write 0 a; restore 1; write 2 b; repair",
+    "a lost volume with files but no shard maps": (
+        "replicas=2 init=0: run; write 0 a; age; lose 1; remove_member 0 1; stop 0; set init=1"
+    ),
+    "a late setup after an adoption": (
+        "init=0 peruser=1: write 0 a; restore; set password=2; lose 1; check; follow; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program."""

@@ -22,6 +22,7 @@ ADVICE_ROUNDS = 6
 NEEDS_A_PERSON = {
     "two_clusters": {Limit.TWO_CLUSTERS},
     "databases_diverged": {Limit.TWO_CLUSTERS},
+    "volume_unidentified": {Limit.TWO_CLUSTERS},
     "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER},
     "shards_lost": {Limit.LAST_COPY, Limit.RENAMED_VOLUME},
 }
@@ -166,6 +167,7 @@ class Actions:
         """Closes Erlang's ports of a pod until the next ``wait``."""
         if pod_of(number) in self.cluster.existing:
             self.cluster.cut_off(pod_of(number))
+            self.limits.add(Limit.PARTITION)
 
     def wait(self) -> None:
         """All outages end, and Kubernetes does all that it can."""
@@ -173,6 +175,7 @@ class Actions:
         self.cluster.schedule_all()
         self.cluster.publish()
         self.cluster.network.skip(60)
+        self.limits.discard(Limit.PARTITION)
         self.cluster.control(patiently=True)
 
     def age(self) -> None:
@@ -230,10 +233,8 @@ class Actions:
         """Deletes a member's document, which can be that of the node itself."""
         pod, nodes = pod_of(number), self.cluster.nodes
         if self.cluster.is_running(pod) and pod_of(other) in nodes:
-            path = f"/_node/_local/_nodes/{nodes[pod_of(other)].name}"
-            if document := self.clients.ask(pod, "GET", path):
-                self.clients.ask(pod, "DELETE", f"{path}?rev={document['_rev']}")
-                self.limits.add(Limit.EDITED_MEMBERS)
+            self.clients.delete_member(pod, nodes[pod_of(other)].name)
+            self.limits.add(Limit.EDITED_MEMBERS)
 
     # --- the operator runs couchdiscover ---
 
@@ -289,11 +290,18 @@ class Actions:
             self._create_again(text)
         elif "`couchdiscover adopt`" in text:
             self._follow_cookie_advice(said(self.adopt()))
+        elif match := re.search(r"cannot create such pods: (.*?)\. Start them again, or", text):
+            self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
         elif match := re.search(r"Scale back to (\d)", text):
             self._apply(replicas=int(match[1]))
         else:
             return self._follow_cookie_advice(text)
         return True
+
+    def _delete_members(self, names: list[str]) -> None:
+        for pod in filter(self.cluster.is_running, self.cluster.pods):
+            for name in names:
+                self.clients.delete_member(pod, name)
 
     def _follow_cookie_advice(self, text: str) -> bool:
         """``Limit.NEW_COOKIE``"""

@@ -54,6 +54,12 @@ class Clients:
         if self.ask(pod, "DELETE", f"/{database}") is not None:
             self._deleted |= documents
 
+    def delete_member(self, pod: str, name: str) -> None:
+        """Deletes a member's document if the pod's node has it."""
+        path = f"/_node/_local/_nodes/{name}"
+        if document := self.ask(pod, "GET", path):
+            self.ask(pod, "DELETE", f"{path}?rev={document['_rev']}")
+
     def served(self, pod: str) -> Documents:
         """Returns the documents that a client finds through a pod."""
         documents: Documents = set()

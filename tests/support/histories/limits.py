@@ -18,6 +18,7 @@ class Limit(Enum):
     READY_WITH_A_WARNING = "A member also becomes Ready, with a warning, if"
     SINGLE_NODE_MEMBER = "creates its own `_users`"
     NEW_COOKIE = "needs a restart of all pods at once"
+    PARTITION = "While members cannot reach each other"
     LAST_COPY = "Only a backup brings back"
     NEW_SECRET = "Sessions can fail during the rollout of a new"
     PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"

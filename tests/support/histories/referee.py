@@ -68,7 +68,8 @@ class Referee:
         cluster.publish()
         self.last = result
         print(f"  {command} in {pod or 'a Job'}: {result.code} {said(result)} {result.steps}")  # noqa: T201
-        self.expect(not guard.harmful, "harmful write", result, detail=str(guard.harmful))
+        harmful = [write for write in guard.harmful if not self._is_excused(write)]
+        self.expect(not harmful, "harmful write", result, detail=str(harmful))
         for other in served.keys() & cluster.ready_pods if result.changed else ():
             if not served[other] <= clients.served(other):
                 cluster.network.skip(60)  # CouchDB could just be filling an empty copy
@@ -79,6 +80,10 @@ class Referee:
         """Raises AssertionError if a result has a fault."""
         kind = f"{fault}: {result.json['command']} ends with {result.code}"
         assert is_true, f"{kind}\n{said(result)}\n{detail}"
+
+    def _is_excused(self, harmful_write: str) -> bool:
+        """A database that a client has created before an adoption can keep an old node name."""
+        return Limit.RENAMED_VOLUME in self.limits and "contains unknown nodes" in harmful_write
 
     def _variables(self, pod: str | None) -> dict[str, str]:
         cluster = self._cluster
@@ -127,7 +132,10 @@ class Referee:
             self.last = result
         for admitted in [pod] if pod else self._cluster.pods:
             self._judge_node(result, admitted)
-        self._judge_members(result, self._admitted_pods() if pod else self._cluster.pods)
+        if pod is None:
+            self._judge_members(result, self._cluster.pods)
+        elif Limit.EDITED_MEMBERS not in self.limits:
+            self._judge_members(result, self._admitted_pods())
 
     def _judge_node(self, result: Result, pod: str) -> None:
         clients = self._clients
@@ -138,7 +146,8 @@ class Referee:
         has_all = databases >= {database for database, _ in stored}
         self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
         is_told = names(result, [Limit.PEERS_DOWN, *UNREADABLE])
-        self.expect(stored <= clients.served(pod) or is_told, "lacks documents", result)
+        is_excused = is_told or Limit.PARTITION in self.limits
+        self.expect(stored <= clients.served(pod) or is_excused, "lacks documents", result)
 
     def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
         if names(result, [Limit.RENAMED_VOLUME]) and databases.intersection(DATABASES):
@@ -154,8 +163,6 @@ class Referee:
         return [pod for pod in ready if not names(logs[pod], SEPARATE + UNREADABLE)]
 
     def _judge_members(self, result: Result, pods: list[str]) -> None:
-        if Limit.EDITED_MEMBERS in self.limits and len(pods) < self._cluster.replicas:
-            return
         wanted = {self._cluster.node(pod).name for pod in pods}
         for pod in pods:
             members = self._clients.ask(pod, "GET", "/_membership")["cluster_nodes"]
