@@ -180,12 +180,16 @@ class Node(Struct, frozen=True, eq=False):
         """Whether the node lists no other member."""
         return self.members <= {self.name}
 
+    def could_have_had(self, name: str) -> bool:
+        """Whether a node name looks like a former one of this pod."""
+        return is_local(name) or host_of(name).partition(".")[0] == self.pod
+
     @property
     def names_before_data(self) -> NodeNames:
         """Other names of its own pod, if it lists only these and has no data. A volume keeps each
         name with which it was started."""
         others = self.members - {self.name}
-        are_own = all(host_of(name).partition(".")[0] == self.pod for name in others)
+        are_own = all(map(self.could_have_had, others))
         return others if are_own and self.blank.issuperset(self.maps) else frozenset()
 
     @property

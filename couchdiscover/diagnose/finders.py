@@ -15,6 +15,7 @@ from couchdiscover.cluster.nodes import (
     Unavailability,
     host_of,
     is_address,
+    is_local,
 )
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
@@ -507,7 +508,7 @@ def node_name_changed(observation: Observation) -> Subjects:
     """Pods with a new node name, while their peers still run under names that the shard maps have:
     a rolling change of NODENAME, which must stop at its first pod."""
     mapped, renamed = observation.mapped.keys(), renamed_pods(observation)
-    old_names = volumes.pods_by_old_name(observation).keys()
+    old_names = {name for name in volumes.pods_by_old_name(observation) if not is_local(name)}
 
     def is_former_peer(node: Node) -> bool:
         has_kept_name = node.pod not in renamed and node.name in mapped

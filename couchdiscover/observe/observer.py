@@ -548,7 +548,8 @@ def _is_only_on(node: Node, shard_map: ShardMap) -> bool:
         return True
     # Otherwise a single other name could be that of a member, which would have the files.
     has_all_files = all(shard_map.file(range_) in node.files for range_ in shard_map.by_range)
-    return len(shard_map.names) == 1 and members <= named and has_all_files
+    was_alone = all(map(node.could_have_had, members - named))
+    return len(shard_map.names) == 1 and was_alone and has_all_files
 
 
 def _prior_members(observation: Observation) -> NodeNames:

@@ -39,6 +39,12 @@ FOUND = {
     "a late setup after an adoption": (
         "init=0 peruser=1: write 0 a; restore; set password=2; lose 1; check; follow; repair"
     ),
+    "system databases of a volume with three names": (
+        "replicas=1 named=0 single=1: write 0 a; replicas 3; follow; restore; repair"
+    ),
+    "a new database beside a renamed node": (
+        "init=0 named=0: write 0 a; run; follow; write 1 b; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program."""

@@ -290,7 +290,7 @@ class Actions:
             self._create_again(text)
         elif "`couchdiscover adopt`" in text:
             self._follow_cookie_advice(said(self.adopt()))
-        elif match := re.search(r"cannot create such pods: (.*?)\. Start them again, or", text):
+        elif match := re.search(r"(?:such pods|do not answer): (.*?)\. .*delete their doc", text):
             self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
         elif match := re.search(r"Scale back to (\d)", text):
             self._apply(replicas=int(match[1]))
@@ -356,7 +356,7 @@ class Actions:
                 return
             if self._needs_a_person():
                 return
-            if not self.follow():
+            if not self.follow() and "Run the command again" not in said(result):
                 break
         self.referee.expect(self._needs_a_person(), f"stuck ({result.reason})", result)
 
