@@ -100,7 +100,10 @@ def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
 
 
 def scale_up_after_a_failed_cronjob(app: Application) -> None:
+    """Argo CD notices the failure only if the CronJob has succeeded before."""
     namespace = app.namespace
+    namespace.kubectl("create", "job", "earlier", "--from=cronjob/db-couchdiscover")
+    namespace.wait_for_job("earlier").expect(0)
     namespace.ask(FIRST, MAINTENANCE, "PUT", "nolb")
     soon = datetime.now(UTC) + timedelta(seconds=75)
     once = {"cronJob": {"enabled": True, "schedule": f"{soon.minute} * * * *"}}

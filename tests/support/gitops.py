@@ -105,17 +105,17 @@ class Application:
         return "".join(self.shell(command) for command in commands_for(symptom))
 
     def sync_to(self, phase: str, **values: object) -> str:
-        """Changes values, and waits until the automated sync has ended in this phase. Returns its
-        message."""
+        """Changes values, and waits until the automated sync has ended in this phase. Returns what
+        the operator sees then."""
         self.apply(**values)
         return self.wait_for_sync(phase)
 
     def wait_for_sync(self, phase: str) -> str:
-        """Waits until a sync of the present values has ended in this phase. Returns its message."""
+        """The same without a change."""
         self.wait_until(lambda operation: operation["phase"] in FINAL_PHASES)
         operation = self.operation
         assert operation["phase"] == phase, operation.get("message")
-        return str(operation.get("message"))
+        return self.shell("argocd app get db")
 
     def wait_until(self, holds: Callable[[Json], bool]) -> None:
         """Waits until the state of a sync of the present values meets a condition."""
