@@ -22,6 +22,7 @@ ADVICE_ROUNDS = 6
 NEEDS_A_PERSON = {
     "two_clusters": {Limit.TWO_CLUSTERS},
     "databases_diverged": {Limit.TWO_CLUSTERS},
+    "members_unknown": {Limit.HOOK_KILLS_COUCHDB},
     "volume_unidentified": {Limit.TWO_CLUSTERS},
     "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER},
     "shards_lost": {Limit.LAST_COPY, Limit.RENAMED_VOLUME},
@@ -365,7 +366,10 @@ class Actions:
         reasons = {result.reason for result in self._latest_results() if result.reason}
         if reasons and Limit.EDITED_MEMBERS in self.limits:
             return True
-        return any(NEEDS_A_PERSON.get(reason, set()) & self.limits for reason in reasons)
+        limits = self.limits | (
+            {Limit.HOOK_KILLS_COUCHDB} if self.cluster.template.has_hook else set()
+        )
+        return any(NEEDS_A_PERSON.get(reason, set()) & limits for reason in reasons)
 
     def _latest_results(self) -> list[Result]:
         """Returns the results of the pods that stay out, and then the last result."""

@@ -19,6 +19,7 @@ class Limit(Enum):
     SINGLE_NODE_MEMBER = "creates its own `_users`"
     NEW_COOKIE = "needs a restart of all pods at once"
     PARTITION = "While members cannot reach each other"
+    HOOK_KILLS_COUCHDB = "each refusal kills CouchDB"
     LAST_COPY = "Only a backup brings back"
     NEW_SECRET = "Sessions can fail during the rollout of a new"
     PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"

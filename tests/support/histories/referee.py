@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from unittest.mock import patch
 
 from couchdiscover.errors import Interrupted
@@ -12,7 +12,7 @@ from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
 from tests.support.histories.limits import Limit, names, said
 from tests.support.processes import Result
-from tests.support.promises import EXCUSED_BY_PHRASE, Promise
+from tests.support.promises import Promises
 from tests.support.runs import run
 
 SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
@@ -100,12 +100,12 @@ class Referee:
             variables["COUCHDISCOVER_WAIT_FOR_COPIES"] = "false"
         return variables
 
-    @contextmanager
-    def _excused_sessions(self) -> Iterator[None]:
+    def _excused_sessions(self) -> AbstractContextManager[object]:
         """``Limit.NEW_SECRET``"""
         secrets = {self._cluster.templates[pod].secret for pod in self._cluster.existing}
-        with patch.dict(EXCUSED_BY_PHRASE, {"": Promise.SESSIONS} if len(secrets) > 1 else {}):
-            yield
+        if len(secrets) < 2:
+            return nullcontext()
+        return patch.object(Promises, "_find_refused_sessions", return_value=())
 
     @contextmanager
     def _short_waits(self, patience: float) -> Iterator[None]:
