@@ -69,18 +69,25 @@ def test_a_random_history(draw: int, capsys: pytest.CaptureFixture[str]) -> None
         raise
 
 
-def test_the_generator_finds_and_shrinks_a_planted_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Here, each pod becomes Ready despite a problem that stops."""
+def plant_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets each pod become Ready despite a problem that stops."""
     monkeypatch.setattr(stops, "_may_serve_unchanged", lambda *_: True)
-    with pytest.raises(AssertionError) as raised:  # noqa: PT012
+
+
+def test_the_generator_finds_a_planted_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    plant_a_fault(monkeypatch)
+    with pytest.raises(AssertionError, match="run ends with 0"):  # noqa: PT012
         for draw in range(RANDOM_HISTORIES):
             chance = random_for("planted", draw)
             play(choose_manifest(chance), chance)
-    history, kind = raised.value.__notes__[0], kind_of(raised.value)
-    shortest = shrink(history, kind)
-    assert len(shortest) < len(history)
-    monkeypatch.undo()
-    play(shortest)
+
+
+def test_the_generator_shrinks_a_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    plant_a_fault(monkeypatch)
+    history = "replicas=1 named=0: write 0 a; check; write 0 b; set named=1; age; replicas 3"
+    with pytest.raises(AssertionError) as raised:
+        play(history)
+    assert shrink(history, kind_of(raised.value)) == "replicas=1 named=0: write 0 a; replicas 3"
 
 
 def test_the_referee_notices_users_without_a_database(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -141,8 +141,10 @@ class Referee:
         clients = self._clients
         self.expect(self._cluster.is_running(pod), "not running", result)
         stored = clients.stored()
+        listed = clients.ask(pod, "GET", "/_all_dbs")
+        self.expect(listed is not None, "lists no databases", result)
         # An application would create a missing database again, which hides one of the two.
-        databases = {*clients.ask(pod, "GET", "/_all_dbs")}
+        databases = set(listed)
         has_all = databases >= {database for database, _ in stored}
         self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
         is_told = names(result, [Limit.PEERS_DOWN, *UNREADABLE])
