@@ -18,8 +18,11 @@ DIST = ROOT / "dist"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DEPENDENCY_TESTS = [
     "tests/bootstrap/test_run.py",
+    "tests/kube/test_kube.py",
     "tests/kube/test_kubernetes.py",
+    "tests/couch/test_couch.py",
     "tests/couch/test_https.py",
+    "tests/net/test_net.py",
 ]
 """The tests that use the dependencies most."""
 
@@ -118,7 +121,8 @@ def _test_with_packages(session: nox.Session, packages: list[str]) -> None:
     session.run(
         "pip", "install", "-q", "--no-warn-conflicts", "--upgrade", "--target", folder, *packages
     )
-    session.run("pytest", *DEPENDENCY_TESTS, "-m", "not slow", env={"PYTHONPATH": folder})
+    kinds = "not slow or own_network"  # the test of IPv6 is slow
+    session.run("pytest", *DEPENDENCY_TESTS, "-m", kinds, env={"PYTHONPATH": folder})
 
 
 @nox.session

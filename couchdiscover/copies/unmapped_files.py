@@ -81,7 +81,7 @@ def _read_some(readers: Readers, comparison: Comparison, unmapped: Sequence[Copy
         for copy, others in read.items()
         for other in _to_compare(copy, others, readings)
     ]
-    lacking = comparison.compare(readers, transfers)
+    lacking = comparison.compare(readers, transfers, known=readings)
     pushed = _find_pushed(readers, [copy for copy, others in read.items() if not others], readings)
 
     shared, unshared = set[Copy](), dict[ShardFile, bool]()

@@ -139,14 +139,18 @@ class ShardMaps(Mapping[str, ShardMap]):
         """The databases, grouped by layout. Do not change the groups."""
         return [group for group in self._groups if group.numbers]
 
+    @property
+    def layouts(self) -> list[ShardMap]:
+        """Each layout once. A layout is a shard map without name, suffix and revision."""
+        return [group.layout for group in self.groups]
+
     def split_by_layout(self, files: FileSet) -> Iterator[FileSet]:
         """Yields the files of the databases with each layout. It omits files without a map."""
         for group in self.groups if files else ():
             yield files.with_numbers(group.numbers)
 
     def where(self, is_wanted: Callable[[ShardMap], object]) -> list[str]:
-        """Returns the sorted databases with a wanted layout. A layout has no name, suffix or
-        revision."""
+        """Returns the sorted databases with a wanted layout."""
         wanted = (group.numbers for group in self.groups if is_wanted(group.layout))
         return names_of(BitMap.union(BitMap(), *wanted))
 

@@ -5,17 +5,17 @@ Only this module sends requests to CouchDB. It raises every failure as ``CouchFa
 
 import re
 import time
+from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from email.utils import parsedate_to_datetime
-from functools import partial
+from functools import lru_cache, partial
 from typing import TypeVar, cast
 from urllib.parse import quote
 
 import msgspec
 import requests
 from msgspec import Struct
-from requests.auth import HTTPBasicAuth
 
 from couchdiscover import __version__
 from couchdiscover.couch.answers import (
@@ -42,6 +42,9 @@ versions of the document, and replicate them to each other (observed with 3.3.3 
 """
 
 SESSION, OWN_NODE = "/_session", "/_node/_local/"
+
+_SERVER = re.compile(r"CouchDB/([\w.+-]{1,32})")
+_SESSION_COOKIE = re.compile(r"AuthSession=([^;]+)")
 
 Kind = TypeVar("Kind")
 
@@ -99,6 +102,12 @@ class Request(Confidential, Struct, frozen=True):
         """Method and path without the query, for messages."""
         return f"{self.method} {self.path.partition('?')[0]}"
 
+    @property
+    def ends_connection(self) -> bool:
+        """Whether the connection must end afterwards. After a request for changes, CouchDB keeps
+        the shard file open for as long as the connection, and it can open only 500 files."""
+        return "/_changes" in self.path
+
 
 class Connection:
     """A connection to one node, for one thread at a time.
@@ -137,13 +146,11 @@ class Connection:
             "User-Agent": f"couchdiscover/{__version__}",
             "Host": f"{server.host_name}:{address.port}",
         }
-        # Bytes, because requests would encode a str as Latin-1.
-        self._basic_auth = HTTPBasicAuth(user.encode(), password.encode())
-        self._session = http.new_session()
-        adapter = http.BoundedAdapter(
+        basic = b64encode(f"{user}:{password}".encode()).decode()
+        self._login = {"Authorization": f"Basic {basic}"}
+        self._adapter = http.BoundedAdapter(
             partial(http.tls_context, access.verify), tls_name=server.host_name, transport=transport
         )
-        self._session.mount(f"{access.scheme}://", adapter)
 
     @property
     def user(self) -> str:
@@ -215,52 +222,51 @@ class Connection:
     def _send_once(self, request: Request, parse: Parser[object] | None) -> Reply:
         # If a member is not connected, finish_cluster needs 5.0 s to answer.
         seconds = max(self._access.request_timeout, 10.0 if request.patient else 0.0)
-        headers = {**self._headers, **request.headers}
-        if self._cookie and "Cookie" not in headers and not request.anonymous:
-            headers["Cookie"] = f"AuthSession={self._cookie}"
-        if "/_changes" in request.path:
-            # CouchDB keeps a shard file open until the connection ends, and can open only 500.
-            headers["Connection"] = "close"
-        route = self._access.route
+        route, started = self._access.route, time.monotonic()
         try:
-            base = f"{self._access.scheme}://{route.entrance(self._pod, self.address)}"
-            # Not ``Session.request``, which would add cookies of its own, and is much slower.
-            prepared = requests.Request(
-                request.method,
-                base + request.path.replace(OWN_NODE, self._files_of, 1),
-                json=request.body,
-                headers=headers,
-                auth=None if "Cookie" in headers or request.anonymous else self._basic_auth,
-            ).prepare()
-            timeout = self._deadline.cap(seconds)
-            response = self._session.send(
-                prepared, timeout=timeout, allow_redirects=False, proxies={}, stream=bool(parse)
-            )
+            prepared = self._prepare(request)
+            response = self._adapter.send(prepared, self._deadline.cap(seconds), stream=bool(parse))
         except (requests.RequestException, OSError, ValueError) as error:
             failure = _failure_of(request, error)
             LOGGER.debug(f"{self.address} {request.what}: {failure}")
             route.note(self._pod, has_answered=isinstance(failure, BrokenAnswer))
             raise failure from error
         route.note(self._pod, has_answered=True)
-        if "Connection" in headers:  # requests would use it again unless the answer says so, too
-            self._session.close()
+        if request.ends_connection:  # urllib3 would use it again unless the answer says so, too
+            self._adapter.close()
+        milliseconds = (time.monotonic() - started) * 1000
         LOGGER.debug(
-            f"{self.address} {request.what}: {response.status_code} after "
-            f"{response.elapsed.total_seconds() * 1000:.0f} ms"
+            f"{self.address} {request.what}: {response.status_code} after {milliseconds:.0f} ms"
         )
-        with suppress(KeyError, ValueError):  # without it, the clock of this process must do
-            self.server_time = parsedate_to_datetime(response.headers["Date"]).timestamp()
-        if match := re.match(r"CouchDB/([\w.+-]{1,32})", response.headers.get("Server", "")):
-            self.version = match[1]
+        self._note_server(response)
         self._note_session(request, response)
         if parse and http.is_success(response):
             return Reply(response.status_code, self._parsed(request, response, parse))
         return Reply(response.status_code, self._checked(request, response))
 
+    def _prepare(self, request: Request) -> requests.PreparedRequest:
+        """Adds the address and the login. Raises OSError if the pod is unreachable."""
+        headers = {**self._headers, **request.headers}
+        if "Cookie" not in headers and not request.anonymous:
+            headers |= {"Cookie": f"AuthSession={self._cookie}"} if self._cookie else self._login
+        if request.ends_connection:
+            headers["Connection"] = "close"
+        entrance = self._access.route.entrance(self._pod, self.address)
+        path = request.path.replace(OWN_NODE, self._files_of, 1)
+        url = f"{self._access.scheme}://{entrance}{path}"
+        return http.prepare(request.method, url, headers, request.body)
+
+    def _note_server(self, response: requests.Response) -> None:
+        """Keeps the node's time and version, if the answer has them."""
+        with suppress(KeyError, ValueError):  # without it, the clock of this process must do
+            self.server_time = _unix_time(response.headers["Date"])
+        if match := _SERVER.match(response.headers.get("Server", "")):
+            self.version = match[1]
+
     def _note_session(self, request: Request, response: requests.Response) -> None:
         """Keeps the cookie of a login, and the newer ones with which CouchDB extends this session.
         Otherwise it would end after ten minutes, in the middle of a long move."""
-        match = re.search(r"AuthSession=([^;]+)", response.headers.get("Set-Cookie", ""))
+        match = _SESSION_COOKIE.search(response.headers.get("Set-Cookie", ""))
         has_own_session = self._cookie and "Cookie" not in request.headers
         is_login = (request.method, request.path) == ("POST", SESSION)
         if is_login or (match and has_own_session):
@@ -305,6 +311,11 @@ class Connection:
     def _clean(self, text: object, limit: int) -> str:
         masked = self._last_secret.clean(self._redactor.clean(str(text)))
         return without_stack_trace(plain(masked, 2000))[:limit]
+
+
+@lru_cache(maxsize=8)  # all answers within a second have the same date
+def _unix_time(date: str) -> float:
+    return parsedate_to_datetime(date).timestamp()
 
 
 def _failure_of(request: Request, error: Exception) -> NoAnswer:

@@ -16,7 +16,6 @@ from enum import IntEnum, auto
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
@@ -72,8 +71,11 @@ def seconds_to_leave(topology: Topology) -> float:
 def find_begun_moves(
     observation: Observation, to_restart: NodeNames, seconds_since_change: float
 ) -> list[BegunMove]:
-    """Returns the moves in the shard maps. ``seconds_since_change`` is how long these have
-    certainly been unchanged, and ``to_restart`` are the sources that must be restarted."""
+    """Returns the moves in the shard maps, once for all databases with the same layout.
+
+    ``seconds_since_change`` is how long the maps have certainly been unchanged, and ``to_restart``
+    are the sources that must be restarted.
+    """
     # A node counts as restarted if it started at least 30 s after the maps changed. This margin
     # covers differences between the clocks, and the age of the observation.
     restarted = {
@@ -96,9 +98,9 @@ def find_begun_moves(
         return Phase.FINISHING
 
     return [
-        BegunMove(new_copy, phase_of(new_copy, shard_map.by_range.get(range_, ())))
-        for shard_map in observation.maps.values()
-        for range_, new_copy in (shard_map.moving or {}).items()
+        BegunMove(new_copy, phase_of(new_copy, layout.by_range.get(range_, ())))
+        for layout in observation.maps.layouts
+        for range_, new_copy in (layout.moving or {}).items()
     ]
 
 
@@ -164,9 +166,9 @@ def find_sources(observation: Observation) -> NodeNames:
     """Returns the running nodes whose copies will leave shard maps that name the new copies."""
     return observation.names.intersection(
         new_copy.source
-        for shard_map in observation.maps.values()
-        for range_, new_copy in (shard_map.moving or {}).items()
-        if new_copy.removes_source and new_copy.target in shard_map.by_range.get(range_, ())
+        for layout in observation.maps.layouts
+        for range_, new_copy in (layout.moving or {}).items()
+        if new_copy.removes_source and new_copy.target in layout.by_range.get(range_, ())
     )
 
 
@@ -178,22 +180,27 @@ def accept_moving_copies(observation: Observation) -> Observation:
     old copy leaves the map. Copies on lost volumes, or without a file, stay incomplete.
     """
     copies = observation.copies
-    moving = {
-        Copy(name, shard_map.file(range_))
-        for shard_map in observation.maps.values()
-        for range_, new_copy in (shard_map.moving or {}).items()
-        if new_copy.target in shard_map.by_range.get(range_, ())
-        and new_copy.target in observation.names
-        for name in (
-            [new_copy.target, new_copy.source] if new_copy.removes_source else [new_copy.target]
-        )
-    } - copies.not_sources
-    states = {
-        copy: state
-        for copy, state in copies.states.items()
-        if copy not in moving or state is not CopyState.INCOMPLETE
+    accepted = {
+        copy for copy in copies.incomplete - copies.not_sources if _is_moving(observation, copy)
     }
+    if not accepted:
+        return observation
+    states = {copy: state for copy, state in copies.states.items() if copy not in accepted}
     return replace(observation, copies=replace(copies, states=states))
+
+
+def _is_moving(observation: Observation, copy: Copy) -> bool:
+    """Whether a copy is the new or the old one of a move whose new copy is mapped and available."""
+    shard_map = observation.maps.get(copy.file.database)
+    if shard_map is None or shard_map.suffix != copy.file.suffix:
+        return False
+    new_copy = (shard_map.moving or {}).get(copy.file.range)
+    if new_copy is None or new_copy.target not in observation.names:
+        return False
+    if new_copy.target not in shard_map.by_range.get(copy.file.range, ()):
+        return False
+    is_old_copy = new_copy.removes_source and copy.node == new_copy.source
+    return is_old_copy or copy.node == new_copy.target
 
 
 def countdown(seconds: float) -> Progress:

@@ -157,12 +157,13 @@ def needed_moves(
         rules = replace(rules, copies=copies, tolerance=goal.tolerance, is_new=is_new)
     else:
         rules = replace(rules, may_drop=_may_drop(observation, len(staying)))
+    left_out = {*immovable_databases(observation), *rules.ignored}
     maps = (
         shard_map
         if shard_map.moving is None
         else replace(shard_map, by_range=without_old_copies(shard_map, (), rules.cordoned).by_range)
         for database, shard_map in observation.maps.items()
-        if database not in immovable_databases(observation) and database not in rules.ignored
+        if database not in left_out
     )
     return plan_moves(maps, sizes, names, rules, planned)
 
@@ -183,19 +184,17 @@ def _may_drop(observation: Observation, staying: int) -> bool:
 @lru_cache(2)
 def immovable_databases(observation: Observation) -> Mapping[str, str]:
     """Returns the databases that stay where they are, each with the reason."""
-    reasons = dict.fromkeys(
-        observation.maps.keys() & (observation.splits or {}).keys(),
-        "CouchDB has not finished splitting its shards",
-    )
-    for database, shard_map in observation.maps.items():
-        if not shard_map.names <= observation.names:
-            reasons[database] = "no running node has all of its shards"
-        elif shard_map.is_uneven:
-            reasons.setdefault(
-                database,
-                "only some nodes have split its shards. Split them on all, see /_reshard/jobs",
-            )
-    return reasons
+    maps = observation.maps
+    uneven = maps.where(lambda layout: layout.is_uneven)
+    splitting = [database for database in observation.splits or () if database in maps]
+    unavailable = maps.where(lambda layout: not layout.names <= observation.names)
+    return {
+        **dict.fromkeys(
+            uneven, "only some nodes have split its shards. Split them on all, see /_reshard/jobs"
+        ),
+        **dict.fromkeys(splitting, "CouchDB has not finished splitting its shards"),
+        **dict.fromkeys(unavailable, "no running node has all of its shards"),
+    }
 
 
 def plan_moves(

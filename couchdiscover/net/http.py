@@ -10,10 +10,10 @@ import re
 import socket
 import ssl
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import requests
 import requests.adapters
@@ -22,6 +22,7 @@ import urllib3
 import urllib3.connection
 import urllib3.connectionpool
 from msgspec import Struct
+from requests.structures import CaseInsensitiveDict
 from urllib3.util.ssl_ import create_urllib3_context
 
 from couchdiscover.errors import InvalidConfig
@@ -57,6 +58,21 @@ class Proxy(Confidential, Struct, frozen=True):
 Transport = Callable[[requests.PreparedRequest, float], requests.Response]
 """Answers a request within a number of seconds, instead of a server. Tests pass in simulated nodes,
 which need no sockets."""
+
+
+def prepare(
+    method: str, url: str, headers: Mapping[str, str], body: object = None
+) -> requests.PreparedRequest:
+    """Returns a request for ``BoundedAdapter.send``, with ``body`` as JSON unless it is None.
+
+    The names in ``url`` must be quoted. ``requests.Request.prepare`` would parse the URL again and
+    build a cookie jar, and it would take a document that is named ".." out of the path.
+    """
+    request = requests.PreparedRequest()
+    request.method, request.url = method, url
+    request.headers = CaseInsensitiveDict(headers)
+    request.prepare_body(data=None, files=None, json=body)
+    return request
 
 
 def new_session() -> requests.Session:
@@ -181,7 +197,8 @@ class _HttpsPool(urllib3.connectionpool.HTTPSConnectionPool):
 class BoundedAdapter(requests.adapters.HTTPAdapter):
     """An adapter for ``requests`` that limits the time of each request and the size of its answer.
 
-    Use one adapter for one session, and one request at a time. A request's ``timeout`` is in
+    Use it for one request at a time, in one session or without any.
+    A request's ``timeout`` is in
     seconds and includes reading the answer. ``tls`` returns the TLS context for a new connection;
     ``verify`` and ``cert`` of the request are ignored. ``tls_name`` is the name that the server's
     certificate must have if it differs from the host in the URL. All requests go through ``proxy``
@@ -199,6 +216,7 @@ class BoundedAdapter(requests.adapters.HTTPAdapter):
         super().__init__()
         self._transport = transport
         self._until = 0.0
+        self._pools = dict[str, urllib3.HTTPConnectionPool]()  # by origin, only the last one
         self._proxies = {"all": proxy.url} if proxy else {}
         # requests keeps the manager of a proxy, and uses it for all requests.
         manager = self.proxy_manager_for(proxy.url) if proxy else self.poolmanager
@@ -209,6 +227,41 @@ class BoundedAdapter(requests.adapters.HTTPAdapter):
             "http": partial(_HttpPool, left=self._left),
             "https": partial(_HttpsPool, left=self._left, tls=tls),
         }
+
+    # The next methods replace those of requests that parse the URL again for each request, or
+    # collect cookies. They are the hooks that requests documents for adapters.
+
+    def get_connection_with_tls_context(
+        self, request: requests.PreparedRequest, *arguments: Any, **options: Any
+    ) -> urllib3.HTTPConnectionPool:
+        """Returns the pool of connections to the request's server."""
+        origin = _split(request).origin
+        if origin not in self._pools:
+            pool = super().get_connection_with_tls_context(request, *arguments, **options)
+            self._pools = {origin: cast("urllib3.HTTPConnectionPool", pool)}
+        return self._pools[origin]
+
+    def cert_verify(self, *_arguments: object, **_options: object) -> None:
+        """Does nothing: a new connection gets all its settings from ``tls``."""
+
+    def request_url(self, request: requests.PreparedRequest, proxies: Any) -> str:
+        """Returns the target for the first line of the request."""
+        return super().request_url(request, proxies) if proxies else _split(request).target
+
+    def build_response(
+        self, req: requests.PreparedRequest, resp: urllib3.BaseHTTPResponse
+    ) -> requests.Response:
+        """Returns an answer without cookies and encoding. Its body is not read yet."""
+        response = requests.Response()
+        response.request, response.url, response.connection = req, str(req.url), self
+        response.raw, response.status_code = resp, resp.status
+        response.headers = cast("CaseInsensitiveDict[str]", resp.headers)  # it ignores case, too
+        return response
+
+    def close(self) -> None:
+        """Closes all connections. The next request opens a new one."""
+        self._pools.clear()
+        super().close()
 
     def _left(self) -> float:
         """Returns the seconds left for the current request. Raises TimeoutError."""
@@ -245,6 +298,19 @@ class BoundedAdapter(requests.adapters.HTTPAdapter):
                 paused = time.monotonic()
                 yield chunk
                 self._until += time.monotonic() - paused
+
+
+class _Url(NamedTuple):
+    """``origin`` is scheme, host and port. ``target`` is path and query."""
+
+    origin: str
+    target: str
+
+
+def _split(request: requests.PreparedRequest) -> _Url:
+    scheme, _, rest = str(request.url).partition("://")
+    authority, _, path = rest.partition("/")
+    return _Url(f"{scheme}://{authority}", f"/{path}")
 
 
 def chunks_of(response: requests.Response) -> Generator[bytes, None, None]:

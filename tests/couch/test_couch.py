@@ -2,24 +2,30 @@
 
 import json
 import time
+from base64 import b64decode
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock, patch
+from urllib.parse import quote, unquote
 
 import pytest
+from urllib3.util import connection as connection_module
 
 from couchdiscover.cluster.nodes import Refusal
 from couchdiscover.couch import wire
 from couchdiscover.couch.answers import ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.wire import Connection, Server
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.kube.topology import Pod
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.observe.logins import LOCKOUT_SECONDS, Logins
-from couchdiscover_sandbox.http import Response, Wire
+from couchdiscover_sandbox.http import Loop, Response, Wire
 from tests.support.api import Answer, Api
+from tests.support.network import IPV6, SIX
 from tests.support.nodes import Make
 
 ADMIN = Credentials("ädmin", "pässwörd€ and:colon", "the test")
@@ -200,3 +206,73 @@ def test_an_error_has_no_stack_trace(api: Api) -> None:
     with pytest.raises(ErrorAnswer) as caught:
         client(api, Response(500, {"error": "unknown_error", "reason": reason})).split_jobs()
     assert caught.value.reason == "{badmatch,{error,not_running}} ..."
+
+
+ODD_NAMES = {
+    "reserved": "a b/c?d#e%f&g+h",
+    "looks quoted": "%2F",
+    "two dots": "..",
+    "not ASCII": "ä€",
+    "design": "_design/a/b",
+}
+"""Names of documents. requests would take ".." for a part of the path."""
+
+
+@pytest.mark.parametrize("name", ODD_NAMES.values(), ids=ODD_NAMES)
+def test_names_arrive_as_they_are(api: Api, name: str) -> None:
+    file = ShardFile("a/b+c$(d)", "00000000-7fffffff", ".1700000000")
+    client(api, Response(200, {})).file_documents_at(file, {name: ["1-a"]})
+    [request] = api.requests
+    _, _, _, database, document = request.target.partition("?")[0].split("/", 4)
+    assert (unquote(database), unquote(document)) == (file.path, name)
+    assert request.query["rev"] == "1-a"
+
+
+@pytest.mark.slow
+def test_a_real_node_finds_documents_with_odd_names(real_sandbox: Make) -> None:
+    sandbox = real_sandbox(1)
+    access = wire.CouchAccess(Credentials(sandbox.deployment.user, sandbox.deployment.password))
+    server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
+    connection = Connection(server, access, Deadline(60, Clock()))
+    connection.send(wire.Request("PUT", f"/{quote('a/b+c$(d)', safe='')}?q=1"))
+    node = NodeWriter(NodeReader(connection))
+    [file] = node.files().of_database("a/b+c$(d)")
+    revision = f"1-{'a' * 32}"
+    documents = [{"_id": name, "_rev": revision} for name in ODD_NAMES.values()]
+    assert node.put_revisions(file, documents)
+    found = node.file_documents_at(file, {name: [revision] for name in ODD_NAMES.values()})
+    assert [document["_id"] for document in found] == [*ODD_NAMES.values()]
+
+
+@pytest.mark.slow
+@pytest.mark.own_network(IPV6)
+def test_an_ipv6_address(loop: Loop) -> None:
+    server = loop.serve(lambda _: Response(200, {"name": "a@b"}), f"{SIX}1")
+    at = Server("couchdb-0", HOST, Address(f"{SIX}1", server.port))
+    connection = Connection(at, wire.CouchAccess(ADMIN), Deadline(60, Clock()))
+    assert NodeReader(connection).local_name() == "a@b"
+
+
+def test_headers_and_body(api: Api) -> None:
+    node = client(api, Response(200, {"ok": True}, {"SERVER": "CouchDB/3.5.2 (Erlang OTP/27)"}))
+    node.put_member("b@x", {"zone": "ä"})
+    request = api.requests[0]
+    assert json.loads(request.body)["zone"] == "ä"
+    assert request.headers["content-type"] == "application/json"
+    assert request.headers["host"] == f"{HOST}:{api.server.port}"
+    login = b64decode(request.headers["authorization"].removeprefix("Basic ")).decode()
+    assert login == f"{ADMIN.user}:{ADMIN.password}"
+    assert node.version == "3.5.2"
+
+
+def test_a_connection_is_kept_except_after_changes(api: Api) -> None:
+    """After a request for changes, CouchDB keeps the file open for as long as the connection."""
+    node = client(api, Response(200, {"results": [], "last_seq": 0}))
+    file = ShardFile("a", "00000000-ffffffff", ".1700000000")
+    opened = Mock(wraps=connection_module.create_connection)
+    with patch.object(connection_module, "create_connection", opened):
+        node.file_security(file)
+        node.file_revisions(file, 0, 1)
+        assert opened.call_count == 1
+        node.file_security(file)
+        assert opened.call_count == 2
