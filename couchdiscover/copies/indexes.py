@@ -95,7 +95,7 @@ class BuiltViews:
             if is_new and self._filled_at.get(copy, math.inf) <= self._looked_at:
                 self._built_from.setdefault(copy, {})[build.design_document] = asked_at
         for build in map(self._running.__getitem__, self._running.keys() - running.keys()):
-            if not _could_end(build, asked_at - self._looked_at):
+            if not could_end(build, asked_at - self._looked_at):
                 self._built_from.get(copy_of(build), {}).pop(build.design_document, None)
         self._running, self._looked_at = running, asked_at
 
@@ -124,7 +124,7 @@ class BuiltViews:
         )
 
 
-def _could_end(build: ActiveTask, seconds: float) -> bool:
+def could_end(build: ActiveTask, seconds: float) -> bool:
     """Whether a build could do the rest in this time, at twice its speed. Otherwise it has failed.
     CouchDB updates the numbers every second."""
     rate = build.changes_done / max(1, build.updated_on - build.started_on)

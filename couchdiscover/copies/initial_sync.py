@@ -16,7 +16,6 @@ A write also causes a push, out of order. So a push is evidence only if all of t
 * No run has asked for the push.
 """
 
-from bisect import bisect
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import NamedTuple
@@ -26,7 +25,6 @@ from msgspec import Struct, field
 from couchdiscover.cluster.copy_states import Readings, Seqs, replicated_seq, spread_sample
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import find_lacking, read_copy
-from couchdiscover.copies.refills import STALL_SECONDS
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile, Transfer
@@ -35,9 +33,6 @@ from couchdiscover.parallel.readers import Readers
 PUSH_DELAY = 6.5
 """CouchDB pushes a file within so many seconds of a write (the defaults of ``[mem3] sync_delay``
 and ``sync_frequency``, src/mem3/src/mem3_sync_event_listener.erl)."""
-
-SECONDS_PER_FILE = 0.02
-"""The slowest synchronization that was measured, with 10,000 files on a busy machine."""
 
 POLLED = 4
 """The expected pushes of each source that one observation reads, besides the last two."""
@@ -93,13 +88,6 @@ class _Position(Struct):
         """Expects these pushes no longer."""
         for push in pushes:
             del self.expected[push]
-
-    def count_files_to_next(self, files: FileSet) -> int:
-        """Returns about how many of its files the source must push before that can show."""
-        following = min((push.file.database for push in self.expected), default="")
-        names = files.databases
-        between = max(0, bisect(names, following) - bisect(names, self.reached))
-        return between * len(files) // len(names)
 
 
 class InitialSync:
@@ -164,17 +152,10 @@ class InitialSync:
         """Has ``poll`` read the queues again. They do not count a push during its first batch."""
         self._backlogs.clear()
 
-    def has_stalled(self, readers: Readers, targets: Collection[str]) -> bool:
-        """Whether nothing has advanced for too long. A push of an equal copy leaves no trace, so
-        many such copies get more time. Most of ``--timeout`` remains for reading everything."""
-        observation, seconds = readers.observation, readers.now() - self.advanced_at
-        if seconds >= observation.policy.timeout / 3:
-            return True
-        files = (
-            self._position(route).count_files_to_next(route.files(observation))
-            for route in _routes(readers, targets)
-        )
-        return 0 < seconds - STALL_SECONDS >= SECONDS_PER_FILE * max(files, default=0)
+    def has_stalled(self, readers: Readers) -> bool:
+        """Whether nothing has advanced for a third of ``--timeout``. The rest remains for reading
+        everything. A push of an equal copy leaves no trace, so a shorter silence proves nothing."""
+        return readers.now() - self.advanced_at >= readers.observation.policy.timeout / 3
 
     def _poll_pushes(self, readers: Readers, positions: Collection[_Position]) -> None:
         is_late, requested = self._is_late(readers), readers.observation.memory.synced

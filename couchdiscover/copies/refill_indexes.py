@@ -6,6 +6,7 @@ ends when ``BuiltViews`` can tell that all are built, or no build has advanced f
 
 from collections import Counter
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from couchdiscover.cluster.copy_states import Indexing
 from couchdiscover.cluster.nodes import Node
@@ -18,6 +19,7 @@ from couchdiscover.copies.indexes import (
     BuiltViews,
     Designs,
     copy_of,
+    could_end,
     is_long,
     read_designs,
 )
@@ -29,7 +31,8 @@ from couchdiscover.output.progress import Progress, Report, Work
 from couchdiscover.parallel.readers import Readers
 
 BUILDS = 3
-"""The builds of one index that a pod waits for. CouchDB repeats a failing build without an end."""
+"""The builds of one index that a pod waits for. CouchDB repeats a failing build without an end, and
+on a busy database, one successful build follows the other."""
 
 TOO_FEW_ROWS = "Queries with `update=false` or `stale=ok` could get too few rows."
 
@@ -85,13 +88,25 @@ def _reason_to_skip(observation: Observation, node: Node) -> str:
     return "a range has no majority of copies without this node" if is_needed else ""
 
 
+class _Index(NamedTuple):
+    """One index of one copy."""
+
+    copy: Copy
+    design_document: str
+    name: str
+
+    @classmethod
+    def of(cls, build: ActiveTask) -> "_Index":
+        return cls(copy_of(build), build.design_document, build.index)
+
+
 class _NodeWait:
     """The wait for the indexes of one node, from the moment at which its copies were complete."""
 
     def __init__(self, readers: Readers, name: str, report: Report) -> None:
         self._name, self._report = name, report
         self._unbuilt = CopySet.on_node(name, readers.observation.copies.indexed.on(name))
-        self._advanced_at = readers.now()
+        self._advanced_at = self._looked_at = readers.now()
         self._is_few = len(self._unbuilt) <= INDEX_CHANNELS
         self._views = BuiltViews(
             dict.fromkeys(self._unbuilt if self._is_few else (), readers.now())
@@ -99,15 +114,19 @@ class _NodeWait:
         self._designs: Designs | None = None
         self._changes_done = dict[str, int]()
         """By the process of each build."""
-        self._attempts = Counter[tuple[Copy, str, str]]()
+        self._attempts = Counter[_Index]()
+        self._succeeded = set[_Index]()
         self._begun = CopySet()
         self._running: Sequence[ActiveTask] = ()
 
     @property
     def unfinished(self) -> set[str]:
-        """The databases with a build that hangs, or keeps starting over."""
-        repeated = (copy for (copy, _, _), count in self._attempts.items() if count > BUILDS)
-        return {copy.file.database for copy in (*repeated, *map(copy_of, self._running))}
+        """The databases with a build that hangs, or keeps starting over without a success. Valid
+        when the wait is over: an awaited build that still runs has not advanced for long."""
+        repeated = {index for index, count in self._attempts.items() if count > BUILDS}
+        hanging = set(map(_Index.of, self._running)) - repeated
+        failing = repeated - self._succeeded
+        return {index.copy.file.database for index in hanging | failing}
 
     def is_over(self, readers: Readers) -> bool:
         """Reads the builds, and returns whether the node need not wait any longer."""
@@ -122,6 +141,7 @@ class _NodeWait:
             task for task in tasks if "indexer" in task.type and copy_of(task) in self._unbuilt
         ]
         self._views.note_builds(builds, asked_at)
+        self._note_successes(builds, asked_at)
         self._note_builds(builds, asked_at)
         quiet = asked_at - self._advanced_at
         # A build that has just ended could have failed.
@@ -129,6 +149,13 @@ class _NodeWait:
             self._drop_built(readers)
         self._report_progress(asked_at)
         return quiet >= INDEX_SECONDS or not self._unbuilt
+
+    def _note_successes(self, builds: Sequence[ActiveTask], now: float) -> None:
+        listed = {build.pid for build in builds}
+        for build in self._running:
+            if build.pid not in listed and could_end(build, now - self._looked_at):
+                self._succeeded.add(_Index.of(build))
+        self._looked_at = now
 
     def _note_builds(self, builds: Sequence[ActiveTask], now: float) -> None:
         self._running = [
@@ -139,7 +166,7 @@ class _NodeWait:
             self._begun.update(first)
             self._advanced_at = now
         for build in self._running:
-            index = copy_of(build), build.design_document, build.index
+            index = _Index.of(build)
             self._attempts[index] += build.pid not in self._changes_done
             has_advanced = build.changes_done != self._changes_done.get(build.pid)
             self._changes_done[build.pid] = build.changes_done

@@ -191,7 +191,7 @@ class Search(Struct):
         targets = self.lagging & readers.names
         is_over = self._sync.poll(readers, targets)
         unread = self.left_to_couchdb(readers.observation).files - self.files_read
-        if not unread or (not is_over and self._sync.has_stalled(readers, targets)):
+        if not unread or (not is_over and self._sync.has_stalled(readers)):
             self.scope = Scope.EVERYTHING
         elif not is_over or self.has_more(readers):
             return

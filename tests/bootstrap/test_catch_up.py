@@ -44,10 +44,14 @@ def with_databases(make: Make, nodes: int = 3) -> Sandbox:
     return sandbox
 
 
-def miss_writes(sandbox: Sandbox, names: Sequence[str]) -> Sandbox:
+def stop_with_record(sandbox: Sandbox) -> None:
     """With a record of an earlier run, the test does not depend on what the sample finds."""
     put(sandbox, POD, f"/_node/_local/_dbs/{CATCH_UP_RECORD}", {"databases": ["_users"]})
     sandbox.stop(POD)
+
+
+def miss_writes(sandbox: Sandbox, names: Sequence[str]) -> Sandbox:
+    stop_with_record(sandbox)
     for name in names:
         write(sandbox, name, [0])
     sandbox.network.skip(10)
@@ -97,6 +101,13 @@ def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> No
     assert "d0" in file_on(sandbox, POD, "db50").docs
 
 
+def test_a_slow_synchronization_is_not_a_stall(make_sandbox: Make) -> None:
+    """CouchDB needs 25 s for the equal databases, whose pushes leave no trace."""
+    sandbox = miss_writes(with_databases(make_sandbox), NAMES[50:])
+    sandbox.network.replication.sync_rate = 2
+    assert "sync_shards" not in come_back(sandbox).expect(0, FOLLOWED).step_kinds
+
+
 def test_a_slow_sample_is_not_a_stall(make_sandbox: Make) -> None:
     sandbox = miss_writes(with_databases(make_sandbox), NAMES[50:])
     sandbox.network.replication.sync_rate = 2
@@ -143,14 +154,15 @@ def test_ranges_with_two_copies_are_all_read_and_pushed(make_sandbox: Make) -> N
 
 @pytest.mark.release
 def test_the_order_on_real_nodes_with_a_writer(real_sandbox: Make) -> None:
-    """With two pushes at a time, CouchDB needs long enough also on a fast machine."""
+    """Two pushes at a time give ``run`` more to wait for. No speed changes the result: the record
+    makes ``run`` follow CouchDB, and a third of the timeout is longer than the test waits."""
     ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_concurrency": "2"}}
     sandbox = form_cluster(real_sandbox(3, ini=ini))
     names = clone_databases(sandbox, 1000, ranges=2, documents=8)
-    sandbox.stop(POD)
+    stop_with_record(sandbox)
     counts = miss_documents(sandbox, names[::2], backlog=6000)
     with writing_to(sandbox, names[1::2]):
         sandbox.replace(POD)
-        ended = start(sandbox, pod=POD).wait(600)
+        ended = start(sandbox, "--timeout=60m", pod=POD).wait(900)
         assert find_behind(sandbox, POD, counts) == []
     ended.expect(0, FOLLOWED)

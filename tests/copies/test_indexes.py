@@ -1,7 +1,7 @@
 """A refilled node stays in maintenance mode until its views are built.
 
-What could go wrong: a view answers with too few rows, a broken index keeps the pod out, or writes
-lack a majority for the sake of an index.
+What could go wrong: a view answers with too few rows, a broken index keeps the pod out, a sound
+index is called broken, or writes lack a majority for the sake of an index.
 """
 
 from collections.abc import Callable
@@ -63,9 +63,25 @@ def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Mak
     assert "/_active_tasks" not in paths[mode_end:]
 
 
-@pytest.mark.parametrize(
-    "build", [lambda at: divmod(at, 8), lambda _: (1, 7)], ids=["fails", "hangs"]
-)
+def build_to_the_end(at: int) -> tuple[int, int]:
+    """Clients keep writing, so a build of 5,000 changes runs to its end every 8 s."""
+    number, second = divmod(at, 8)
+    return number, 625 * (second + 1)
+
+
+def test_builds_that_succeed_are_not_called_broken(make_sandbox: Make) -> None:
+    sandbox = lose_indexed_volume(make_sandbox, build_to_the_end)
+    assert run(sandbox, "--timeout=20s", pod=SECOND).expect(0).json["warnings"] == []
+
+
+BROKEN: dict[str, Build] = {
+    "fails": lambda at: divmod(at, 8),
+    "hangs": lambda _: (1, 7),
+    "hangs after a success": lambda at: build_to_the_end(min(at, 17)),
+}
+
+
+@pytest.mark.parametrize("build", BROKEN.values(), ids=BROKEN)
 def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make, build: Build) -> None:
     sandbox = lose_indexed_volume(make_sandbox, build)
     ended = run(sandbox, "--timeout=20s", pod=SECOND).expect(0)
