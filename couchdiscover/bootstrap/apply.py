@@ -1,7 +1,7 @@
 """Sends the steps that form a cluster. Only the next observation shows their effect."""
 
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import assert_never
 
 from couchdiscover.bootstrap import steps as run_steps
@@ -228,16 +228,33 @@ def _sync_settings(writer: NodeWriter, step: run_steps.SyncSettings, readers: Re
     config = readers.of_pod(step.source).config()
     if config_of(config).identity != readers.node(step.source).config.identity:
         raise CouchFailure(f"the settings of {step.source} have changed")
-    user = readers.observation.user
-    if f"admins/{user}" in step.keys:
-        password = readers.pool.access.credentials.password
-        # A session does not prove this: it is signed with the salt of a hash, not with the hash.
-        for pod, sections in ((step.source, config), (step.pod, writer.config())):
-            if not is_hash_of(password, sections.get("admins", {}).get(user, "")):
-                raise CouchFailure(f"the hash on {pod} does not match the given password")
+    own_hash = f"admins/{readers.observation.user}"
     for key in step.keys:
-        section, _, name = key.partition("/")
-        _set(writer, section, name, config[section][name])
+        if key != own_hash:
+            section, _, name = key.partition("/")
+            _set(writer, section, name, config[section][name])
+    if own_hash in step.keys:
+        _copy_own_hash(writer, step, config["admins"], readers)
+
+
+def _copy_own_hash(
+    writer: NodeWriter, step: run_steps.SyncSettings, hashes: Mapping[str, str], readers: Readers
+) -> None:
+    """Copies the hash of couchdiscover's administrator from the source's ``hashes``, unless the
+    password has changed on one of the two nodes.
+
+    A login does not prove that the password is unchanged: CouchDB's sessions and its cache of
+    passwords depend only on the salt of a hash (src/couch/src/couch_passwords_cache.erl).
+
+    A new hash ends the session, and a new login would cost a slow hash. So copy the secret first:
+    with the source's secret and hash, the node accepts the source's session.
+    """
+    user, password = readers.observation.user, readers.pool.access.credentials.password
+    for pod, admins in ((step.source, hashes), (step.pod, writer.config().get("admins", {}))):
+        if not is_hash_of(password, admins.get(user, "")):
+            raise CouchFailure(f"the hash on {pod} does not match the given password")
+    _set(writer, "admins", user, hashes[user])
+    writer.join_session(readers.of_pod(step.source))
 
 
 def _restore_uuid(writer: NodeWriter, step: run_steps.RestoreUuid, readers: Readers) -> None:

@@ -2,18 +2,21 @@
 a login was refused."""
 
 import math
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 
 from msgspec import Struct, field
 
 from couchdiscover.cluster.nodes import Node, Refusal, Unavailability, UnavailableNode
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
-from couchdiscover.couch.passwords import is_hash_of_another
-from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.passwords import is_hash_of, is_hash_of_another
+from couchdiscover.couch.reader import NodeReader, ReaderPool
 from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.kube.topology import Pod
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock
 from couchdiscover.observe.config import config_of
+from couchdiscover.parallel.readers import is_refusal
 
 LOGIN_TRIES = 3
 """The refused logins after which one run gives up on a node. A former password gets one more try,
@@ -99,27 +102,71 @@ class Logins(Struct):
 
 
 def possible_credentials(
-    reader: NodeReader, own: Node, member: str, credentials: Credentials
-) -> list[Credentials]:
-    """Returns the credentials that a member could accept, judged by its password hashes. ``own`` is
-    a node that is connected to the member, and ``reader`` is its reader.
+    pool: ReaderPool, reader: NodeReader, own: Node, members: Mapping[Pod, str]
+) -> dict[Pod, list[Credentials]]:
+    """Returns the credentials that pods could accept, judged by their password hashes. ``members``
+    are their node names, ``own`` is a node that is connected to them, and ``reader`` is its reader.
+    A pod is left out if its hashes cannot be read.
 
     This costs no refused login. A pod keeps its address when Kubernetes repeats its container, so
     the refusals of all tries would add up.
     """
+    read_hashes = partial(_read_hashes, pool, reader, own)
+    answers = {pod: read_hashes(member) for pod, member in members.items()}
+    hashes_of = {pod: hashes for pod, hashes in answers.items() if hashes is not None}
+    credentials = pool.access.credentials
+    other_hash = _first_other_hash(own, hashes_of.values(), credentials.user)
+    if other_hash and (own_hashes := read_hashes(own.name)):
+        _check_at_once(pool, [other_hash, own_hashes.get(credentials.user, "")])
+    return {pod: _matching(credentials, hashes, own) for pod, hashes in hashes_of.items()}
+
+
+def _read_hashes(
+    pool: ReaderPool, reader: NodeReader, own: Node, member: str
+) -> Mapping[str, str] | None:
+    """Returns a member's hashes by user, None if they are unknown. After a refusal, ``own`` gets no
+    more requests in this observation, because each would be a refused login."""
+    if own.name in pool.refusals:
+        return None
     try:
-        hashes = reader.administrators_of(member)
-    except CouchFailure:
-        return credentials.candidates
-    fingerprints = config_of({"admins": hashes}).hashes
+        return reader.administrators_of(member)
+    except CouchFailure as failure:
+        if is_refusal(failure):
+            pool.refusals[own.name] = str(failure)
+        return None
+
+
+def _first_other_hash(own: Node, of_members: Iterable[Mapping[str, str]], user: str) -> str:
+    """Returns a hash of the user that differs from that of ``own``, "" if no member has one."""
+    differing = (hashes for hashes in of_members if not _has_same_hash(own, hashes, user))
+    return next((hashes[user] for hashes in differing if user in hashes), "")
+
+
+def _check_at_once(pool: ReaderPool, hashes: Sequence[str]) -> None:
+    """Saves time, and decides nothing: ``is_hash_of`` remembers its results.
+
+    The hash of a restarted node differs from that of the members. The password must match their
+    hash before a login, and the node's own hash before ``run`` replaces it.
+    """
+    password = pool.access.credentials.password
+    pool.runtime.for_each(hashes, partial(is_hash_of, password), pool.patience)
+
+
+def _has_same_hash(own: Node, hashes: Mapping[str, str], user: str) -> bool:
+    key = f"admins/{user}"
+    return config_of({"admins": hashes}).hashes.get(key) == own.config.hashes.get(key)
+
+
+def _matching(credentials: Credentials, hashes: Mapping[str, str], own: Node) -> list[Credentials]:
+    """Returns the credentials that a member with these hashes could accept."""
 
     def is_possible(candidate: Credentials) -> bool:
-        key = f"admins/{candidate.user}"
+        user = candidate.user
+        if not hashes.get(user):  # a user in `_users` can be an administrator, too
+            return f"admins/{user}" not in own.config.hashes
         is_own = (candidate is credentials) != own.has_former_credentials
-        if key not in fingerprints:  # a user in `_users` can be an administrator, too
-            return key not in own.config.hashes
-        is_same = is_own and fingerprints[key] == own.config.hashes.get(key)
-        return is_same or not is_hash_of_another(candidate.password, hashes[candidate.user])
+        is_same = is_own and _has_same_hash(own, hashes, user)
+        return is_same or not is_hash_of_another(candidate.password, hashes[user])
 
     return [*filter(is_possible, credentials.candidates)]
 

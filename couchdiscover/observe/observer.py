@@ -159,11 +159,8 @@ class Observer(Struct):
     ) -> dict[Pod, list[Credentials]]:
         reader = self.pool.reader(Server(own.name, own.host_name, node.address))
         members = {host_of(name).partition(".")[0]: name for name in node.members & node.connected}
-        return {
-            pod: possible_credentials(reader, node, members[pod.name], self.pool.access.credentials)
-            for pod in peers
-            if pod.name in members
-        }
+        connected = {pod: members[pod.name] for pod in peers if pod.name in members}
+        return possible_credentials(self.pool, reader, node, connected)
 
     def _ask_pods(
         self,

@@ -134,7 +134,7 @@ class Readers(Struct, frozen=True):
 
         def note(name: str, failure: CouchFailure) -> None:
             self.pool.failures.note(self.observation.pods.get(name, name), failure)
-            if _is_refusal(failure):
+            if is_refusal(failure):
                 self.pool.refusals[name] = str(failure)
 
         def work(queue: _Queue[Item]) -> Answers[Item, Answer]:
@@ -172,7 +172,7 @@ class Readers(Struct, frozen=True):
         return queues
 
 
-def _is_refusal(failure: CouchFailure) -> bool:
+def is_refusal(failure: CouchFailure) -> bool:
     """Whether a node has refused the credentials. It gets no more requests until the next
     observation: five refused logins would lock the account."""
     return isinstance(failure, ErrorAnswer) and failure.status in (401, 403)
@@ -194,7 +194,7 @@ def _ask_one_node(
             answers.values[item] = request(reader, item)
         except CouchFailure as failure:
             note(failure)
-            if not isinstance(failure, ErrorAnswer | BrokenAnswer) or _is_refusal(failure):
+            if not isinstance(failure, ErrorAnswer | BrokenAnswer) or is_refusal(failure):
                 answers.failures.update(dict.fromkeys(items[index:], str(failure)))
                 break
             answers.failures[item] = str(failure)

@@ -124,6 +124,7 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
     return {
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "many-real": lambda: databases.read_real(turns, size or 5000, home()),
+        "restart": lambda: starts.restart(turns, home()),
         "refill": lambda: starts.refill(turns, size or 1500, home()),
         "catch-up": lambda: starts.catch_up(turns, size or 2000, home(), [starts.Outage()]),
         "catch-up-hard": lambda: starts.catch_up(turns, size or 2000, home(), starts.HARD_OUTAGES),

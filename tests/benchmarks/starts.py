@@ -35,6 +35,7 @@ from tests.support.refills import (
     writing_to,
 )
 from tests.support.sandbox import Sandbox
+from tests.support.usage import Cost
 from tests.support.waiting import wait_until
 
 POD = "couchdb-2"
@@ -73,6 +74,25 @@ class Outage:
 
 
 HARD_OUTAGES = (Outage(has_writer=True), Outage(backlog=20_000), Outage(share=0.005))
+
+
+def restart(turns: Turns, home: Path) -> list[Row]:
+    """A pod restarts, and has missed nothing. Unlike in the other parts, password hashes have
+    CouchDB's default number of iterations."""
+    with Sandbox(3, real=home, password="benchmark") as sandbox:
+        measure(sandbox, ["run"])
+        _restart(sandbox, HERE)  # uncounted: a peer hashes the password only for its first login
+        results = turns.take(partial(_restart, sandbox))
+    compare = partial(results.rows, "`run` in a restarted pod, default iterations")
+    return [
+        *compare("time until exit code 0", lambda cost: cost.seconds, "s"),
+        *compare("processor time", lambda cost: cost.cpu, "s"),
+    ]
+
+
+def _restart(sandbox: Sandbox, folder: Path) -> Cost:
+    sandbox.replace(POD)
+    return measure(sandbox, ["run"], pod=POD, folder=folder).cost
 
 
 def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
