@@ -243,8 +243,8 @@ def _copy_own_hash(
     """Copies the hash of couchdiscover's administrator from the source's ``hashes``, unless the
     password has changed on one of the two nodes.
 
-    A login does not prove that the password is unchanged: CouchDB's sessions and its cache of
-    passwords depend only on the salt of a hash (src/couch/src/couch_passwords_cache.erl).
+    It checks both hashes itself: the password could have changed since the login, and a session
+    can outlast such a change.
 
     A new hash ends the session, and a new login would cost a slow hash. So copy the secret first:
     with the source's secret and hash, the node accepts the source's session.
