@@ -119,6 +119,13 @@ networkPolicy:
 couchdiscover:
   # image: IMAGE
   rebalance: true # gives new nodes their share of the data
+  # For the two hooks, which move data: enough for 100,000 databases. This is merged into couchdiscover.resources, and wins
+  # where both set a number.
+  moveResources:
+    requests:
+      memory: 128Mi
+    limits:
+      memory: 512Mi
   cronJob:
     enabled: false # it then exists, but is suspended
   includedByParent: true # do not change

@@ -41,13 +41,17 @@ cronJob:
   enabled: false
   schedule: "*/10 * * * *"
 
-# Enough for moves with 20,000 databases. Add 4 MiB for each further 1,000.
+# For each container of couchdiscover. Enough to check 100,000 databases, and to move 20,000.
 resources:
   requests:
     cpu: 50m
     memory: 48Mi
   limits:
     memory: 128Mi
+# For the two hooks, which move data. This is merged into `resources`, and wins where both set a number. Moves need 45 MiB,
+# and 4 MiB for each 1,000 databases. For 100,000: {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
+# The parent chart sets the default, because a dependency's new default would also change upgrades with `--reuse-values`.
+moveResources: {}
 
 podLabels: {}
 podAnnotations: {}

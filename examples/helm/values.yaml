@@ -3,6 +3,13 @@
 
 couchdiscover:
   rebalance: true # gives new nodes their share of the data
+  # For the two hooks, which move data: enough for 100,000 databases. This is merged into couchdiscover.resources, and wins
+  # where both set a number.
+  moveResources:
+    requests:
+      memory: 128Mi
+    limits:
+      memory: 512Mi
 
 # Values of the official chart, version 4.6.2.
 couchdb:
@@ -26,7 +33,7 @@ couchdb:
       cluster_start_period: 60 # if `_users` does not exist by then, CouchDB disables databases for each user
 
   # The chart's own Secret gets a new password at every upgrade. Name yours in extraSecretName, or
-  # templates/credentials.yaml creates one.
+  # templates/before.yaml creates one.
   createAdminSecret: false
 
   image:

@@ -10,6 +10,9 @@ couchdiscover:
   resources:
     requests: {cpu: 50m, memory: 48Mi}
     limits: {cpu: "1", memory: 128Mi}
+  moveResources: # for the two hooks, which take their CPU from `resources` above
+    requests: {memory: 128Mi}
+    limits: {memory: 512Mi}
 
 networkPolicy:
   egress:

@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover_sandbox.release import chosen_homes
-from tests.benchmarks import clusters, databases, starts, startup, versions
+from tests.benchmarks import charts, clusters, databases, starts, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
 from tests.support.many import Work
@@ -30,6 +30,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--size", type=int, help="databases in the long parts [as in the README]")
     against_help = "checkout of another version, for the part versions and the long parts"
     parser.add_argument("--against", type=Path, metavar="FOLDER", help=against_help)
+    official_help = "folder of the official chart, for the part charts"
+    parser.add_argument("--official", type=Path, metavar="FOLDER", help=official_help)
     parser.add_argument(
         "--only", action="append", metavar="PART", help="run only this part; repeatable"
     )
@@ -88,6 +90,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     usual = [*parts]
     turns = databases.Turns(runs, options.against and options.against.resolve())
     parts |= long_parts(turns, options.size)
+    parts["charts"] = lambda: charts.compare(runs, turns.other, options.official)
     if unknown := set(options.only or ()) - parts.keys():
         parser.error(f"unknown part {', '.join(sorted(unknown))}. Use one of {', '.join(parts)}.")
     rows: list[Row] = []

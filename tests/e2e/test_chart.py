@@ -84,6 +84,8 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
     namespace.kubectl("delete", "secret", "db-couchdb")
     refused = cluster.helm(*cluster.installation())
     assert "changes the password, the session secret and the Erlang cookie" in refused.stdout
+    assert_failed(cluster.helm("rollback", "db", "1"), "Secret db-couchdb is missing")
+    assert "db-couchdiscover-secrets" not in namespace.kubectl("get", "roles,rolebindings")
 
     literals = [f"--from-literal={key}=new-{key.lower()}" for key in keys]
     namespace.kubectl("create", "secret", "generic", "db-couchdb", *literals)

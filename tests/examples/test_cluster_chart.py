@@ -13,7 +13,7 @@ from couchdiscover_sandbox.image import parse_ini
 from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.examples import ROOT, container, find
 from tests.support.helm import CLUSTER_CHART, example_values, helm, render
-from tests.support.jobs import play, play_module, pod_of
+from tests.support.jobs import play, play_module, pod_of, rules_of
 from tests.support.nodes import Make, ask
 from tests.support.scaling import put_claim
 from tests.support.validation import validate, violations
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow  # they download Helm
 STATEFULSET, BEFORE = "StatefulSet/db-couchdb", "Job/db-couchdiscover-before"
 
 UUID = f"config.couchdb.uuid={'ab' * 16}"
-SECRETS = "Job/db-couchdiscover-secrets"
+CREATOR = "db-couchdiscover-secrets"
 
 EXAMPLE_VALUES = sorted(path.stem for path in (ROOT / "examples" / "values").iterdir())
 
@@ -109,8 +109,8 @@ def test_an_existing_secret() -> None:
     assert set(re.findall(r'"secretKeyRef": {"name": "([^"]*)"', json.dumps(objects))) == {
         "from-vault"
     }
-    rules = objects["Role/db-couchdiscover-secrets"]["rules"]
-    assert [rule["verbs"] for rule in rules if rule["resources"] == ["secrets"]] == [["get"]]
+    rules = rules_of(objects, "db-couchdiscover-before")
+    assert [rule["verbs"] for rule in rules if "secrets" in rule["resources"]] == [["get"]]
     assert "from-vault" in json.dumps(objects["Role/db-couchdiscover"])
 
 
@@ -118,13 +118,84 @@ def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
     objects, sandbox = render(CLUSTER_CHART, example_values("notes")), make_sandbox(0)
     own = {"kind": "Secret", "metadata": {"name": "notes-admin"}}
     sandbox.api.put({**own, "data": {"username": "YQ==", "password": "Yg=="}})
-    code, log = play_module(sandbox, objects, SECRETS)
+    code, log = play_module(sandbox, objects, BEFORE)
     assert code == 0, log
     generated = sandbox.api.get("Secret", "default", "db-couchdb")["data"]
     assert generated.keys() == {"COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE"}
     for entry in container(pod_of(objects[STATEFULSET]), "couchdb")["env"]:
         if source := entry.get("valueFrom", {}).get("secretKeyRef"):
             assert source["key"] in sandbox.api.get("Secret", "default", source["name"])["data"]
+
+
+def test_only_a_role_that_goes_may_change_something() -> None:
+    objects = render(CLUSTER_CHART)
+    roles = {name: obj["rules"] for name, obj in objects.items() if name.startswith("Role/")}
+    assert [rule["verbs"] for rule in roles.pop(f"Role/{CREATOR}")] == [["create"]]
+    verbs = {verb for rules in roles.values() for rule in rules for verb in rule["verbs"]}
+    assert verbs == {"get", "list"}
+    assert f"Role/{CREATOR}" not in render(CLUSTER_CHART, "existingSecret=mine", UUID)
+
+
+def test_the_first_hook_goes_on_only_with_its_secret(make_sandbox: Make) -> None:
+    objects, sandbox = render(CLUSTER_CHART), make_sandbox(0)
+    assert play_module(sandbox, objects, BEFORE)[0] == 0
+    secret = sandbox.api.get("Secret", "default", "db-couchdb")
+    for ordinal in range(4):
+        put_claim(sandbox, f"db-couchdb-{ordinal}")
+    sandbox.api.remove("Secret", "default", "db-couchdb")
+    code, log = play_module(sandbox, objects, BEFORE)
+    assert (code, "Secret db-couchdb is missing" in log.splitlines()[-1]) == (6, True), log
+    sandbox.api.put(secret)
+    code, log = play_module(sandbox, objects, BEFORE)
+    assert (code, "Use 4 replicas first" in log.splitlines()[-1]) == (6, True), log
+
+
+def test_the_first_hook_starts_again_after_helm_has_stopped_waiting(make_sandbox: Make) -> None:
+    """Helm has deleted the permission to create objects then."""
+    objects, sandbox = render(CLUSTER_CHART), make_sandbox(0)
+    assert play_module(sandbox, objects, BEFORE)[0] == 0
+    del objects[f"RoleBinding/{CREATOR}"]
+    code, log = play_module(sandbox, objects, BEFORE)
+    assert code == 0, log
+
+
+def test_the_first_hook_starts_without_the_secret_that_it_creates() -> None:
+    env = [
+        {"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": "a"}}}
+        for name, secret in (("OURS", "db-couchdb"), ("OTHER", "other"))
+    ]
+    objects = render(CLUSTER_CHART, f"--set-json=couchdiscover.env={json.dumps(env)}")
+    required = [
+        entry["name"]
+        for entry in container(pod_of(objects[BEFORE]), "couchdiscover")["env"]
+        if "valueFrom" in entry and not entry["valueFrom"]["secretKeyRef"].get("optional")
+    ]
+    assert required == ["OTHER"]
+
+
+def resources_of_couchdiscover(chart: Path, *values: str) -> dict[str, Any]:
+    pods = {name: pod for name, obj in render(chart, *values).items() if (pod := pod_of(obj))}
+    return {name: container(pod, "couchdiscover")["resources"] for name, pod in pods.items()}
+
+
+def test_only_the_hooks_get_the_memory_for_moves() -> None:
+    found = resources_of_couchdiscover(CLUSTER_CHART, "couchdiscover.resources.limits.cpu=2")
+    for hook in (BEFORE, "Job/db-couchdiscover-after"):
+        assert found.pop(hook) == {
+            "requests": {"cpu": "50m", "memory": "128Mi"},
+            "limits": {"cpu": 2, "memory": "512Mi"},
+        }
+    assert {resources["limits"]["memory"] for resources in found.values()} == {"128Mi"}
+
+
+def test_earlier_values_keep_their_resources(tmp_path: Path) -> None:
+    """``--reuse-values`` replaces the defaults of this chart, but not those of its dependency."""
+    chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    del values["couchdiscover"]["moveResources"]
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    found = resources_of_couchdiscover(chart, "couchdiscover.resources.limits.memory=2Gi")
+    assert {resources["limits"]["memory"] for resources in found.values()} == {"2Gi"}
 
 
 def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
@@ -160,7 +231,7 @@ def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
     jobs = [
         pod["spec"] for name in objects.keys() - {STATEFULSET} if (pod := pod_of(objects[name]))
     ]
-    assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 5 * [
+    assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 4 * [
         ({"disk": "ssd"}, [{"key": "job"}])
     ]
 
@@ -229,6 +300,7 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("config.level=debug", "level"),
         ("couchdiscover.rebalanse=true", "rebalanse"),
         ("couchdiscover.secret=other", "secret"),
+        ("couchdiscover.moveResources.limit.cpu=1", "moveResources"),
         ("couchdiscover.includedByParent=false", "includedByParent"),
         ("config.chttpd.port=80", "use port 5984"),
         ("env[0].name=COUCHDB_PASSWORD,env[0].value=a", "use existingSecret"),
@@ -329,7 +401,7 @@ def test_egress_is_in_force_before_the_first_hook() -> None:
     assert {"ports": [{"port": 6984}]} in later["spec"]["egress"]
     policy, job = (
         int(obj["metadata"]["annotations"]["helm.sh/hook-weight"])
-        for obj in (early, objects[SECRETS])
+        for obj in (early, objects[BEFORE])
     )
     assert policy < job
 

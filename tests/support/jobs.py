@@ -21,26 +21,39 @@ def pod_of(obj: Any) -> Any:
     return spec.get("jobTemplate", obj).get("spec", {}).get("template")
 
 
-def _prepare(sandbox: Sandbox, objects: Objects, name: str) -> tuple[list[str], dict[str, str]]:
+def rules_of(objects: Objects, account: str) -> list[Any]:
+    """Returns the rules of all Roles that are bound to a service account."""
+    return [
+        rule
+        for obj in objects.values()
+        if obj["kind"] == "RoleBinding" and obj["subjects"][0]["name"] == account
+        for rule in objects[f"Role/{obj['roleRef']['name']}"]["rules"]
+    ]
+
+
+def _prepare(sandbox: Sandbox, objects: Objects, name: str) -> tuple[Any, dict[str, str]]:
     spec = pod_of(objects[name])["spec"]
-    sandbox.api.allow_only(objects[f"Role/{spec['serviceAccountName']}"]["rules"])
+    sandbox.api.allow_only(rules_of(objects, spec["serviceAccountName"]))
     (container,) = spec["containers"]
     variables = {entry["name"]: entry["value"] for entry in container["env"] if "value" in entry}
-    return container["args"], variables
+    return container, variables
 
 
 def play(sandbox: Sandbox, objects: Objects, name: str) -> Result:
-    """Runs the command of a Job, a CronJob or a pod. It must not lack a permission."""
-    arguments, variables = _prepare(sandbox, objects, name)
-    ended = run(sandbox, *arguments, COUCHDISCOVER_STATEFULSET="", **variables)
+    """Runs the command of a Job, a CronJob or a pod. It must not lack a permission.
+
+    It leaves out the step that creates the Secret: ``play_module`` runs both.
+    """
+    container, variables = _prepare(sandbox, objects, name)
+    ended = run(sandbox, *container["args"], COUCHDISCOVER_STATEFULSET="", **variables)
     assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
     return ended
 
 
 def play_module(sandbox: Sandbox, objects: Objects, name: str) -> tuple[int, str]:
     """Runs a Job that starts Python. Returns its exit code and its log."""
-    arguments, variables = _prepare(sandbox, objects, name)
+    container, variables = _prepare(sandbox, objects, name)
     variables["KUBECONFIG"] = str(sandbox.kubeconfig)
-    command = [sys.executable, *arguments]
+    command = [sys.executable, *container["command"][1:], *container["args"]]
     ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     return ended.returncode, ended.stdout + ended.stderr

@@ -20,7 +20,7 @@ after a failed installation, the next try is an upgrade.
   (printf "--cluster-state=%s" .Values.clusterState)
 }}
 {{- $events := "post-install,post-upgrade,post-rollback" -}}
-{{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $name "events" $events "args" $args) }}
+{{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $name "events" $events "args" $args "movesData" true) }}
 {{- end }}
 
 {{/* For `helm test`. It is a pod, because `helm test --logs` fails for a Job. */}}

@@ -6,6 +6,11 @@ apiVersion: v1
 kind: ServiceAccount
 {{ include "couchdiscover.metadata" . }}
 ---
+{{ include "couchdiscover.role" (set . "account" .name) }}
+{{- end }}
+
+{{/* A Role for a service account that exists. Takes the same, and the name of this `account`. */}}
+{{- define "couchdiscover.role" -}}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "couchdiscover.metadata" . }}
@@ -21,20 +26,22 @@ roleRef:
   name: {{ .name }}
 subjects:
   - kind: ServiceAccount
-    name: {{ .name }}
+    name: {{ .account }}
     namespace: {{ .chart.Release.Namespace | quote }}
 {{- end }}
 
 {{/*
 A service account that can only read. Instead of `rules`, it optionally takes `lists`: whether it may list PVCs and
-StatefulSets.
+StatefulSets. With the `credentials` of couchdiscover.before, it may also read the objects that they name.
 */}}
 {{- define "couchdiscover.reader" -}}
 {{ include "couchdiscover.rbac" (set . "rules" (include "couchdiscover.readerRules" .)) }}
 {{- end }}
 
 {{- define "couchdiscover.readerRules" -}}
-{{- $values := .chart.Values -}}
+{{- $values := .chart.Values }}
+{{- $credentials := .credentials | default dict }}
+{{- $secrets := list (include "couchdiscover.secret" .chart) $credentials.SECRET_NAME $credentials.EXISTING_SECRET -}}
 {{ include "couchdiscover.podRules" .chart }}
 {{- if .lists }}
 - apiGroups: [apps]
@@ -46,9 +53,9 @@ StatefulSets.
 {{- end }}
 - apiGroups: [""]
   resources: [secrets]
-  resourceNames: {{ prepend ($values.otherSecrets | default list) (include "couchdiscover.secret" .chart) | toJson }}
+  resourceNames: {{ concat $secrets ($values.otherSecrets | default list) | compact | uniq | toJson }}
   verbs: [get]
-{{- with $values.configMaps }}
+{{- with append ($values.configMaps | default list) $credentials.UUID_CONFIG_MAP | compact }}
 - apiGroups: [""]
   resources: [configmaps]
   resourceNames: {{ toJson . }}
