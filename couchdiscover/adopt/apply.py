@@ -4,20 +4,20 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import permutations
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from couchdiscover.adopt.plan import AdoptionRecord
-from couchdiscover.adopt.shard_maps import find_older_copies, new_ranges
+from couchdiscover.adopt.shard_maps import MapCase, MapDecision, decide_on_map, find_older_copies, new_ranges, with_unmapped_ranges
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, StartReplications, UpdateShardMaps
 from couchdiscover.adopt.verification import Verification
 from couchdiscover.bootstrap.apply import apply_steps
 from couchdiscover.bootstrap.steps import BootstrapStep
 from couchdiscover.cluster.copy_states import Reading, Readings, purge_checkpoints
+from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.comparison import read_copy
-from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
+from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of
 from couchdiscover.couch.reader import path_of
-from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, VolumeMarker
+from couchdiscover.couch.shards import Copy, FileInfo, ShardFile, ShardMap, Transfer, VolumeMarker
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.diagnose import volumes
 from couchdiscover.engine.planner import Waiter
@@ -74,6 +74,15 @@ class _ReadCopies(Struct, frozen=True):
     readings: Readings
     unread: Mapping[str, str]
 
+    @property
+    def infos(self) -> dict[Copy, FileInfo]:
+        """The copies whose files exist."""
+        return {
+            copy: reading.info
+            for copy, reading in self.readings.items()
+            if reading.info is not None
+        }
+
 
 class _Adopter(Struct, frozen=True):
     session: Session
@@ -88,12 +97,12 @@ class _Adopter(Struct, frozen=True):
         which tells a later run that the copies are not verified.
         """
         observation = self.readers.observation
+        new_names = volumes.new_names(observation)
         for node in observation.nodes:
-            had = [old for old, new in volumes.new_names(observation).items() if new == node.name]
-            if had and not node.adopting and node.pod not in self.record.marked:
-                latest, *earlier = dict.fromkeys((*volumes.former_names_of(node), *had))
-                seen = node.volume_marker.seen if node.volume_marker is not None else {}
-                marker = VolumeMarker(latest, node.uuid, seen, was=tuple(earlier))
+            names_in_maps = [old for old, new in new_names.items() if new == node.name]
+            is_marked = node.adopting or node.pod in self.record.marked
+            if names_in_maps and not is_marked:
+                marker = _marker_with_old_names(node, names_in_maps)
                 NodeWriter(self.readers.of_pod(node.pod)).put_volume_marker(marker)
                 self.record.marked.add(node.pod)
 
@@ -112,49 +121,60 @@ class _Adopter(Struct, frozen=True):
             raise CouchFailure(min(problems))
 
     def _update_some(self, writer: NodeWriter, databases: Sequence[str]) -> dict[str, str]:
-        """Returns the databases that were not updated, each with the reason."""
-        observation = self.readers.observation
-        unmapped = volumes.unmapped_databases(observation)
-        documents = writer.map_documents(databases)
-        for name in databases:
-            if name in unmapped and name not in documents and name not in observation.maps:
-                documents[name] = {"_id": name, "shard_suffix": [*unmapped[name].suffix.encode()]}
+        """Updates the shard maps of one batch. Returns the databases that were not updated, each
+        with the reason. ``MapCase`` has the cases."""
+        unmapped = volumes.unmapped_databases(self.readers.observation)
+        documents = self._read_map_documents(writer, databases, unmapped)
         maps = [
-            replace(old, by_range={**unmapped.get(old.database, old).by_range, **old.by_range})
-            for old in map(shard_map_of, documents.values())
+            with_unmapped_ranges(shard_map_of(document), unmapped)
+            for document in documents.values()
         ]
         copies = self._read_copies(maps)
-        infos = {
-            copy: reading.info
-            for copy, reading in copies.readings.items()
-            if reading.info is not None
-        }
-        lost = {
-            copy for copy in infos if infos[copy].blank and volumes.could_be_lost(observation, copy)
-        }
-        for copy, info in infos.items():
-            if info.props:
-                documents[copy.file.database].setdefault("props", info.props)
-        retired = volumes.retired_names(observation) | observation.dead_names
-        failed, counts, updates = {**copies.unread}, dict[str, int](), list[Document]()
-        for shard_map in maps:
-            database = shard_map.database
-            ranges = new_ranges(
-                shard_map, volumes.new_names(observation), retired, observation.names, infos, lost
-            )
-            if database in failed or ranges is None:
-                failed.setdefault(database, f"{database} has lost a shard range by now")
-                continue
-            counts[database] = self._expect_equal(
-                replace(shard_map, by_range=ranges), copies.readings
-            )
-            if document := update_document(documents[database], ranges):
-                updates.append(document)
+        _add_properties(documents, copies.infos)
+
+        failed, counts, updates = dict[str, str](), dict[str, int](), list[Document]()
+        for decision in self._decide_on_maps(maps, documents, copies):
+            database = decision.shard_map.database
+            match decision.case:
+                case MapCase.UNREADABLE:
+                    failed[database] = copies.unread[database]
+                case MapCase.RANGE_LOST:
+                    failed[database] = f"{database} has lost a shard range by now"
+                case MapCase.CORRECT | MapCase.OUTDATED:
+                    counts[database] = self._expect_equal(decision.shard_map, copies.readings)
+            if decision.document is not None:
+                updates.append(decision.document)
         if updates:
             announce_edits(self.readers, updates)
             writer.put_maps(updates)
         self.record.documents |= counts
         return failed
+
+    def _read_map_documents(
+        self, writer: NodeWriter, databases: Sequence[str], unmapped: Mapping[str, ShardMap]
+    ) -> dict[str, Document]:
+        """Returns the documents of ``_dbs`` by database. A database that has only files gets a new
+        document without ranges."""
+        documents = writer.map_documents(databases)
+        for name in databases:
+            has_map = name in documents or name in self.readers.observation.maps
+            if name in unmapped and not has_map:
+                character_codes = list(unmapped[name].suffix.encode())
+                documents[name] = {"_id": name, "shard_suffix": character_codes}
+        return documents
+
+    def _decide_on_maps(
+        self, maps: Iterable[ShardMap], documents: Mapping[str, Document], copies: _ReadCopies
+    ) -> Iterator[MapDecision]:
+        observation, infos = self.readers.observation, copies.infos
+        new_names = volumes.new_names(observation)
+        retired = volumes.retired_names(observation) | observation.dead_names
+        blank = (copy for copy, info in infos.items() if info.blank)
+        lost = {copy for copy in blank if volumes.could_be_lost(observation, copy)}
+        for shard_map in maps:
+            ranges = new_ranges(shard_map, new_names, retired, observation.names, infos, lost)
+            is_read = shard_map.database not in copies.unread
+            yield decide_on_map(shard_map, documents[shard_map.database], ranges, is_read=is_read)
 
     def equalize_copies(self, step: EqualizeCopies) -> None:
         """Has CouchDB make copies equal. Those of adopted databases were read before."""
@@ -245,3 +265,18 @@ class _Adopter(Struct, frozen=True):
             counts = (readings[copy].counts.documents for copy in copies if copy in readings)
             documents += max(counts, default=0)
         return documents
+
+
+def _marker_with_old_names(node: Node, names_in_maps: Sequence[str]) -> VolumeMarker:
+    """Returns a volume marker with all old node names of a volume, the most certain first."""
+    candidates = [*volumes.former_names_of(node), *names_in_maps]
+    old_names = tuple(dict.fromkeys(candidates))  # without duplicates, in the same order
+    seen = node.volume_marker.seen if node.volume_marker is not None else {}
+    return VolumeMarker(old_names[0], node.uuid, seen, was=old_names[1:])
+
+
+def _add_properties(documents: Mapping[str, Document], infos: Mapping[Copy, FileInfo]) -> None:
+    """Gives shard maps without properties, such as ``partitioned``, those of their files."""
+    for copy, info in infos.items():
+        if info.props:
+            documents[copy.file.database].setdefault("props", info.props)

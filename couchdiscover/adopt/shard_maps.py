@@ -1,10 +1,15 @@
 """Changes shard maps so that they name the nodes that have the files. Pure functions."""
 
 from collections.abc import Collection, Iterable, Mapping
+from enum import Enum, auto
 from itertools import permutations, starmap
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import Readings
 from couchdiscover.copies.comparison import Comparison
+from couchdiscover.couch.answers import Document, update_document
 from couchdiscover.couch.shards import (
     Copy,
     FileInfo,
@@ -14,6 +19,56 @@ from couchdiscover.couch.shards import (
     count_copies,
     range_size,
 )
+
+
+class MapCase(Enum):
+    """What ``adopt`` does with the shard map of a database. The first case that applies counts."""
+
+    UNREADABLE = auto()
+    """A copy cannot be read, so it is unknown which nodes have the data. The map stays."""
+    RANGE_LOST = auto()
+    """A range has no copy. The map stays, because the missing volume could come back."""
+    CORRECT = auto()
+    """The map already names the nodes that have the files."""
+    OUTDATED = auto()
+    """The map must be written."""
+
+
+class MapDecision(Struct, frozen=True):
+    """``shard_map`` is the map that the database has afterwards. ``document`` is what must be
+    written for that, and None unless the map is ``OUTDATED``."""
+
+    case: MapCase
+    shard_map: ShardMap
+    document: Document | None = None
+
+
+def decide_on_map(
+    shard_map: ShardMap,
+    document: Document,
+    ranges: Mapping[str, tuple[str, ...]] | None,
+    *,
+    is_read: bool,
+) -> MapDecision:
+    """Decides on a shard map and its ``document`` in ``_dbs``. ``ranges`` is the result of
+    ``new_ranges``. ``is_read`` says that all copies of the database could be read."""
+    if not is_read:
+        return MapDecision(MapCase.UNREADABLE, shard_map)
+    if ranges is None:
+        return MapDecision(MapCase.RANGE_LOST, shard_map)
+    new_map = replace(shard_map, by_range=ranges)
+    new_document = update_document(document, ranges)
+    if new_document is None:
+        return MapDecision(MapCase.CORRECT, new_map)
+    return MapDecision(MapCase.OUTDATED, new_map, new_document)
+
+
+def with_unmapped_ranges(shard_map: ShardMap, unmapped: Mapping[str, ShardMap]) -> ShardMap:
+    """Adds the ranges that only unmapped files have. ``unmapped`` has their maps by database."""
+    if shard_map.database not in unmapped:
+        return shard_map
+    unmapped_ranges = unmapped[shard_map.database].by_range
+    return replace(shard_map, by_range={**unmapped_ranges, **shard_map.by_range})
 
 
 def new_ranges(

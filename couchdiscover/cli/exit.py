@@ -6,6 +6,7 @@ import stat
 import sys
 from enum import Enum, auto
 from pathlib import Path
+from typing import TextIO
 
 import typer
 from msgspec.structs import replace
@@ -61,7 +62,7 @@ def end(
             for pieces in batches(report.as_json(), JSON_PIECES):
                 typer.echo("".join(pieces), nl=False)
         elif style is not Style.HOOK:
-            streams = _find_streams()
+            streams = find_streams(sys.stdout, sys.stderr)
             _print_text(report, style, _find_logged(streams, level), is_plan=bool(history.planned))
             if streams is Streams.TERMINAL:
                 level = logging.DEBUG  # the result has shown the message
@@ -77,10 +78,21 @@ def is_on_terminal() -> bool:
     return sys.stdout.isatty() and sys.stderr.isatty()
 
 
-def _find_streams() -> Streams:
-    if is_on_terminal():
+def find_streams(result: TextIO, log: TextIO) -> Streams:
+    """Returns how these two open files reach their reader."""
+    if result.isatty() and log.isatty():
         return Streams.TERMINAL
-    return Streams.SEPARATE if _stdout_is_separate() else Streams.MERGED
+    if result.isatty() or log.isatty():
+        return Streams.SEPARATE
+    try:
+        result_file, log_file = os.fstat(result.fileno()), os.fstat(log.fileno())
+    except (OSError, ValueError):
+        return Streams.SEPARATE  # if in doubt, the result is complete
+    if os.path.samestat(result_file, log_file):
+        return Streams.MERGED
+    if stat.S_ISREG(result_file.st_mode):
+        return Streams.SEPARATE
+    return Streams.MERGED  # a container has two pipes, which end in one log
 
 
 def _print_text(report: Report, style: Style, logged: Logged, *, is_plan: bool) -> None:
@@ -99,17 +111,6 @@ def _find_logged(streams: Streams, level: int) -> Logged:
         warnings=LOGGER.isEnabledFor(logging.WARNING),
         message=streams is Streams.MERGED and LOGGER.isEnabledFor(level),
     )
-
-
-def _stdout_is_separate() -> bool:
-    """Whether stdout is certainly read without the log: only one of the two goes to a terminal, or
-    stdout goes to a file of its own."""
-    try:
-        out, err = os.fstat(sys.stdout.fileno()), os.fstat(sys.stderr.fileno())
-    except (OSError, ValueError):
-        return True
-    is_own_file = stat.S_ISREG(out.st_mode) and not os.path.samestat(out, err)
-    return is_own_file or sys.stdout.isatty() != sys.stderr.isatty()
 
 
 def _write_termination_message(message: str, path: Path | None) -> None:

@@ -117,11 +117,15 @@ class BuiltViews:
         return [copy for copy in unbuilt if not built.get(copy)]
 
     def _lacks_build(self, copy: Copy, designs: Designs) -> bool:
-        built_from = self._built_from.get(copy, {})
         return any(
-            _first_view(design) is None or built_from.get(design["_id"], math.inf) > self._looked_at
+            _first_view(design) is None or not self._has_build_begun(copy, design["_id"])
             for design in designs[copy.file.database]
         )
+
+    def _has_build_begun(self, copy: Copy, design_id: str) -> bool:
+        """Whether the build began so early that the last list of builds has it, unless it ended."""
+        listed_from = self._built_from.get(copy, {}).get(design_id, math.inf)
+        return listed_from <= self._looked_at
 
 
 def _could_end(build: ActiveTask, seconds: float) -> bool:

@@ -7,6 +7,7 @@ keep no node waiting.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum, auto
 
 from msgspec import Struct, field
 
@@ -30,6 +31,45 @@ from each node to the next, so one stuck push keeps a map from all later nodes: 
 minutes, with CouchDB 3.3.1."""
 
 
+class GoalState(Enum):
+    """Whether the goal, the revisions that all nodes must get, is still valid."""
+
+    NO_CLUSTER = auto()
+    """No coordinator is known, so no node lacks anything. The next cluster needs a new goal."""
+    INCOMPLETE = auto()
+    """The members have not been read yet, or one has not answered. They are read now."""
+    OTHER_NODES = auto()
+    """A node has come or gone, so the present maps become part of the goal."""
+    FIXED = auto()
+    """The goal stays. Only the nodes that lack something are asked."""
+
+
+def find_goal_state(*, has_coordinator: bool, has_goal: bool, has_same_nodes: bool) -> GoalState:
+    """Returns the state of the goal. ``has_goal`` says that all members have been read for it."""
+    if not has_coordinator:
+        return GoalState.NO_CLUSTER
+    if not has_goal:
+        return GoalState.INCOMPLETE
+    if not has_same_nodes:
+        return GoalState.OTHER_NODES
+    return GoalState.FIXED
+
+
+def count_missing(
+    targets: Iterable[str], lacking: Mapping[str, Sequence[str]], *, has_source: bool
+) -> dict[str, int]:
+    """Returns by node name how many maps are missing, without the nodes that have all maps.
+
+    ``lacking`` has the databases by node name. ``has_source`` is false if no other member could be
+    read. Then anything could be missing, so each of the ``targets`` lacks at least one map.
+    """
+    counts = {} if has_source else dict.fromkeys(targets, 1)
+    for name, databases in lacking.items():
+        if databases:
+            counts[name] = len(databases)
+    return counts
+
+
 class MissingMaps(Struct):
     """The revisions that the nodes of a run must get, and those that each node still lacks. It
     sends no request while all nodes have equal maps."""
@@ -43,43 +83,61 @@ class MissingMaps(Struct):
     _total: int = 0
     """What the nodes that lacked anything must have together."""
     _has_goal: bool = False
+    """Whether all members have been read for the goal: ``_wanted`` and ``_deletions``."""
     _arrivals: dict[str, tuple[int, float]] = {}
     """By node name, how many maps it lacks, and since when."""
 
     def find_stalled(self, counts: Mapping[str, int], now: float) -> dict[str, StalledMaps]:
         """Returns by node name some maps that have not arrived for ``RING_SECONDS``, once in that
-        time. ``counts`` is the last result of ``count``."""
+        time. ``counts`` is the last result of ``update``."""
         arrivals, stalled = dict[str, tuple[int, float]](), dict[str, StalledMaps]()
         for name, count in counts.items():
-            earlier, since = self._arrivals.get(name, (0, now))
-            is_stalled = count == earlier and now - since >= RING_SECONDS
-            if is_stalled and (databases := self._lacking.get(name)):
-                stalled[name] = StalledMaps(tuple(databases[:MAPS_AT_ONCE]), since)
-            arrivals[name] = count, since if count == earlier and not is_stalled else now
+            earlier_count, since = self._arrivals.get(name, (0, now))
+            if count != earlier_count:
+                since = now
+            elif now - since >= RING_SECONDS:
+                if databases := self._lacking.get(name):
+                    stalled[name] = StalledMaps(tuple(databases[:MAPS_AT_ONCE]), since)
+                since = now
+            arrivals[name] = count, since
         self._arrivals = arrivals
         return stalled
 
-    def count(self, readers: Readers, *, has_same_nodes: bool) -> Answers[str, int]:
-        """Returns by node name how many shard maps and deletions are missing, and which nodes have
-        not answered. After a node has come or gone, the present maps become part of the goal."""
-        observation, failures = readers.observation, dict[str, str]()
-        if observation.coordinator is None:
-            self._has_goal = False
-            return Answers({}, {})
-        members = observation.cluster_of(observation.coordinator).nodes
+    def update(self, readers: Readers, *, has_same_nodes: bool) -> Answers[str, int]:
+        """Updates the goal (``GoalState``), and then what each node lacks. Returns by node name how
+        many shard maps and deletions are missing, and which nodes have not answered."""
+        observation = readers.observation
+        coordinator = observation.coordinator
+        members = () if coordinator is None else observation.cluster_of(coordinator).nodes
         targets = [node for node in members if node in observation.target_nodes]
-        if not (has_same_nodes and self._has_goal):
-            failures = self._extend_goal(readers.with_relays(), members, targets)
-            self._has_goal = not failures
-        behind = [node.name for node in targets if self._lacking.get(node.name)]
+        match find_goal_state(
+            has_coordinator=coordinator is not None,
+            has_goal=self._has_goal,
+            has_same_nodes=has_same_nodes,
+        ):
+            case GoalState.NO_CLUSTER:
+                self._has_goal = False
+                return Answers({}, {})
+            case GoalState.INCOMPLETE | GoalState.OTHER_NODES:
+                goal_failures = self._extend_goal(readers.with_relays(), members, targets)
+                self._has_goal = not goal_failures
+            case GoalState.FIXED:
+                goal_failures = {}
+
+        names = [node.name for node in targets]
+        lacking = self._update_lacking(readers, names)
+        has_source = len(members) > 1 or not goal_failures
+        counts = count_missing(names, lacking.values, has_source=has_source)
+        if lacking.values and not lacking.failures:
+            self.report(Progress(Work.SHARD_MAPS, sum(counts.values()), self._total, "shard maps"))
+        return Answers(counts, goal_failures | lacking.failures)
+
+    def _update_lacking(self, readers: Readers, names: Iterable[str]) -> Answers[str, list[str]]:
+        """Asks the nodes that lacked shard maps which of these they still lack."""
+        behind = [name for name in names if self._lacking.get(name)]
         answers = readers.ask(behind, lambda name: name, self._still_lacking, MAPS_SECONDS)
         self._lacking |= answers.values
-        counts = {name: len(databases) for name, databases in answers.values.items() if databases}
-        if failures and len(members) == 1:  # no source is read, so anything could be missing
-            counts = dict.fromkeys((node.name for node in targets), 1) | counts
-        if behind and not answers.failures:
-            self.report(Progress(Work.SHARD_MAPS, sum(counts.values()), self._total, "shard maps"))
-        return Answers(counts, failures | answers.failures)
+        return answers
 
     def _extend_goal(
         self, readers: Readers, members: Sequence[Node], targets: Sequence[Node]
@@ -111,8 +169,9 @@ class MissingMaps(Struct):
             name: [database for database in self._wanted.differences(own) if database not in own]
             for name, own in maps.items()
         }
+        with_absent_maps = [name for name, databases in absent.items() if databases]
         return readers.ask(
-            filter(absent.get, absent),
+            with_absent_maps,
             lambda name: name,
             lambda reader, name: reader.deleted_databases(absent[name]),
             MAPS_SECONDS,

@@ -391,7 +391,7 @@ class Observer(Struct):
     def _add_missing_maps(self, observation: Observation, previous: Observation) -> Observation:
         """Adds ``Observation.missing_maps``. A node that does not answer is unavailable."""
         readers, is_same = Readers(observation, self.pool), has_same_nodes(observation, previous)
-        answers = self.missing_maps.count(readers, has_same_nodes=is_same)
+        answers = self.missing_maps.update(readers, has_same_nodes=is_same)
         failed = {
             node: _unanswered(node, answers.failures[node.name])
             for node in observation.nodes

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from couchdiscover.adopt.shard_maps import new_ranges
+from couchdiscover.adopt.shard_maps import MapCase, decide_on_map, new_ranges
 from couchdiscover.couch.answers import update_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
 
@@ -55,6 +55,37 @@ def test_a_partition_decides_where_its_documents_are() -> None:
     halves = [has_hash("00000000-7fffffff", "p0:a", partitioned=value) for value in (True, False)]
     whole = [crc32(text) < 1 << 31 for text in (b"p0", b"p0:a")]
     assert halves == whole
+
+
+@pytest.mark.parametrize(
+    ("owner", "has_file", "is_read", "case", "written"),
+    [
+        pytest.param("a@then", True, False, MapCase.UNREADABLE, None, id="a copy is unreadable"),
+        pytest.param("a@then", False, False, MapCase.UNREADABLE, None, id="unread is not lost"),
+        pytest.param("a@then", False, True, MapCase.RANGE_LOST, None, id="no node has the file"),
+        pytest.param("a@now", True, True, MapCase.CORRECT, None, id="the map has the new name"),
+        pytest.param("a@then", True, True, MapCase.OUTDATED, ["a@now"], id="it has the old name"),
+    ],
+)
+def test_what_happens_to_a_map(
+    owner: str, has_file: bool, is_read: bool, case: MapCase, written: list[str] | None
+) -> None:
+    whole = "00000000-ffffffff"
+    shard_map = ShardMap("db", {whole: (owner,)}, suffix=".1")
+    copy = Copy("a@now", shard_map.file(whole))
+    files = {copy: FileInfo("0" * 32, 1, 0, 1, 0)} if has_file else {}
+    ranges = new_ranges(shard_map, {"a@then": "a@now"}, GONE, HERE, files)
+    document = {"_id": "db", "by_range": {whole: [owner]}}
+
+    decision = decide_on_map(shard_map, document, ranges, is_read=is_read)
+
+    assert decision.case is case
+    if written is None:
+        assert (decision.shard_map, decision.document) == (shard_map, None)
+    else:
+        assert decision.shard_map.by_range == {whole: tuple(written)}
+        assert decision.document is not None
+        assert decision.document["by_range"] == {whole: written}
 
 
 @given(maps, places, copies())

@@ -20,6 +20,7 @@ from tests.support.helm import (
     assert_failed,
 )
 from tests.support.kubectl import Json, Namespace
+from tests.support.markdown import code
 
 FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
 STAYING = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
@@ -142,7 +143,7 @@ def test_a_cluster_that_exists(
     with writing_client(namespace, first, "shop-svc-couchdb"):
         for size in (4, 3):
             plan = namespace.couchdiscover("scale", name, f"--replicas={size}", "--dry-run")
-            before, _, after = plan["message"].split("`")[1::2]
+            before, _, after = code(plan["message"])
             assert namespace.couchdiscover(*before.split()[1:], name)["exit_code"] == 0
             cluster.succeed(*upgrade, f"--set=clusterSize={size}")
             result = namespace.couchdiscover(*after.split()[1:], name)

@@ -7,7 +7,10 @@ import pytest
 
 from tests.support.clients import reaches, writing_client
 from tests.support.helm import ClusterRelease, Release, assert_failed
-from tests.support.kubectl import Namespace, json_output, patch, statefulset_patch
+from tests.support.kubectl import Json, Namespace, json_output, patch, statefulset_patch
+
+FIRST = "db-couchdb-0"
+CHART_PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 
 def assert_one_cluster(namespace: Namespace, size: int) -> None:
@@ -65,32 +68,64 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
 
 
 def test_the_chart(namespace: Namespace, cluster: ClusterRelease, strict: str) -> None:
-    """In a strict namespace: up and down with data, a second installation, and a kill."""
-    first, pods = "db-couchdb-0", [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+    """The life of one release in a strict namespace. Each step needs the cluster that the step
+    before has left, and an installation takes minutes. So the steps are not separate tests."""
     values = [strict, "couchdiscover.rebalance=false", "config.chttpd.require_valid_user=true"]
+    install_with_a_database(namespace, cluster, values)
+    identity, uids = secret_and_uuid(namespace), namespace.uids(*CHART_PODS)
+
+    scale_up_behind_network_policies(namespace, cluster)
+    scale_down_while_a_client_writes(namespace, cluster)
+    assert (namespace.uids(*CHART_PODS), namespace.restarts()) == (uids, {})
+    assert_the_hook_reports_the_drain(namespace)
+
+    install_again_on_the_old_volumes(namespace, cluster, values)
+    assert secret_and_uuid(namespace) == identity
+
+    namespace.kill_couchdb("db-couchdb-1")
+    namespace.assert_sessions_work(*CHART_PODS)
+
+
+def secret_and_uuid(namespace: Namespace) -> tuple[Json, str]:
+    return namespace.get("secret", "db-couchdb")["data"], namespace.ask(FIRST, "/")["uuid"]
+
+
+def install_with_a_database(
+    namespace: Namespace, cluster: ClusterRelease, values: list[str]
+) -> None:
     cluster.succeed(*cluster.installation(*values, "databases={shop}"))
     assert namespace.ask("db-couchdb-2", "/shop")["doc_count"] == 0
     assert "Verified" in cluster.succeed("test", "db", "--logs")
-    secret, uids = namespace.get("secret", "db-couchdb")["data"], namespace.uids(*pods)
-    uuid = namespace.ask(first, "/")["uuid"]
 
-    with writing_client(namespace, first, "db-couchdb", ["early"]):
+
+def scale_up_behind_network_policies(namespace: Namespace, cluster: ClusterRelease) -> None:
+    with writing_client(namespace, FIRST, "db-couchdb", ["early"]):
         cluster.upgrade("replicas=4")
         # Not even the client may reach the Erlang ports. So the policies are enforced.
-        reached = [reaches(namespace, first, port) for port in (5984, 4369)]
-        assert reached == [True, False]
-    assert namespace.ask(first, "/everywhere?q=4", "PUT")["ok"]
-    with writing_client(namespace, first, "db-couchdb") as statuses:
+        assert reaches(namespace, FIRST, 5984)
+        assert not reaches(namespace, FIRST, 4369)
+
+
+def scale_down_while_a_client_writes(namespace: Namespace, cluster: ClusterRelease) -> None:
+    assert namespace.ask(FIRST, "/everywhere?q=4", "PUT")["ok"]
+    with writing_client(namespace, FIRST, "db-couchdb") as statuses:
         cluster.upgrade("replicas=3")
     assert "refused" not in statuses
-    namespace.assert_data_on(first, 3)
-    assert (namespace.uids(*pods), namespace.restarts()) == (uids, {})
+    namespace.assert_data_on(FIRST, 3)
+
+
+def assert_the_hook_reports_the_drain(namespace: Namespace) -> None:
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
     last_line = namespace.wait_for_job("db-couchdiscover-before").message
     assert "delete these unused PVCs: data-db-couchdb-3." in last_line
-    documents = namespace.ask(first, "/orders")["doc_count"]
 
+
+def install_again_on_the_old_volumes(
+    namespace: Namespace, cluster: ClusterRelease, values: list[str]
+) -> None:
+    """The chart refuses this until the PVC of the removed pod is deleted."""
+    documents = namespace.ask(FIRST, "/orders")["doc_count"]
     cluster.succeed("uninstall", "db")
     namespace.wait_for_no_pods()
     refused = cluster.helm(*cluster.installation(*values))
@@ -99,10 +134,6 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease, strict: str) -
     namespace.kubectl("delete", "pvc", "data-db-couchdb-3")
     cluster.succeed(*cluster.installation(*values))
     assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] >= documents > 0
-    assert namespace.get("secret", "db-couchdb")["data"] == secret
-    assert namespace.ask(first, "/")["uuid"] == uuid
-    namespace.kill_couchdb("db-couchdb-1")
-    namespace.assert_sessions_work(*pods)
 
 
 def test_a_parent_chart(namespace: Namespace, release: Release) -> None:

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.following import assert_readable
+from tests.support.markdown import code
 from tests.support.nodes import Make
 from tests.support.runs import run
 from tests.support.sandbox import Sandbox
@@ -15,8 +16,8 @@ def of_helm(make: Make, nodes: int) -> Sandbox:
     return sandbox
 
 
-@pytest.mark.parametrize("name", ["", "wrong"])
-@pytest.mark.parametrize("sees_all", [True, False])
+@pytest.mark.parametrize("name", ["", "wrong"], ids=["no name", "wrong name"])
+@pytest.mark.parametrize("sees_all", [True, False], ids=["all namespaces", "one namespace"])
 def test_check_lists_what_it_may_see(make_sandbox: Make, name: str, sees_all: bool) -> None:
     sandbox = make_cluster(make_sandbox, 1)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
@@ -26,9 +27,11 @@ def test_check_lists_what_it_may_see(make_sandbox: Make, name: str, sees_all: bo
         sandbox.api.forbid("list", "statefulsets")
         sandbox.api.allow("list", "statefulsets", namespace="default")
     ended = run(sandbox, "check", COUCHDISCOVER_STATEFULSET=name)
-    options = ended.last_line.partition("These have CouchDB: ")[2].split("`")[1::2]
+    _, _, listing = ended.last_line.partition("These have CouchDB: ")
+    options = code(listing)
     assert ended.code == (3 if name else 2)
-    assert options == ["-n default -s couchdb", *["-n a -s shop"] * sees_all]
+    in_other_namespaces = ["-n a -s shop"] if sees_all else []
+    assert options == ["-n default -s couchdb", *in_other_namespaces]
     assert run(sandbox, "check", *options[0].split(), COUCHDISCOVER_STATEFULSET=name).code == 0
 
 
@@ -41,7 +44,7 @@ def test_the_last_line_gives_the_commands(
     sandbox = of_helm(make_sandbox, old)
     ended = run(sandbox, "scale", f"--replicas={new}", *option.split())
     ended.expect(3 if option else 2, written=set())
-    before, upgrade, after = (command.split() for command in ended.last_line.split("`")[1::2])
+    before, upgrade, after = (command.split() for command in code(ended.last_line))
     assert upgrade == ["helm", "upgrade"]
     assert run(sandbox, *before[1:]).code == 0
     sandbox.scale(new)
@@ -52,14 +55,16 @@ def test_the_last_line_gives_the_commands(
 
 
 @pytest.mark.parametrize("option", ["--dry-run", "--phase=before"])
-@pytest.mark.parametrize("has_backups", [False, True])
+@pytest.mark.parametrize("has_backups", [False, True], ids=["no PVC", "a PVC for backups"])
 def test_without_volumes_the_size_stays(make_sandbox: Make, option: str, has_backups: bool) -> None:
     sandbox = of_helm(make_sandbox, 4)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
     pod = statefulset["spec"]["template"]["spec"]
     pod["volumes"] = [{"name": "data", "emptyDir": {}}]
-    statefulset["spec"]["volumeClaimTemplates"] = [{"metadata": {"name": "backups"}}] * has_backups
-    pod["containers"][0]["volumeMounts"] += [{"name": "backups", "mountPath": "/b"}] * has_backups
+    statefulset["spec"]["volumeClaimTemplates"] = []
+    if has_backups:
+        statefulset["spec"]["volumeClaimTemplates"].append({"metadata": {"name": "backups"}})
+        pod["containers"][0]["volumeMounts"].append({"name": "backups", "mountPath": "/b"})
     sandbox.api.put(statefulset)
     for replicas in (3, 5):
         ended = run(sandbox, "scale", f"--replicas={replicas}", option)
