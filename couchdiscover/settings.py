@@ -12,7 +12,7 @@ MAX_SIZE = 1000
 """The highest number of nodes."""
 
 
-TIMEOUT, REQUEST_TIMEOUT, TOLERANCE = 300.0, 5.0, 0.2
+DEFAULT_TIMEOUT, DEFAULT_REQUEST_TIMEOUT, DEFAULT_TOLERANCE = 300.0, 5.0, 0.2
 """The defaults of these options: seconds, seconds, and a share of the average."""
 
 DEFAULT_DATABASES = ("_users", "_replicator")
@@ -96,7 +96,7 @@ class Policy(Struct, frozen=True):
     ``docs/options.md`` describes the other fields.
     """
 
-    timeout: float = TIMEOUT
+    timeout: float = DEFAULT_TIMEOUT
     sync_settings: bool = True
     sync_settings_from: str | None = None
     allow_one_copy: bool = False
@@ -126,7 +126,7 @@ class Settings(Confidential, Policy, frozen=True):
     container: str | None = None
     scope: Scope = Scope.AUTO
     size: int | None = None
-    request_timeout: float = REQUEST_TIMEOUT
+    request_timeout: float = DEFAULT_REQUEST_TIMEOUT
     scheme: Scheme = Scheme.HTTP
     port: int | None = None
     ca_file: str | None = None
@@ -139,7 +139,7 @@ class Settings(Confidential, Policy, frozen=True):
     write_test: bool = False
     via: Via = Via.AUTO
     replications: ReplicationChoice | None = None
-    tolerance: float = TOLERANCE
+    tolerance: float = DEFAULT_TOLERANCE
     cancel: bool = False
     rebalance: bool = True
     force_replicas: bool = False

@@ -6,7 +6,14 @@ from itertools import permutations
 from msgspec import Struct
 
 from couchdiscover.adopt.plan import AdoptionRecord
-from couchdiscover.adopt.shard_maps import MapCase, MapDecision, decide_on_map, find_older_copies, new_ranges, with_unmapped_ranges
+from couchdiscover.adopt.shard_maps import (
+    MapCase,
+    MapDecision,
+    decide_on_map,
+    find_older_copies,
+    new_ranges,
+    with_unmapped_ranges,
+)
 from couchdiscover.adopt.steps import AdoptStep, EqualizeCopies, StartReplications, UpdateShardMaps
 from couchdiscover.adopt.verification import Verification
 from couchdiscover.bootstrap.apply import apply_steps

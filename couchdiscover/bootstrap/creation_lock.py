@@ -18,7 +18,7 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.output.log import LOGGER
 from couchdiscover.parallel.readers import Readers
 
-SECTION, PREFIX = "couchdiscover", "creating_"
+LOCK_SECTION, LOCK_PREFIX = "couchdiscover", "creating_"
 
 LOCK_SECONDS = 15
 """Seconds after which an entry expires, because its run could have been killed. The entry's value
@@ -36,7 +36,7 @@ class CreationLock:
     def __init__(self, readers: Readers, pod: str) -> None:
         self._readers = readers
         self._pod = pod
-        self._key = f"{PREFIX}{secrets.token_hex(8)}"
+        self._key = f"{LOCK_PREFIX}{secrets.token_hex(8)}"
 
     def take(self) -> bool:
         """Takes the lock if it is free, and returns whether it did. Raises CouchFailure."""
@@ -45,7 +45,7 @@ class CreationLock:
             return False
         is_taken = False
         try:
-            self._node.set_in_memory(SECTION, self._key, f"{uptime + LOCK_SECONDS:.0f}")
+            self._node.set_in_memory(LOCK_SECTION, self._key, f"{uptime + LOCK_SECONDS:.0f}")
             is_taken = not self._has_other_entry(uptime)
         finally:
             if not is_taken:
@@ -55,7 +55,7 @@ class CreationLock:
     def release(self) -> None:
         """Deletes this run's entry. If that fails, the entry expires."""
         with contextlib.suppress(CouchFailure):
-            self._node.delete_in_memory(SECTION, self._key)
+            self._node.delete_in_memory(LOCK_SECTION, self._key)
 
     def wait_until_free(self) -> None:
         """Waits until all other entries are gone. Raises CouchFailure, also at the deadline."""
@@ -75,6 +75,9 @@ class CreationLock:
 
     def _has_other_entry(self, uptime: float) -> bool:
         return any(
-            key.startswith(PREFIX) and key != self._key and end.isdecimal() and uptime < int(end)
-            for key, end in self._node.config().get(SECTION, {}).items()
+            key.startswith(LOCK_PREFIX)
+            and key != self._key
+            and end.isdecimal()
+            and uptime < int(end)
+            for key, end in self._node.config().get(LOCK_SECTION, {}).items()
         )

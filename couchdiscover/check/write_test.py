@@ -18,7 +18,7 @@ from couchdiscover.net.deadline import Clock
 from couchdiscover.output.listing import counted
 from couchdiscover.parallel.readers import Readers
 
-PREFIX = "_local/couchdiscover-write-test-"
+TEST_ID_PREFIX = "_local/couchdiscover-write-test-"
 """The ids of test documents continue with the Unix time and a random part."""
 
 CLUSTER = "/_users"
@@ -56,7 +56,7 @@ def _round_trip(
 ) -> None:
     """Writes a document, reads it through the ``other`` node, and deletes it. ``action`` says this
     in words. A request without an answer is tried again: a busy volume can stall for seconds."""
-    name = f"{PREFIX}{time.time():.0f}-{secrets.token_hex(4)}"
+    name = f"{TEST_ID_PREFIX}{time.time():.0f}-{secrets.token_hex(4)}"
     for attempt in range(1, TRIES + 1):
         try:
             _delete_leftovers(writer, database)
@@ -108,8 +108,8 @@ def _disappears(reader: NodeReader, database: str, name: str, clock: Clock) -> b
 
 
 def _delete_leftovers(writer: NodeWriter, database: str) -> None:
-    for name in writer.local_document_ids(database, PREFIX):
-        seconds = name.removeprefix(PREFIX).partition("-")[0]
+    for name in writer.local_document_ids(database, TEST_ID_PREFIX):
+        seconds = name.removeprefix(TEST_ID_PREFIX).partition("-")[0]
         if seconds.isdecimal() and time.time() - int(seconds) > LEFTOVER_SECONDS:
             writer.delete_local_document(f"{database}/{name}")
 

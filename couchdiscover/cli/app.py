@@ -57,10 +57,10 @@ def _general(
     """
 
 
-Work = Callable[["Session"], str]
+CommandBody = Callable[["Session"], str]
 """What a command does. It returns the last line of the log."""
 
-Execute = Callable[[Work, Settings], int]
+Execute = Callable[[CommandBody, Settings], int]
 """Does the work, reports its result, and returns the exit code (``run_command``)."""
 
 CommandFunction = Callable[[Settings, Execute], int]

@@ -13,8 +13,8 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.checklist import Checklist
 from couchdiscover.copies.evidence import Evidence
 from couchdiscover.copies.search import (
-    Scope,
     Search,
+    SearchScope,
 )
 from couchdiscover.copies.states import judge_caught_up
 from couchdiscover.couch.file_sets import CopySet
@@ -65,7 +65,9 @@ class CopyCounter(Struct):
             watched = sum(len(states.copies[state].on(name)) for name in names)
             return watched + len(others.copies[state])
 
-        caught_up = self.search.lagging & names if self.search.scope is Scope.CAUGHT_UP else ()
+        caught_up = (
+            self.search.lagging & names if self.search.scope is SearchScope.CAUGHT_UP else ()
+        )
         return Tally(
             verified=count(CopyState.COMPLETE),
             unread=sum(unread.values()),

@@ -30,10 +30,10 @@ INDEX_CHANNELS = 80
 LONG_SECONDS = 5
 """Seconds after which an index task counts as a full build, not as a small update."""
 
-START_SECONDS = 2.0
+BUILD_START_SECONDS = 2.0
 """Seconds after which CouchDB lists the build of an index that it has opened."""
 
-RETRY_SECONDS = 7.0
+BUILD_RETRY_SECONDS = 7.0
 """Seconds after which CouchDB lists a build again that has failed. It waits 5 s."""
 
 Designs = Mapping[str, Sequence[Document]]
@@ -107,7 +107,7 @@ class BuiltViews:
         unbuilt = [copy for copy in copies if copy in building or self._lacks_build(copy, designs)]
         idle = [copy for copy in unbuilt if copy not in building]
         once = [copy for copy in idle if copy in self._written_once]
-        listed_at = readers.now() + START_SECONDS
+        listed_at = readers.now() + BUILD_START_SECONDS
         for copy, opened in readers.ask_copies(once, NodeReader.opened_views).values.items():
             known = self._built_from.get(copy, {})
             self._built_from[copy] = dict.fromkeys(opened, listed_at) | known

@@ -13,10 +13,10 @@ from couchdiscover.copies.local_documents import LocalDocuments
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, FileInfo
-from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.output.progress import ReportProgress, Work, report_batches
 from couchdiscover.parallel.readers import Readers
 
-FILES_AT_ONCE = 500
+REFERENCES_AT_ONCE = 500
 """The number of reference copies that are read between two reports of the progress."""
 
 
@@ -45,7 +45,7 @@ class ReferenceCopies(Struct):
         """Whether ``find_unchanged`` can tell anything about a node."""
         return node in self._references
 
-    def find_unchanged(self, readers: Readers, node: str, report: Report) -> FileSet:
+    def find_unchanged(self, readers: Readers, node: str, report: ReportProgress) -> FileSet:
         """Returns the files of a node whose reference copies have answered, and have got no
         write."""
 
@@ -58,7 +58,7 @@ class ReferenceCopies(Struct):
 
         references, unchanged = self._references.pop(node), FileSet()
         for batch in report_batches(
-            report, Work.READING, references, FILES_AT_ONCE, "shard copies"
+            report, Work.READING, references, REFERENCES_AT_ONCE, "shard copies"
         ):
             answers = readers.ask(batch, lambda reference: reference.node, is_unchanged).values
             unchanged.update(reference.file for reference in answers if answers[reference])

@@ -11,10 +11,10 @@ from couchdiscover.cluster.copy_states import Indexing
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.copies.indexes import (
+    BUILD_RETRY_SECONDS,
     FEW_CHANGES,
     INDEX_CHANNELS,
     INDEX_SECONDS,
-    RETRY_SECONDS,
     BuiltViews,
     Designs,
     copy_of,
@@ -25,7 +25,7 @@ from couchdiscover.couch.answers import ActiveTask, CouchFailure
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy
 from couchdiscover.output.listing import join_names
-from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, ReportProgress, Work
 from couchdiscover.parallel.readers import Readers
 
 BUILDS = 3
@@ -37,7 +37,7 @@ TOO_FEW_ROWS = "Queries with `update=false` or `stale=ok` could get too few rows
 class RefillIndexes:
     """Watches the indexes of the nodes that only wait for the end of their maintenance mode."""
 
-    def __init__(self, report: Report) -> None:
+    def __init__(self, report: ReportProgress) -> None:
         self._report = report
         self._waits = dict[str, _NodeWait]()
         """By the UUID of the volume. A node that misses an observation keeps its wait."""
@@ -88,7 +88,7 @@ def _reason_to_skip(observation: Observation, node: Node) -> str:
 class _NodeWait:
     """The wait for the indexes of one node, from the moment at which its copies were complete."""
 
-    def __init__(self, readers: Readers, name: str, report: Report) -> None:
+    def __init__(self, readers: Readers, name: str, report: ReportProgress) -> None:
         self._name, self._report = name, report
         self._unbuilt = CopySet.on_node(name, readers.observation.copies.indexed.on(name))
         self._advanced_at = readers.now()
@@ -125,7 +125,7 @@ class _NodeWait:
         self._note_builds(builds, asked_at)
         quiet = asked_at - self._advanced_at
         # A build that has just ended could have failed.
-        if self._is_few and (quiet >= RETRY_SECONDS or not self._changes_done):
+        if self._is_few and (quiet >= BUILD_RETRY_SECONDS or not self._changes_done):
             self._drop_built(readers)
         self._report_progress(asked_at)
         return quiet >= INDEX_SECONDS or not self._unbuilt

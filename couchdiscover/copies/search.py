@@ -1,7 +1,7 @@
 """Searches for shard copies that could be incomplete. With many databases, it reads only some.
 
 It begins with a random sample. If a node is behind, CouchDB is usually synchronizing it already,
-and reading all copies would only slow that down. ``Scope`` has the states of a search.
+and reading all copies would only slow that down. ``SearchScope`` has the states of a search.
 """
 
 import math
@@ -57,13 +57,13 @@ class Depth(Enum):
     """A sample of the copies on volumes without a volume marker."""
     COPIES_BEHIND = auto()
     """A sample of the copies on the nodes of this run, with their security objects. If a copy is
-    behind, the search goes on (``Scope``)."""
+    behind, the search goes on (``SearchScope``)."""
     SAMPLE_AND_OLD_FILES = auto()
     """A sample of the copies on all nodes with their security objects, all unmapped files, zones,
     drains and shard splits."""
 
 
-class Scope(Enum):
+class SearchScope(Enum):
     """How much a search reads. The states follow each other, and each can lead to the last."""
 
     SAMPLE = auto()
@@ -100,7 +100,7 @@ class Search(Struct):
     """
 
     names: NodeNames = frozenset()
-    scope: Scope = Scope.SAMPLE
+    scope: SearchScope = SearchScope.SAMPLE
     lagging: set[str] = field(default_factory=set)
     """The nodes with a copy that was found behind, on a volume that was not lost."""
     older: set[str] = field(default_factory=set)
@@ -116,12 +116,12 @@ class Search(Struct):
     @property
     def reads_all(self) -> bool:
         """Whether the search leaves nothing to CouchDB."""
-        return self.scope is Scope.EVERYTHING
+        return self.scope is SearchScope.EVERYTHING
 
     @property
     def follows_couchdb(self) -> bool:
         """Whether the search waits for CouchDB's own synchronization."""
-        return self.scope in (Scope.INITIAL_SYNC, Scope.SECOND_SAMPLE)
+        return self.scope in (SearchScope.INITIAL_SYNC, SearchScope.SECOND_SAMPLE)
 
     @property
     def progress(self) -> list[Progress]:
@@ -131,7 +131,7 @@ class Search(Struct):
     def begin(self, names: NodeNames, readers: Readers, *, reads_all: bool = False) -> None:
         """Forgets what was read, and searches the copies of these nodes from now on."""
         self.names, self._available = names, readers.names
-        self.scope = Scope.EVERYTHING if reads_all else Scope.SAMPLE
+        self.scope = SearchScope.EVERYTHING if reads_all else SearchScope.SAMPLE
         self._began_at, self.files_read = readers.now(), FileSet()
         self._sync, self._second_sample = InitialSync(self._began_at), FileSet()
 
@@ -151,8 +151,8 @@ class Search(Struct):
         new = {*names} - self.lagging - lost_volumes(observation).keys()
         new &= {node.name for node in observation.target_nodes}
         self.lagging |= new
-        if new and self.scope in (Scope.SECOND_SAMPLE, Scope.CAUGHT_UP):
-            self.scope = Scope.EVERYTHING
+        if new and self.scope in (SearchScope.SECOND_SAMPLE, SearchScope.CAUGHT_UP):
+            self.scope = SearchScope.EVERYTHING
 
     def find_behind(self, readers: Readers, findings: Findings, depth: Depth) -> list[Transfer]:
         """Returns the transfers whose targets could have missed writes, and extends the search.
@@ -166,9 +166,11 @@ class Search(Struct):
         copies = [*(transfer.target for transfer in lagging), *findings.empty]
         self.note_lag(observation, (copy.node for copy in copies))
         self.extend(readers, depth)
-        if self.scope is Scope.SECOND_SAMPLE and (behind or findings.empty or findings.unread):
-            self.scope = Scope.EVERYTHING
-        if self.scope is Scope.INITIAL_SYNC:
+        if self.scope is SearchScope.SECOND_SAMPLE and (
+            behind or findings.empty or findings.unread
+        ):
+            self.scope = SearchScope.EVERYTHING
+        if self.scope is SearchScope.INITIAL_SYNC:
             left = self.left_to_couchdb(observation)
             self._sync.expect(readers, (push for push in lagging if push.target in left), readings)
         return behind
@@ -177,12 +179,12 @@ class Search(Struct):
         """Goes beyond the sample if that has shown that a node has missed writes."""
         if depth is not Depth.COPIES_BEHIND or not self.lagging:
             return
-        if self.scope is Scope.SAMPLE:
+        if self.scope is SearchScope.SAMPLE:
             # Two samples would read everything anyway.
             is_small = len(self._groups(readers.observation)[1]) <= 2 * SAMPLE
-            self.scope = Scope.EVERYTHING if is_small else Scope.INITIAL_SYNC
+            self.scope = SearchScope.EVERYTHING if is_small else SearchScope.INITIAL_SYNC
         if self.follows_couchdb and not _can_follow_couchdb(readers):
-            self.scope = Scope.EVERYTHING
+            self.scope = SearchScope.EVERYTHING
 
     def follow_couchdb(self, readers: Readers) -> None:
         """Reads how far CouchDB's own synchronization has come, and changes the scope."""
@@ -192,22 +194,25 @@ class Search(Struct):
         is_over = self._sync.poll(readers, targets)
         unread = self.left_to_couchdb(readers.observation).files - self.files_read
         if not unread or (not is_over and self._sync.has_stalled(readers, targets)):
-            self.scope = Scope.EVERYTHING
+            self.scope = SearchScope.EVERYTHING
         elif not is_over or self.has_more(readers):
             return
-        elif self.scope is Scope.INITIAL_SYNC:
-            self.scope = Scope.SECOND_SAMPLE
+        elif self.scope is SearchScope.INITIAL_SYNC:
+            self.scope = SearchScope.SECOND_SAMPLE
             self._second_sample = FileSet(islice(_shuffled(unread), SAMPLE))
             self._sync.forget_backlogs()
         else:
-            self._passed, self.scope = self.left_to_couchdb(readers.observation), Scope.CAUGHT_UP
+            self._passed, self.scope = (
+                self.left_to_couchdb(readers.observation),
+                SearchScope.CAUGHT_UP,
+            )
 
     def note_still_behind(self, observation: Observation, copies: Collection[Copy]) -> None:
         """Notes copies that a comparison has found behind. If CouchDB seemed to have passed one of
         them, the evidence was wrong."""
         self.note_lag(observation, (copy.node for copy in copies))
-        if self.scope is Scope.CAUGHT_UP and self._passed & copies:
-            self.scope = Scope.EVERYTHING
+        if self.scope is SearchScope.CAUGHT_UP and self._passed & copies:
+            self.scope = SearchScope.EVERYTHING
 
     def left_to_couchdb(self, observation: Observation) -> CopySet:
         """Returns the copies for which the run must ask for no push now. A push concerns a whole

@@ -23,7 +23,7 @@ from couchdiscover.copies.comparison import Comparison, read_copy
 from couchdiscover.couch.file_sets import CopySet, FileSet
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap, Transfer, count_copies
 from couchdiscover.diagnose.volumes import could_be_lost
-from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.output.progress import ReportProgress, Work, report_batches
 from couchdiscover.parallel.readers import Readers
 
 FILES_AT_ONCE = 500
@@ -48,7 +48,7 @@ def read_unmapped_files(
     comparison: Comparison,
     previous: UnmappedFiles,
     sample: int | None,
-    report: Report,
+    report: ReportProgress,
 ) -> UnmappedFiles:
     """Reads and judges the files that no shard map names: at most ``sample``, or all."""
     nodes = readers.observation.nodes

@@ -32,8 +32,8 @@ from couchdiscover.copies.refills import Stalls, find_untouched
 from couchdiscover.copies.search import (
     Depth,
     Findings,
-    Scope,
     Search,
+    SearchScope,
     finished_members,
     seconds_per_observation,
 )
@@ -44,7 +44,7 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, NodeNames, ShardMap, Transfer, overlap
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.net.workers import batches
-from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, ReportProgress, Work
 from couchdiscover.parallel.readers import Readers
 
 COMPARED_AT_ONCE = 250
@@ -84,7 +84,7 @@ class Backlog(Protocol):
 class CopyWatch(Struct, dict=True):
     """What a run knows about copies that could be incomplete, from all its observations."""
 
-    report: Report
+    report: ReportProgress
     seen_documents: set[int] = field(default_factory=set)
     """Hashes of the local documents that the sources of copies in maintenance mode have had."""
     backlog: Backlog | None = None
@@ -253,7 +253,7 @@ class CopyWatch(Struct, dict=True):
             if depth is Depth.NEW_VOLUMES:
                 continue
             # After the sample, only lag matters.
-            if readers.observation.policy.all_copies or search.scope is Scope.SAMPLE:
+            if readers.observation.policy.all_copies or search.scope is SearchScope.SAMPLE:
                 databases, ignored = (
                     {file.database for file in findings.files},
                     self.checklist.refilled,
@@ -262,7 +262,7 @@ class CopyWatch(Struct, dict=True):
             behind = search.find_behind(readers, findings, depth)
             self.comparison.judge(behind, findings.readings)  # this sets their goals
             self.checklist.note(Event.COULD_BE_BEHIND, (transfer.target for transfer in behind))
-            if search.scope is not Scope.SAMPLE:
+            if search.scope is not SearchScope.SAMPLE:
                 self._report_progress(readers)
         return clock.now() >= end
 

@@ -206,7 +206,7 @@ class Revision(Struct):
     rev: str
 
 
-class Change(Struct):
+class ChangeRow(Struct):
     """A row of a shard file's ``_changes``."""
 
     id: str
@@ -218,7 +218,7 @@ class Change(Struct):
 class Changes(Struct):
     """``_changes`` of a shard file."""
 
-    results: list[Change]
+    results: list[ChangeRow]
 
 
 class SplitJob(Struct):

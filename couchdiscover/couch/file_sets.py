@@ -14,7 +14,7 @@ from pyroaring import BitMap
 from couchdiscover.couch.catalog import CATALOG
 from couchdiscover.couch.shards import SHARD_PATH, Copy, ShardFile, Transfer
 
-Answers = TypeVar("Answers")
+GroupAnswers = TypeVar("GroupAnswers")
 
 
 def names_of(numbers: Iterable[int]) -> list[str]:
@@ -211,8 +211,8 @@ class FileGroup:
 
 
 def group_by_answers(
-    files: FileSet, ask: Callable[[FileGroup], Answers]
-) -> Iterator[tuple[Answers, FileSet]]:
+    files: FileSet, ask: Callable[[FileGroup], GroupAnswers]
+) -> Iterator[tuple[GroupAnswers, FileSet]]:
     """Yields each result of ``ask``, with the files that gave the same answers to it."""
     for range_ in files.ranges:
         left = files.numbers(range_)

@@ -81,7 +81,7 @@ class VolumeHistory(Struct, frozen=True):
     behind: answers.CatchUpRecord
 
 
-class LocalDocuments(Struct, frozen=True):
+class LocalDocumentListing(Struct, frozen=True):
     """The local documents of a file by id: those of ``clients``, and the ``checkpoints`` of
     internal replication. ``indexes`` has the ids of those that its indexes have left."""
 
@@ -380,9 +380,9 @@ class NodeReader:
         """Returns the security object of a file on this node."""
         return self._read(f"{path_of(file)}/_security", object)
 
-    def local_documents(self, file: ShardFile) -> LocalDocuments:
+    def local_documents(self, file: ShardFile) -> LocalDocumentListing:
         """Returns the local documents in a file on this node."""
-        found = LocalDocuments({}, {}, set())
+        found = LocalDocumentListing({}, {}, set())
         for row in self._pages(f"{path_of(file)}/_local_docs", include_docs="true"):
             if checkpoint := answers.checkpoint_of(row.id, row.doc):
                 found.checkpoints[row.id] = checkpoint

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 
 from couchdiscover.couch.answers import CouchFailure
 
-SECTION, OLD_SECTION = "chttpd_auth", "couch_httpd_auth"
+AUTH_SECTION, OLD_AUTH_SECTION = "chttpd_auth", "couch_httpd_auth"
 """CouchDB takes a setting from the old section if the new one lacks it
 (src/chttpd/src/chttpd_util.erl, ``get_chttpd_auth_config``)."""
 
-DEFAULT_TIMEOUT = 600
+DEFAULT_SESSION_TIMEOUT = 600
 """Seconds for which CouchDB accepts a session, unless a section has a ``timeout``."""
 
 
@@ -25,7 +25,7 @@ def expiring_session(
     (src/couch/src/couch_httpd_auth.erl, src/couch/src/couch_secrets.erl). Raises CouchFailure if
     the node has no session secret, or another kind of password hash.
     """
-    settings = {**config.get(OLD_SECTION, {}), **config.get(SECTION, {})}
+    settings = {**config.get(OLD_AUTH_SECTION, {}), **config.get(AUTH_SECTION, {})}
     secret, hash_ = settings.get("secret", ""), config.get("admins", {}).get(user, "")
     algorithm = settings.get("hash_algorithms", "sha256").split(",")[0].strip()
     parts = hash_.split(",")
@@ -40,6 +40,8 @@ def expiring_session(
 
 def _timeout(config: Mapping[str, Mapping[str, str]]) -> int:
     """Returns the seconds of a session. Like CouchDB, it skips a value that is not an integer."""
-    values = (config.get(section, {}).get("timeout", "") for section in (SECTION, OLD_SECTION))
+    values = (
+        config.get(section, {}).get("timeout", "") for section in (AUTH_SECTION, OLD_AUTH_SECTION)
+    )
     numbers = (int(value) for value in values if re.fullmatch("[+-]?[0-9]+", value))
-    return next(numbers, DEFAULT_TIMEOUT)
+    return next(numbers, DEFAULT_SESSION_TIMEOUT)

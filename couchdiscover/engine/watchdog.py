@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from couchdiscover.engine.steps import Outcome
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.output.display import ProgressDisplay
-from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, ReportProgress, Work
 
 
 class Watchdog:
@@ -58,7 +58,7 @@ class Watchdog:
             self.begin_new_work()
 
     @contextmanager
-    def waiting_in_step(self) -> Iterator[Report]:
+    def waiting_in_step(self) -> Iterator[ReportProgress]:
         """Yields where a wait reports. It is not new work within another wait, or in a retry."""
         if self._is_waiting or self._is_retry:
             yield lambda _: None

@@ -21,7 +21,7 @@ from couchdiscover.output.log import LOGGER
 
 LOOPBACK = "127.0.0.1"
 
-START_SECONDS = 20.0
+LISTEN_SECONDS = 20.0
 """The longest time until kubectl listens, in seconds. It may have to run a credential plugin."""
 
 RETRY_FORWARD_SECONDS = 1.0
@@ -83,12 +83,12 @@ class _Forward:
     def is_broken(self) -> bool:
         """Whether it must be replaced."""
         if not self._has_result.is_set():
-            return time.monotonic() - self.started_at >= START_SECONDS
+            return time.monotonic() - self.started_at >= LISTEN_SECONDS
         return self._port is None or self.silences >= SILENCES
 
     def entrance(self) -> Address:
         """Waits until kubectl listens, and returns where. Raises OSError or Denied."""
-        self._has_result.wait(self.started_at + START_SECONDS - time.monotonic())
+        self._has_result.wait(self.started_at + LISTEN_SECONDS - time.monotonic())
         if (port := self._port) is not None:
             return Address(LOOPBACK, port)
         if _FORBIDDEN.search(self._last_line):

@@ -155,7 +155,8 @@ def is_source_newer(
 def is_still_newer(pair: ValuePair, earlier: ValuePair) -> bool:
     """Whether a source's value that was newer in the ``earlier`` reading is still newer. It is not
     if a client has written to the target since."""
-    return pair.source != pair.target and pair.target == earlier.target
+    is_target_unchanged: bool = pair.target == earlier.target
+    return is_target_unchanged and pair.source != pair.target
 
 
 def digests_of(values: Values) -> dict[str, Digest]:

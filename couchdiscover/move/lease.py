@@ -36,7 +36,7 @@ LEASE_SECONDS = 20
 """Seconds after which another run can begin if this one has not renewed its lease. That happens
 between requests, and one request can take 10 s."""
 
-SECTION, LEASE, CANCEL = "couchdiscover", "moving", "cancel"
+LEASE_SECTION, LEASE_KEY, CANCEL_KEY = "couchdiscover", "moving", "cancel"
 
 RUNNING = "Another `rebalance` or `drain` is running."
 STILL_RUNNING = f"{RUNNING} A cancel stops only a drain of the same pods."
@@ -60,7 +60,7 @@ class _Stored(Struct, frozen=True):
 
     @classmethod
     def of(cls, uptime: float, settings: Mapping[str, str]) -> "_Stored":
-        text, cancel = settings.get(LEASE, ""), settings.get(CANCEL, "")
+        text, cancel = settings.get(LEASE_KEY, ""), settings.get(CANCEL_KEY, "")
         if not text:
             return cls(uptime, -math.inf, None, cancel)
         ends_at, _, owner = text.partition(" ")
@@ -182,7 +182,7 @@ class Lease(Lock):
         """A cancel does this also if the lease is free: a drain could be waiting for it."""
         if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
             request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
-            lease_node.set_in_memory(SECTION, CANCEL, request)
+            lease_node.set_in_memory(LEASE_SECTION, CANCEL_KEY, request)
 
     def _is_busy(self, stored: _Stored) -> bool:
         """After a restart of the lease node, the run for which this one has waited comes first."""
@@ -231,8 +231,8 @@ class Lease(Lock):
 
     @staticmethod
     def _stored(lease_node: NodeWriter) -> _Stored:
-        return _Stored.of(lease_node.uptime(), lease_node.config().get(SECTION, {}))
+        return _Stored.of(lease_node.uptime(), lease_node.config().get(LEASE_SECTION, {}))
 
     def _write(self, lease_node: NodeWriter, ends_at: float) -> None:
         lease = f"{ends_at:.0f} {self._owner}"
-        lease_node.set_in_memory(SECTION, LEASE, lease)
+        lease_node.set_in_memory(LEASE_SECTION, LEASE_KEY, lease)

@@ -24,10 +24,10 @@ from couchdiscover.move.journal import (
 from couchdiscover.move.progress import DATABASES, in_batches
 from couchdiscover.net.workers import batches
 from couchdiscover.output.listing import join_names
-from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.output.progress import ReportProgress, Work, report_batches
 from couchdiscover.parallel.readers import SECONDS_A_REQUEST, Readers
 
-CONNECTIONS = 2
+MOVE_CONNECTIONS = 2
 """Requests that a node gets at once. In a drain, most go to one node. More would slow its clients
 down, and could lock the account after a change of the password."""
 
@@ -47,7 +47,7 @@ CLOCK_SECONDS = 600.0
 
 def move_readers(session: Session, observation: Observation) -> Readers:
     """Returns the readers for a move."""
-    return replace(session.readers(observation), connections=CONNECTIONS)
+    return replace(session.readers(observation), connections=MOVE_CONNECTIONS)
 
 
 def warn_of_lost_work(readers: Readers, pods: Collection[str]) -> list[str]:
@@ -107,7 +107,7 @@ def find_restarted(readers: Readers, names: Collection[str]) -> NodeNames:
     return frozenset(name for name in answers if answers[name])
 
 
-def read_sizes(readers: Readers, sizes: dict[ShardFile, int], report: Report) -> None:
+def read_sizes(readers: Readers, sizes: dict[ShardFile, int], report: ReportProgress) -> None:
     """Adds to ``sizes`` the bytes of each range that available nodes have, unless it is known."""
     observation = readers.observation
     files = FileSet().union(*map(observation.mapped_on, observation.names))
@@ -201,7 +201,7 @@ def find_unsaved(readers: Readers, old_copies: Iterable[Copy]) -> Seqs:
 
 
 def find_unchanged_files(
-    readers: Readers, journal: Journal, old_copies: Collection[Copy], report: Report
+    readers: Readers, journal: Journal, old_copies: Collection[Copy], report: ReportProgress
 ) -> CopySet:
     """Returns those old files that are unchanged since this run has copied them.
 
@@ -225,7 +225,7 @@ def _file_of(item: Copy | Transfer) -> ShardFile:
 
 
 def find_late_writes(
-    readers: Readers, journal: Journal, old_copies: CopySet, report: Report
+    readers: Readers, journal: Journal, old_copies: CopySet, report: ReportProgress
 ) -> Seqs:
     """Like ``find_unsaved``, without files that are unchanged since this run has copied them."""
     others = old_copies - find_unchanged_files(readers, journal, old_copies, report)

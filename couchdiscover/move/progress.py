@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 from couchdiscover.couch.shards import ShardFile
-from couchdiscover.output.progress import Report, Work, report_batches
+from couchdiscover.output.progress import ReportProgress, Work, report_batches
 
 DATABASES = 100
 """Databases whose copies are read, filled, added to the shard map or finished at once."""
@@ -23,7 +23,7 @@ def group_by_database(
 
 
 def in_batches(
-    report: Report, work: Work, items: Iterable[Item], file_of: Callable[[Item], ShardFile]
+    report: ReportProgress, work: Work, items: Iterable[Item], file_of: Callable[[Item], ShardFile]
 ) -> Iterator[list[Item]]:
     """Yields items that each concern a file in batches of whole databases, and reports progress."""
     groups = group_by_database(items, file_of)

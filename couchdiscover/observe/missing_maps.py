@@ -19,7 +19,7 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import DBS
 from couchdiscover.net.workers import batches
 from couchdiscover.observe.join_conflicts import MAPS_AT_ONCE
-from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, ReportProgress, Work
 from couchdiscover.parallel.readers import Answers, Readers
 
 MAPS_SECONDS = 600.0
@@ -74,7 +74,7 @@ class MissingMaps(Struct):
     """The revisions that the nodes of a run must get, and those that each node still lacks. It
     sends no request while all nodes have equal maps."""
 
-    report: Report
+    report: ReportProgress
     _wanted: ShardMaps = field(default_factory=ShardMaps)
     _deletions: dict[str, str] = {}
     """The revisions that delete shard maps, by database."""

@@ -69,12 +69,12 @@ class Progress(Struct, frozen=True):
         return self.done / self.total if self.total else 0.0
 
 
-Report = Callable[[Progress], None]
+ReportProgress = Callable[[Progress], None]
 """Tells the loop about progress."""
 
 
 def report_batches(
-    report: Report, work: Work, items: Collection[Item], size: int, unit: str = "databases"
+    report: ReportProgress, work: Work, items: Collection[Item], size: int, unit: str = "databases"
 ) -> Iterator[list[Item]]:
     """Yields batches of ``size`` items. With several batches, it reports what is left."""
     left = total = len(items)

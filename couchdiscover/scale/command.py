@@ -99,7 +99,7 @@ class Scaler:
         if statefulset is None:
             return ask_kubernetes(session, partial(self._allow_creation, replicas))
         version = self._settings.couchdb_version
-        stated = statefulset.metadata.annotations.get(plan.COUCHDB_VERSION, "")
+        stated = statefulset.metadata.annotations.get(plan.VERSION_ANNOTATION, "")
         session.warn(plan.warn_of_unready_pods(statefulset))
         if version and plan.is_rollback(self._image_of(statefulset), version, stated):
             part = session.next_part(self._settings)

@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 
-class Phase(Enum):
+class ScaleDownPhase(Enum):
     """What a scale-down does with its next observation."""
 
     JUDGING = auto()
@@ -28,7 +28,7 @@ class ScaleDown(Struct, frozen=True):
 
     unread: frozenset[str]
     """The pods of ``--remove-unread`` that were never seen as connected members."""
-    phase: Phase = Phase.JUDGING
+    phase: ScaleDownPhase = ScaleDownPhase.JUDGING
     outside: frozenset[str] = frozenset()
     """While draining: the pods that may go, and that do not take part."""
     volumes: frozenset[str] = frozenset()
@@ -39,7 +39,7 @@ class ScaleDown(Struct, frozen=True):
     @property
     def ignored_pods(self) -> frozenset[str]:
         """The pods that an observation in this phase must leave out."""
-        return self.outside if self.phase is Phase.DRAINING else self.unread
+        return self.outside if self.phase is ScaleDownPhase.DRAINING else self.unread
 
     def with_connected(self, pods: Collection[str]) -> "ScaleDown":
         """These pods run as members, so they must be drained, whatever was decided before."""
@@ -48,11 +48,13 @@ class ScaleDown(Struct, frozen=True):
 
     def draining(self, outside: Collection[str]) -> "ScaleDown":
         """A pod may not go yet."""
-        return ScaleDown(self.unread, Phase.DRAINING, outside=frozenset(outside))
+        return ScaleDown(self.unread, ScaleDownPhase.DRAINING, outside=frozenset(outside))
 
     def drained(self, volumes: Collection[str], verified: Sequence[str]) -> "ScaleDown":
         """The drain has ended with success."""
-        return ScaleDown(self.unread, Phase.DRAINED, volumes=frozenset(volumes), verified=verified)
+        return ScaleDown(
+            self.unread, ScaleDownPhase.DRAINED, volumes=frozenset(volumes), verified=verified
+        )
 
     def waiting(self) -> "ScaleDown":
         """Judging must wait. Anything can happen meanwhile, so a drain is verified again."""

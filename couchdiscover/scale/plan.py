@@ -28,7 +28,7 @@ from couchdiscover.output.progress import Progress, Work
 from couchdiscover.scale.managers import release_name
 from couchdiscover.scale.steps import Change
 
-COUCHDB_VERSION = "couchdiscover/couchdb-version"
+VERSION_ANNOTATION = "couchdiscover/couchdb-version"
 """An annotation of a StatefulSet whose image has another tag than the version of its CouchDB."""
 
 SAFE_PROBE = "couchdiscover/ready-only-as-member"
@@ -246,7 +246,7 @@ def _ordinals_by_pvc(statefulset: StatefulSet, pvcs: Sequence[Pvc]) -> dict[str,
 
 def is_rollback(image: str, version: str, stated: str = "") -> bool:
     """Whether the coming ``version`` cannot read what the present ``image`` could have written.
-    ``stated`` is the annotation ``COUCHDB_VERSION``, which counts instead of the image's tag."""
+    ``stated`` is the annotation ``VERSION_ANNOTATION``, which counts instead of the image's tag."""
     tag = re.search(r":([^:/]+)$", image.partition("@")[0])
     present = stated or (tag[1] if tag else "")
     # No such release is supported, so this is the number of an application.

@@ -23,7 +23,7 @@ from couchdiscover.move.observe import move_readers, read_sizes, warn_of_lost_wo
 from couchdiscover.move.steps import MoveStep
 from couchdiscover.observe.observer import read_member_settings
 from couchdiscover.scale import plan, preview, removal
-from couchdiscover.scale.phases import Phase, ScaleDown
+from couchdiscover.scale.phases import ScaleDown, ScaleDownPhase
 from couchdiscover.scale.steps import Change, ScaleStep, SetReplicas
 
 
@@ -134,7 +134,9 @@ class Shrink(_Resize):
     def _plan_removal(self, observation: Observation) -> Verdict[MoveStep]:
         pods = self._change.pods
         self._state = self._state.with_connected(removal.connected_members(observation, pods))
-        if self._state.phase is not Phase.DRAINING and (verdict := self._judge(observation)):
+        if self._state.phase is not ScaleDownPhase.DRAINING and (
+            verdict := self._judge(observation)
+        ):
             return verdict
         verdict = self._mover.plan(self.for_moves(observation))
         if not isinstance(verdict, Done):
@@ -148,8 +150,8 @@ class Shrink(_Resize):
         state, problems = self._state, find_problems(observation, Role.WAIT)
         if early := self._observe_other_pods() or plan.refuse_danger(observation, problems):
             return early
-        evidence = removal.Evidence(state.volumes, self._read_pvcs(observation), state.unread)
-        reasons = {pod: removal.may_go(observation, pod, evidence) for pod in self._change.pods}
+        facts = removal.RemovalFacts(state.volumes, self._read_pvcs(observation), state.unread)
+        reasons = {pod: removal.may_go(observation, pod, facts) for pod in self._change.pods}
         verdict = removal.plan_removal(observation, reasons)
         if isinstance(verdict, Wait):
             self._state = state.waiting()

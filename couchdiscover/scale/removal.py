@@ -34,7 +34,7 @@ class Reason(Enum):
     """``--remove-unread`` names it."""
 
 
-class Evidence(Struct, frozen=True):
+class RemovalFacts(Struct, frozen=True):
     """What a run knows besides the observation."""
 
     drained: frozenset[str] = frozenset()
@@ -45,18 +45,18 @@ class Evidence(Struct, frozen=True):
     """The pods that were not asked because of ``--remove-unread``."""
 
 
-def may_go(observation: Observation, pod: str, evidence: Evidence) -> Reason | None:
+def may_go(observation: Observation, pod: str, facts: RemovalFacts) -> Reason | None:
     """Returns why a pod may go once it is cordoned, None if it must stay."""
     node = observation.node(pod)
     if node is None:
         if pod in connected_members(observation, [pod]):
             return None
-        if pod in evidence.unread:
+        if pod in facts.unread:
             return Reason.UNREAD
-        return Reason.NO_VOLUME if _has_no_volume(observation, pod, evidence.pvcs) else None
+        return Reason.NO_VOLUME if _has_no_volume(observation, pod, facts.pvcs) else None
     if _is_in_use(observation, node):
         return None
-    if node.uuid in evidence.drained and node.name in observation.cordoned:
+    if node.uuid in facts.drained and node.name in observation.cordoned:
         return Reason.DRAINED
     has_data = any(file.database not in node.blank for file in node.files)
     return None if has_data else Reason.EMPTY

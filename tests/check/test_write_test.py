@@ -1,6 +1,6 @@
 """``check --write-test``: it finds nodes that cannot write, and leaves nothing behind."""
 
-from couchdiscover.check.write_test import CLUSTER, PREFIX, VOLUME
+from couchdiscover.check.write_test import CLUSTER, TEST_ID_PREFIX, VOLUME
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.nodes import Make, ask, intercept, put
@@ -17,7 +17,7 @@ def contents(sandbox: Sandbox) -> list[object]:
         found.append(ask(sandbox, pod, "/_node/_local/_dbs/_changes")["results"])
         for database in (VOLUME, CLUSTER):
             rows = ask(sandbox, pod, f"{database}/_local_docs")["rows"]
-            found += [row["id"] for row in rows if row["id"].startswith(PREFIX)]
+            found += [row["id"] for row in rows if row["id"].startswith(TEST_ID_PREFIX)]
     return found
 
 
@@ -25,7 +25,7 @@ def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
     sandbox = form_cluster(any_sandbox(3))
     before = contents(sandbox)
     for database in (VOLUME, CLUSTER):
-        put(sandbox, "couchdb-1", f"{database}/{PREFIX}1700000000-killed", {})
+        put(sandbox, "couchdb-1", f"{database}/{TEST_ID_PREFIX}1700000000-killed", {})
     ended = run(sandbox, "check", "--write-test")
     ended.expect(0, "write test passed on 3 nodes")
     assert contents(sandbox) == before
@@ -34,7 +34,9 @@ def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
 def test_each_node_is_written_through_and_read_through_another(make_sandbox: Make) -> None:
     ended = run(form_cluster(make_sandbox(3)), "check", "--wait", "--write-test")
     requests = [
-        request for request in ended.requests if request.path.startswith(f"{CLUSTER}/{PREFIX}")
+        request
+        for request in ended.requests
+        if request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}")
     ]
     pods = {
         method: [request.pod[-1] for request in requests if request.method == method]
@@ -80,7 +82,7 @@ def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
 def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(2))
     missing = Response(404, {"error": "not_found", "reason": "missing"})
-    path = f"{CLUSTER}/{PREFIX}"
+    path = f"{CLUSTER}/{TEST_ID_PREFIX}"
     intercept(
         sandbox,
         lambda pod, request: (
@@ -104,7 +106,7 @@ def test_a_node_dies_after_its_write(make_sandbox: Make) -> None:
     def die(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
         if pod in written:
             return Wire(reset=True)
-        if request.method == "PUT" and request.path.startswith(f"{CLUSTER}/{PREFIX}"):
+        if request.method == "PUT" and request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}"):
             written.append(pod)
         return proceed()
 
@@ -120,7 +122,7 @@ def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
 
     def list_once_more(_: str, request: Request) -> Response | None:
         if request.method == "DELETE":
-            deleted.append(request.path[request.path.index(PREFIX) :])
+            deleted.append(request.path[request.path.index(TEST_ID_PREFIX) :])
         elif deleted and "_local_docs" in request.path:
             return Response(200, {"rows": [{"key": deleted.pop()}]})
         return None

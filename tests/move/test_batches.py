@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from couchdiscover.copies.indexes import INDEX_SECONDS, RETRY_SECONDS, START_SECONDS
+from couchdiscover.copies.indexes import BUILD_RETRY_SECONDS, BUILD_START_SECONDS, INDEX_SECONDS
 from couchdiscover.move import observe
 from couchdiscover.move.apply import indexes
 from couchdiscover.move.phases import REQUEST_SECONDS
@@ -115,7 +115,7 @@ def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
     began = timeline.now()
     assert run(sandbox, *DRAIN).code == 0
     waited = max(timeline.named.values()) - began
-    assert waited >= START_SECONDS
+    assert waited >= BUILD_START_SECONDS
     assert (waited < INDEX_SECONDS) is (case == "built")
 
 
@@ -141,7 +141,7 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     intercept(sandbox, answer)
     assert run(sandbox, *DRAIN).code == 0
     waited = max(timeline.named.values()) - last
-    assert min(timeline.named[name] for name in NAMES) - last >= RETRY_SECONDS
+    assert min(timeline.named[name] for name in NAMES) - last >= BUILD_RETRY_SECONDS
     assert (waited < INDEX_SECONDS) is (case == "complete")
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover.scale.phases import Phase, ScaleDown
+from couchdiscover.scale.phases import ScaleDown, ScaleDownPhase
 
 UNREAD = frozenset({"unread"})
 JUDGING = ScaleDown(UNREAD)
@@ -21,21 +21,28 @@ def connected(pod: str) -> Event:
 @pytest.mark.parametrize(
     ("before", "event", "phase", "ignored"),
     [
-        (JUDGING, connected("other"), Phase.JUDGING, {"unread"}),
-        (JUDGING, connected("unread"), Phase.JUDGING, set()),
-        (JUDGING, ScaleDown.waiting, Phase.JUDGING, {"unread"}),
-        (DRAINING, connected("other"), Phase.DRAINING, {"unread", "without-volume"}),
-        (DRAINING, connected("without-volume"), Phase.JUDGING, {"unread"}),
-        (DRAINING, connected("unread"), Phase.JUDGING, set()),
-        (DRAINING, lambda state: state.drained(["a volume"], []), Phase.DRAINED, {"unread"}),
-        (DRAINED, connected("other"), Phase.DRAINED, {"unread"}),
-        (DRAINED, connected("unread"), Phase.DRAINED, set()),
-        (DRAINED, ScaleDown.waiting, Phase.JUDGING, {"unread"}),
-        (DRAINED, lambda state: state.draining([]), Phase.DRAINING, set()),
+        (JUDGING, connected("other"), ScaleDownPhase.JUDGING, {"unread"}),
+        (JUDGING, connected("unread"), ScaleDownPhase.JUDGING, set()),
+        (JUDGING, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}),
+        (DRAINING, connected("other"), ScaleDownPhase.DRAINING, {"unread", "without-volume"}),
+        (DRAINING, connected("without-volume"), ScaleDownPhase.JUDGING, {"unread"}),
+        (DRAINING, connected("unread"), ScaleDownPhase.JUDGING, set()),
+        (
+            DRAINING,
+            lambda state: state.drained(["a volume"], []),
+            ScaleDownPhase.DRAINED,
+            {"unread"},
+        ),
+        (DRAINED, connected("other"), ScaleDownPhase.DRAINED, {"unread"}),
+        (DRAINED, connected("unread"), ScaleDownPhase.DRAINED, set()),
+        (DRAINED, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}),
+        (DRAINED, lambda state: state.draining([]), ScaleDownPhase.DRAINING, set()),
     ],
 )
-def test_transitions(before: ScaleDown, event: Event, phase: Phase, ignored: set[str]) -> None:
+def test_transitions(
+    before: ScaleDown, event: Event, phase: ScaleDownPhase, ignored: set[str]
+) -> None:
     after = event(before)
     assert after.phase is phase
     assert after.ignored_pods == ignored
-    assert after.volumes == ({"a volume"} if phase is Phase.DRAINED else set())
+    assert after.volumes == ({"a volume"} if phase is ScaleDownPhase.DRAINED else set())

@@ -19,7 +19,7 @@ from couchdiscover.move.apply.room import Probes, VolumeFull, probe_volumes
 from couchdiscover.move.journal import Journal
 from couchdiscover.move.lease import Lease
 from couchdiscover.net.deadline import Clock
-from couchdiscover.output.progress import Progress, Report, Work
+from couchdiscover.output.progress import Progress, ReportProgress, Work
 from couchdiscover.parallel.readers import Readers
 
 PROBE_SECONDS = 3.0
@@ -33,7 +33,7 @@ class MoveContext(Struct):
     journal: Journal
     lease: Lease
     waiter: Waiter
-    report: Report
+    report: ReportProgress
     warn: Callable[[Iterable[str]], None]
     watch: CopyWatch
     databases: Collection[str]

@@ -19,7 +19,7 @@ from couchdiscover.move.steps import DeleteFile
 from couchdiscover.output.listing import counted
 from couchdiscover.output.progress import Work
 
-PUSH_SECONDS = 5.0
+RECREATION_SECONDS = 5.0
 """Seconds in which a push that is still running creates a deleted file again."""
 
 LOOKS = 6
@@ -102,7 +102,7 @@ def _clean_up(work: MoveContext, node: str, copies: Collection[Copy], deleted: s
     if not copies:
         return
     for _ in range(LOOKS):
-        work.clock.sleep(PUSH_SECONDS)
+        work.clock.sleep(RECREATION_SECONDS)
         if not delete_present():
             return
     raise CouchFailure("CouchDB keeps creating the files again")

@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 
 from couchdiscover.copies.indexes import (
+    BUILD_RETRY_SECONDS,
     INDEX_CHANNELS,
     INDEX_SECONDS,
-    RETRY_SECONDS,
     BuiltViews,
     Designs,
     build_views,
@@ -118,7 +118,10 @@ class IndexWatch:
         def poll() -> Wait | None:
             nonlocal unbuilt
             self.look()
-            if designs is not None and self._work.clock.now() >= self._busy_at + RETRY_SECONDS:
+            if (
+                designs is not None
+                and self._work.clock.now() >= self._busy_at + BUILD_RETRY_SECONDS
+            ):
                 unbuilt = self.views.find_unbuilt(self._work.readers, unbuilt, designs)
             seconds = self.seconds_left(filled_at)
             if self._builds or seconds <= 0 or not unbuilt:
