@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from couchdiscover.move.apply import file_settings, fills, outdated
+from couchdiscover.move.copied_values import ValuePair
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.guard import Guard
@@ -211,7 +212,10 @@ def test_a_purge_before_a_move_gets_no_warning(make_sandbox: Make) -> None:
 def test_the_check_objects_if_the_source_always_wins(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(file_settings, "_is_newer", lambda _, pair, *a, **k: pair[0] != pair[1])
+    def differs(_name: str, pair: ValuePair, *_: object, **__: object) -> bool:
+        return bool(pair.source != pair.target)
+
+    monkeypatch.setattr(file_settings, "is_source_newer", differs)
     database = Database(make_sandbox, 1)
     act_once(database.sandbox, lambda: database.is_restarting, database.change_everything)
     monkeypatch.setattr("couchdiscover.move.journal.Journal.is_copied", lambda *_: False)
