@@ -1,7 +1,7 @@
 """Changes shard maps so that they name the nodes that have the files. Pure functions."""
 
 from collections.abc import Collection, Iterable, Mapping
-from itertools import permutations, starmap
+from itertools import permutations
 
 from couchdiscover.cluster.copy_states import Readings
 from couchdiscover.copies.comparison import Comparison
@@ -26,49 +26,64 @@ def new_ranges(
 ) -> dict[str, tuple[str, ...]] | None:
     """Returns the node names by range, None if a range has no copy.
 
-    ``new_names`` has, for each name that a volume's node had, its present one. ``retired`` are
-    names that no node uses any more. ``copies`` are all files of the database on the ``available``
-    nodes. The map keeps the names of other nodes, because those volumes cannot be read. It also
-    keeps nodes with ``lost`` copies, whose documents could have been on an earlier volume.
+    ``new_names`` has the present node name for each former name. ``retired`` are names that no
+    node uses any more. ``copies`` are all files of the database on the ``available`` nodes. The map
+    keeps the names of unavailable nodes, because their volumes cannot be read. It also keeps nodes
+    with ``lost`` copies, whose documents could have been on an earlier volume.
 
-    A copy that never had a document does not count if another one had: CouchDB creates missing
-    files. Files that the shard map does not name are only used if no mapped copy is left, since
-    purged documents could come back from them.
+    Files that the shard map does not name are only used if no mapped copy is left, since purged
+    documents could come back from them.
     """
-    served, found = dict[str, tuple[str, ...]](), dict[str, tuple[str, ...]]()
+
+    def is_unread(name: str) -> bool:
+        return name not in available and name not in retired
+
+    ranges, unmapped = dict[str, tuple[str, ...]](), dict[str, tuple[str, ...]]()
     for range_, owners in shard_map.by_range.items():
         file = shard_map.file(range_)
-        existing = [name for name in available if Copy(name, file) in copies]
-        filled = [name for name in existing if not copies[Copy(name, file)].blank]
-        usable = filled or existing
-        names = [
+        usable = _nodes_with_usable_copy(file, available, copies)
+        renamed = [new_names.get(owner, owner) for owner in owners]
+        kept = [
             name
-            for name in (new_names.get(owner, owner) for owner in owners)
-            if name in usable
-            or Copy(name, file) in lost
-            or (name not in available and name not in retired)
+            for name in renamed
+            if name in usable or Copy(name, file) in lost or is_unread(name)
         ]
-        if names:
-            served[range_] = tuple(dict.fromkeys(names))
+        if kept:
+            ranges[range_] = tuple(dict.fromkeys(kept))
         elif usable:
-            found[range_] = tuple(sorted(usable))
-    for range_ in sorted(found, key=range_size):  # the parts of a split before the former whole
-        if not count_copies(tuple(served), range_):
-            served[range_] = found[range_]
-    return served if count_copies(tuple(served)) else None
+            unmapped[range_] = tuple(sorted(usable))
+    # Small ranges come first, so that the parts of a split win over the former whole.
+    for range_ in sorted(unmapped, key=range_size):
+        is_covered = count_copies(tuple(ranges), range_) > 0
+        if not is_covered:
+            ranges[range_] = unmapped[range_]
+    has_all_hashes = count_copies(tuple(ranges)) > 0
+    return ranges if has_all_hashes else None
+
+
+def _nodes_with_usable_copy(
+    file: ShardFile, available: Collection[str], copies: Mapping[Copy, FileInfo]
+) -> list[str]:
+    """Returns the available nodes that have a file. CouchDB creates missing files empty. So a copy
+    that never had a document only counts if no copy ever had a document."""
+    existing = [name for name in available if Copy(name, file) in copies]
+    filled = [name for name in existing if not copies[Copy(name, file)].blank]
+    return filled or existing
 
 
 def find_older_copies(files: Iterable[ShardFile], readings: Readings) -> set[Copy]:
-    """Returns copies of these files that lack changes of another one, which has everything that is
-    in them. Moved data leaves such files behind, and purged documents could come back from them."""
+    """Returns the copies of these files that are older than another copy. A copy is older if it
+    lacks changes of the other copy, and has no changes of its own.
+
+    Moves leave such files behind, and purged documents could come back from them.
+    """
     older = set()
     for file in files:
-        owners = [copy for copy in readings if copy.file == file]
-        behind = Comparison().judge(starmap(Transfer, permutations(owners, 2)), readings)
-        older |= {
-            target
-            for source, target in behind
-            if Transfer(target, source) not in behind
-            and readings[source].counts != readings[target].counts
-        }
+        copies = [copy for copy in readings if copy.file == file]
+        transfers = [Transfer(source, target) for source, target in permutations(copies, 2)]
+        behind = Comparison().judge(transfers, readings)
+        for source, target in behind:
+            has_own_changes = Transfer(target, source) in behind
+            if not has_own_changes and readings[source].counts != readings[target].counts:
+                older.add(target)
     return older

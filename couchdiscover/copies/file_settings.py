@@ -27,7 +27,7 @@ ADMINS_ONLY = {"members": {"roles": ["_admin"]}, "admins": {"roles": ["_admin"]}
 """The security object with the least access: CouchDB's default since 3.0."""
 
 DEFAULT_PURGE_LIMIT = 1000
-"""That of a new file (src/couch/src/couch_bt_engine_header.erl)."""
+"""The limit of purges of a new file (src/couch/src/couch_bt_engine_header.erl)."""
 
 BATCH = 50
 """Copies whose settings are in memory at once. Each can have many local documents."""
@@ -39,7 +39,7 @@ class Refill(Struct, frozen=True):
     present: FileSettings
     wanted: FileSettings
     readings: Readings
-    """Of the copy and its sources. They save the comparison of the documents its own requests."""
+    """The readings of the copy and its sources. The comparison of the documents reuses them."""
     by_source: Mapping[Copy, LocalDocuments] = {}
     """The local documents of the sources."""
     is_disputed: bool = False
@@ -84,9 +84,11 @@ def read_refills(
             other for other in others if other.node in readers.names and other not in not_sources
         ]
 
-    everyone = {copy: sources(_copies_of(observation, copy.file.database)) for copy in copies}
+    of_database = {copy: sources(_copies_of(observation, copy.file.database)) for copy in copies}
+    # A copy without a source in its own range takes its settings from the other ranges.
     near = {
-        copy: sources(observation.copies_near(copy.file)) or everyone[copy] for copy in everyone
+        copy: sources(observation.copies_near(copy.file)) or of_database[copy]
+        for copy in of_database
     }
     in_maintenance = {node.name for node in observation.nodes if node.is_in_maintenance}
 
@@ -98,25 +100,27 @@ def read_refills(
 
     # The sources come first. Then a client's write in between makes the copy newer, not older.
     by_source = read(chain(*near.values()))
-    farther = (source for source in chain(*everyone.values()) if source not in by_source)
+    farther = (source for source in chain(*of_database.values()) if source not in by_source)
     permissions = readers.ask_copies(farther, NodeReader.file_security).values
     permissions |= {source: found.settings.security for source, found in by_source.items()}
-    refills = {
-        copy: _refill(
-            observation,
-            copy,
-            own,
-            {source: by_source[source] for source in near[copy]},
-            [permissions[source] for source in everyone[copy]],
-            can_set_purge_limit=all_serve(copy.file.database),
-        )
-        for copy, own in read(everyone).items()
-        if permissions.keys() >= {*everyone[copy]} and by_source.keys() >= {*near[copy]}
-    }
+    refills = dict[Copy, Refill]()
+    for copy, own in read(of_database).items():
+        has_permissions = all(source in permissions for source in of_database[copy])
+        has_settings = all(source in by_source for source in near[copy])
+        if has_permissions and has_settings:
+            refills[copy] = _refill(
+                observation,
+                copy,
+                own,
+                {source: by_source[source] for source in near[copy]},
+                [permissions[source] for source in of_database[copy]],
+                can_set_purge_limit=all_serve(copy.file.database),
+            )
     confirmed = _confirm_local_documents(readers, refills, near, seen)
-    for copy in (copy for copy in confirmed if copy.node in in_maintenance):
-        for documents in confirmed[copy].by_source.values():
-            seen.update(_hash(copy, document) for document in documents.values())
+    for copy, refill in confirmed.items():
+        if copy.node in in_maintenance:
+            for documents in refill.by_source.values():
+                seen.update(_hash(copy, document) for document in documents.values())
     return confirmed
 
 
@@ -134,8 +138,8 @@ def _copies_of(observation: Observation, database: str) -> list[Copy]:
 
 
 def _read(in_maintenance: Collection[str], reader: NodeReader, copy: Copy) -> _Read:
-    """For the limit of purges, a node reads one of its own copies, unless it is in maintenance mode
-    (src/fabric/src/fabric_util.erl)."""
+    """Reads a copy. A node answers a request for the limit of purges from one of its own copies,
+    but not in maintenance mode (src/fabric/src/fabric_util.erl). Then the limit is not read."""
     file = copy.file
     info, local = reader.file_info(file), reader.local_documents(file)
     return _Read(
@@ -155,8 +159,11 @@ def _refill(
     *,
     can_set_purge_limit: bool,
 ) -> Refill:
-    """If the sources disagree, the copy gives the least access, and remembers the most. CouchDB can
-    set the limit of purges only for all copies together."""
+    """Decides which settings a copy must have.
+
+    If the sources disagree, the copy gets the least access and the highest limits. CouchDB can set
+    the limit of purges only for all copies together.
+    """
     readings = {copy: own.reading} | {source: found.reading for source, found in by_source.items()}
     if not by_source:
         return Refill(own.settings, own.settings, readings)
@@ -168,6 +175,8 @@ def _refill(
         choose_local_documents(observation, copy.file, local),
     )
     limit = max(found.purge_limit or 0 for found in by_source.values())
+    is_limit_known = limit > 0 and own.purge_limit is not None
+    is_limit_wrong = is_limit_known and own.purge_limit != limit
     return Refill(
         own.settings,
         wanted,
@@ -176,9 +185,7 @@ def _refill(
         is_disputed,
         purge_limit=limit if can_set_purge_limit and limit != own.purge_limit else None,
         hides_purge_limit=own.purge_limit is None and limit != DEFAULT_PURGE_LIMIT,
-        skips_purge_limit=not can_set_purge_limit
-        and limit > 0
-        and own.purge_limit not in (None, limit),
+        skips_purge_limit=is_limit_wrong and not can_set_purge_limit,
         has_indexes=any(found.has_indexes for found in by_source.values()),
     )
 
@@ -189,12 +196,10 @@ def _confirm_local_documents(
     sources: Mapping[Copy, Sequence[Copy]],
     seen: Collection[int],
 ) -> dict[Copy, Refill]:
-    """Reads the sources again where a copy has other local documents. Clients change some all the
-    time, so only a difference that lasts counts. Leaves a copy out if a source is not read.
+    """Reads the sources again if a copy has other local documents than they have.
 
-    A copy in maintenance mode misses deletions, and writes that keep the revision. So its document
-    is outdated if no source has it any more, and either it came from a source, or two sources
-    override it.
+    Clients change some local documents all the time, so only a difference that lasts counts. A copy
+    is left out if one of its sources is not read.
     """
     differing = [
         copy
@@ -212,20 +217,45 @@ def _confirm_local_documents(
     confirmed = {**refills}
     for copy in differing:
         refill = confirmed.pop(copy)
-        if again.keys() >= {*sources[copy]}:
-            own = refill.present.local_documents
-            ranges = tuple(source.file.range for source in sources[copy])
-            copies = (
-                count_copies(ranges, copy.file.range) if copy.node in once_in_maintenance else 0
-            )
-            outdated = {n for n in own if copies > 1 or (copies and _hash(copy, own[n]) in seen)}
-            by_source = {source: again[source] for source in sources[copy]}
-            outdated -= {n for n in own if any(d.get(n) == own[n] for d in by_source.values())}
-            after = choose_local_documents(readers.observation, copy.file, by_source)
-            documents = _wanted_local_documents(own, outdated, refill.wanted.local_documents, after)
-            wanted = replace(refill.wanted, local_documents=documents)
-            confirmed[copy] = replace(refill, wanted=wanted)
+        if any(source not in again for source in sources[copy]):
+            continue
+        own = refill.present.local_documents
+        by_source = {source: again[source] for source in sources[copy]}
+        outdated = set[str]()
+        if copy.node in once_in_maintenance:
+            outdated = _find_outdated(copy, own, sources[copy], by_source, seen)
+        before = refill.wanted.local_documents
+        after = choose_local_documents(readers.observation, copy.file, by_source)
+        documents = _wanted_local_documents(own, outdated, before, after)
+        wanted = replace(refill.wanted, local_documents=documents)
+        confirmed[copy] = replace(refill, wanted=wanted)
     return confirmed
+
+
+def _find_outdated(
+    copy: Copy,
+    own: LocalDocuments,
+    sources: Sequence[Copy],
+    by_source: Mapping[Copy, LocalDocuments],
+    seen: Collection[int],
+) -> set[str]:
+    """Returns the ids of the outdated local documents of a copy that was in maintenance mode.
+
+    Such a copy misses deletions, and writes that keep the revision. Its document is outdated if no
+    source has the same document, and one of these is true: two sources outvote the copy, or the
+    document came from a source.
+    """
+    votes = count_copies(tuple(source.file.range for source in sources), copy.file.range)
+    if votes == 0:
+        return set()
+    outdated = set()
+    for name, document in own.items():
+        if any(documents.get(name) == document for documents in by_source.values()):
+            continue
+        is_outvoted = votes > 1
+        if is_outvoted or _hash(copy, document) in seen:
+            outdated.add(name)
+    return outdated
 
 
 def _wanted_local_documents(
@@ -261,9 +291,9 @@ def find_unequal_security(
         for copy in _copies_of(observation, database)
         if copy not in ignored
     ]
-    first = dict[str, object]()
-    return {
-        copy.file.database
-        for copy, security in readers.ask_copies(copies, NodeReader.file_security).values.items()
-        if first.setdefault(copy.file.database, security) != security
-    }
+    first_answers, unequal = dict[str, object](), set[str]()
+    for copy, security in readers.ask_copies(copies, NodeReader.file_security).values.items():
+        first_answer = first_answers.setdefault(copy.file.database, security)
+        if security != first_answer:
+            unequal.add(copy.file.database)
+    return unequal

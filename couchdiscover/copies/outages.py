@@ -31,12 +31,13 @@ class _Seen(Struct, frozen=True):
 
 
 class Returns(Struct, frozen=True):
-    """The nodes that could have missed writes since the last observation, because they were
-    unavailable, cut off, in maintenance mode or ``restarted``, and those that have a
-    ``new_volume``."""
+    """The nodes that have come back since the last observation."""
 
     restarted: NodeNames
+    """The nodes that could have missed writes: they were unavailable, cut off, in maintenance mode,
+    or have restarted."""
     new_volume: NodeNames
+    """The nodes that have another volume than before."""
 
 
 class Outages(Struct):
@@ -56,19 +57,25 @@ class Outages(Struct):
         self._now = now
         known = [node for node in observation.nodes if node.name in self._seen]
         cut_off = {node.name for node in observation.nodes if _is_cut_off(observation, node)}
-        restarted = {
-            node.name
-            for node in known
-            if node.name in self._away - cut_off
-            or has_restarted(node, self._seen[node.name].uptime)
-            or (self._seen[node.name].is_in_maintenance and not node.is_in_maintenance)
-        }
+        reconnected = self._away - cut_off
+
+        def has_returned(node: Node) -> bool:
+            before = self._seen[node.name]
+            has_left_maintenance = before.is_in_maintenance and not node.is_in_maintenance
+            return (
+                node.name in reconnected
+                or has_restarted(node, before.uptime)
+                or has_left_maintenance
+            )
+
+        restarted = {node.name for node in known if has_returned(node)}
         new_volume = {node.name for node in known if node.uuid != self._seen[node.name].volume}
         self._seen |= {
             node.name: _Seen(now, node.uptime, node.uuid, node.is_in_maintenance)
             for node in observation.nodes
         }
-        self._away = frozenset(self._seen.keys() - observation.names | cut_off)
+        silent = self._seen.keys() - observation.names
+        self._away = frozenset(silent | cut_off)
         return Returns(frozenset(restarted), frozenset(new_volume))
 
     @property
@@ -83,13 +90,15 @@ class Outages(Struct):
     def read_files(self, readers: Readers, more: Iterable[Copy], pushes: Seqs) -> None:
         """Reads the files that have failed before, and ``more``.
 
-        A damaged file can still tell its counts. So for each of the ``pushes`` that seem stuck
-        after a sequence, it also reads what CouchDB needs next of the two files.
+        ``pushes`` seem stuck, each after its sequence. A damaged file can still tell its counts. So
+        this method also reads what each push needs next from its source and its target.
         """
         pushes = {**self._failing_pushes, **pushes}
         damaged = _find_damaged(readers, pushes)
         self._failing_pushes = {
-            push: seq for push, seq in pushes.items() if not damaged.keys().isdisjoint(push)
+            push: seq
+            for push, seq in pushes.items()
+            if push.source in damaged or push.target in damaged
         }
         copies = [*self._failing_since, *more, *damaged]
         answers = readers.ask_copies(copies, _read_file)
@@ -128,7 +137,9 @@ def has_restarted(node: Node, earlier_uptime: float) -> bool:
 
 
 def _is_cut_off(observation: Observation, node: Node) -> bool:
-    return node.is_in_maintenance or not node.members & observation.names <= node.connected
+    """Whether a node could miss writes although it answers."""
+    answering_members = node.members & observation.names
+    return node.is_in_maintenance or not answering_members <= node.connected
 
 
 def _read_file(reader: NodeReader, file: ShardFile) -> str | None:

@@ -36,7 +36,7 @@ from couchdiscover.output.progress import Progress, Work
 from couchdiscover.parallel.readers import Readers
 
 SAMPLE = 160
-"""The shard ranges in a sample: so many with two copies, and so many other ones."""
+"""The size of a sample. It has this many ranges with two copies, and this many other ranges."""
 
 RANGES_AT_ONCE = 80
 """The shard ranges whose readings are in memory at once."""
@@ -138,12 +138,14 @@ class Search(Struct):
     def prepare(self, readers: Readers, depth: Depth) -> float:
         """Begins again if more nodes answer. Returns the time at which the search gives up."""
         policy, names = readers.observation.policy, _nodes_to_search(readers.observation, depth)
-        if names - self.names or (names and readers.names - self._available):
+        has_more_to_search = bool(names - self.names)
+        has_more_sources = bool(readers.names - self._available)
+        if has_more_to_search or (names and has_more_sources):
             self.begin(names, readers, reads_all=policy.all_copies)
         self.extend(readers, depth)
         if policy.all_copies or depth is not Depth.COPIES_BEHIND or _may_search_long(readers):
             return math.inf
-        seconds = min(SEARCH_SECONDS, policy.timeout / 4 or SEARCH_SECONDS)
+        seconds = min(SEARCH_SECONDS, policy.timeout / 4) if policy.timeout else SEARCH_SECONDS
         return self._began_at + max(SHORTEST_SEARCH, seconds)
 
     def note_lag(self, observation: Observation, names: Iterable[str]) -> None:
@@ -211,7 +213,7 @@ class Search(Struct):
 
     def left_to_couchdb(self, observation: Observation) -> CopySet:
         """Returns the copies for which the run must ask for no push now. A push concerns a whole
-        database, so those with a range of two copies are left out."""
+        database, so databases that have a range with two copies are left out."""
         copies = CopySet()
         if self.follows_couchdb:
             pairs, others = self._groups(observation)
@@ -243,8 +245,9 @@ class Search(Struct):
 
     def _in_sample(self, observation: Observation) -> Iterator[ShardFile]:
         for group in self._groups(observation):
-            room = max(0, min(len(group), SAMPLE) - len(group & self.files_read))
-            yield from islice(_shuffled(group - self.files_read), room)
+            sample_size = min(len(group), SAMPLE)
+            missing = max(0, sample_size - len(group & self.files_read))
+            yield from islice(_shuffled(group - self.files_read), missing)
 
     def _beyond_sample(self, readers: Readers) -> Iterator[ShardFile]:
         if not (self.reads_all or self.follows_couchdb):
@@ -285,19 +288,24 @@ def _can_follow_couchdb(readers: Readers) -> bool:
 def _without_new_writes(readers: Readers, behind: Seqs, readings: Readings) -> list[Transfer]:
     """Leaves out the transfers whose targets now have all that their sources had in the readings.
     They lacked only a write that was on its way."""
-    changes = {
-        transfer: range(seq, info.update_seq)
-        for transfer, seq in behind.items()
-        if transfer.source.file == transfer.target.file and (info := readings[transfer.source].info)
-        if info.update_seq - seq < REVISIONS
-    }
+    changes = dict[Transfer, range]()
+    for transfer, seq in behind.items():
+        if transfer.source.file != transfer.target.file:
+            continue
+        info = readings[transfer.source].info
+        if info is not None and info.update_seq - seq < REVISIONS:
+            changes[transfer] = range(seq, info.update_seq)
     lacks = find_lacking(readers, changes)
+    # A transfer that was not compared stays behind.
     return [transfer for transfer in behind if lacks.get(transfer, True)]
 
 
 def _without_caught_up(readers: Readers, name: str, files: Sequence[ShardFile]) -> list[ShardFile]:
-    """Leaves out the files of a node whose own checkpoints show that nothing is missing. Those of
-    the other nodes only reveal a restored volume, which the sample has ruled out."""
+    """Leaves out the files for which a node's own checkpoints show that nothing is missing.
+
+    The checkpoints of the other nodes are not read. They would only reveal a restored volume, which
+    the sample has ruled out.
+    """
     near = readers.observation.copies_near
     sources = {
         file: [copy for copy in near(file) if copy.node in readers.names - {name}] for file in files
@@ -308,18 +316,19 @@ def _without_caught_up(readers: Readers, name: str, files: Sequence[ShardFile]) 
         lambda reader, copy: (read_copy if copy.node == name else read_counts)(reader, copy.file),
     ).values
 
-    def has_all(own: Reading | None, source: Reading | None) -> bool:
-        if own is None or source is None or own.info is None or source.info is None:
+    def has_all(own: Reading, source: Reading | None) -> bool:
+        if source is None or own.info is None or source.info is None:
             return False
         seq = replicated_seq(Reading(source.info, own.checkpoints), own)
         return source.is_blank or seq >= source.info.update_seq
 
-    return [
-        file
-        for file in files
-        if Copy(name, file) not in readings
-        or not all(has_all(readings[Copy(name, file)], readings.get(s)) for s in sources[file])
-    ]
+    def is_caught_up(file: ShardFile) -> bool:
+        own = readings.get(Copy(name, file))
+        if own is None:
+            return False
+        return all(has_all(own, readings.get(source)) for source in sources[file])
+
+    return [file for file in files if not is_caught_up(file)]
 
 
 def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile]) -> Findings:
@@ -344,10 +353,13 @@ def _read_ranges(readers: Readers, names: NodeNames, files: Sequence[ShardFile])
         own, peer = readings.get(target), readings.get(source)
         if peer is None:
             uncompared.add(target)
-        elif own is not None and own.is_blank and not peer.is_blank:
+            continue
+        if own is None:
+            continue
+        if own.is_blank and not peer.is_blank:
             empty.add(target)
         is_same_range = source.file == target.file
-        if is_same_range and own and own.info and peer and knows_later_state(peer, own.info):
+        if is_same_range and own.info and knows_later_state(peer, own.info):
             references.setdefault(target, []).append(peer)
     behind = Comparison().judge(transfers, readings)
     older = _still_older(readers, references)

@@ -40,9 +40,11 @@ PAGE = 500
 """Documents to read at once. CouchDB 3.5.2 needed 0.2 s for so many shard maps on a busy
 machine."""
 
-PATHS_AT_ONCE, KNOWN_PARTS = 1000, 1000
-"""The paths in one part of a list of files, and the number of parts that are not parsed again. A
-part needs about 3 kB."""
+PATHS_AT_ONCE = 1000
+"""The paths in one part of a list of files."""
+
+KNOWN_PARTS = 1000
+"""The number of parts that are remembered, and so not parsed again. A part needs about 3 kB."""
 
 FIRST_DOCUMENTS = 25
 """Documents to read to find out whether a system database has any that CouchDB did not write."""
@@ -82,12 +84,14 @@ class VolumeHistory(Struct, frozen=True):
 
 
 class LocalDocuments(Struct, frozen=True):
-    """The local documents of a file by id: those of ``clients``, and the ``checkpoints`` of
-    internal replication. ``indexes`` has the ids of those that its indexes have left."""
+    """The local documents of a file."""
 
     clients: dict[str, Document]
+    """The documents that clients have written, by id."""
     checkpoints: dict[str, Checkpoint]
+    """The checkpoints of internal replication, by id."""
     indexes: set[str]
+    """The ids of the documents that the file's indexes have written."""
 
 
 class ChangedDocuments(Struct, frozen=True):
@@ -397,10 +401,11 @@ class NodeReader:
     ) -> list[Document]:
         """Returns these revisions of documents in a file, with their history and attachments."""
         documents = []
-        for name, names in revisions.items():
+        for document_id, wanted in revisions.items():
             # CouchDB redirects requests for design documents with an encoded slash.
-            path = f"{path_of(file)}/{re.sub('^_design%2F', '_design/', quote(name, safe=''))}"
-            for revision in names:
+            encoded_id = re.sub("^_design%2F", "_design/", quote(document_id, safe=""))
+            path = f"{path_of(file)}/{encoded_id}"
+            for revision in wanted:
                 query = f"rev={revision}&revs=true&attachments=true"
                 documents.append(self._read(f"{path}?{query}", Document))
         return documents
@@ -446,10 +451,10 @@ class NodeReader:
         query = urlencode({"rev": revision, "revs": "true"})
         path = f"/_node/_local/_dbs/{quote(database, safe='')}?{query}"
         document = self._read(path, answers.DocumentWithHistory)
-        earlier = document.history.ids[1:]
-        return (
-            f"{document.history.start - 1}-{earlier[0]}" if document.deleted and earlier else None
-        )
+        ancestors = document.history.ids[1:]  # the newest comes first
+        if not document.deleted or not ancestors:
+            return None
+        return f"{document.history.start - 1}-{ancestors[0]}"
 
     def move_record(self) -> answers.MoveRecord | None:
         """Returns this node's move record, None if it is not known."""
@@ -588,6 +593,7 @@ def _parse_maps(chunks: Iterable[bytes]) -> _MapPage:
 
 
 def _skip_changes(chunks: Iterable[bytes]) -> None:
+    """Discards a list of changes. Raises ValueError if the list breaks off."""
     end = b""
     for chunk in chunks:
         end = (end + chunk)[-200:]

@@ -66,16 +66,21 @@ ALL_HASHES = "00000000-ffffffff"
 
 @lru_cache(4096)
 def count_copies(ranges: tuple[str, ...], wanted: str = ALL_HASHES) -> int:
-    """Returns how many of these ranges contain each hash of the ``wanted`` range, at least. 0 means
-    that the ranges do not cover it.
+    """Returns the number of copies that these ranges give to the ``wanted`` range. The hash with
+    the fewest copies counts, so 0 means that the ranges leave a gap.
 
     Ranges overlap if only some nodes have split their copies (src/mem3/src/mem3_util.erl,
     ``calculate_max_n``).
     """
     bounds = [_bounds(range_) for range_ in ranges]
     first, last = _bounds(wanted)
-    hashes = {first, *(high + 1 for _, high in bounds if first <= high < last)}
-    return min(sum(low <= hash_ <= high for low, high in bounds) for hash_ in hashes)
+
+    def copies_of(hash_: int) -> int:
+        return sum(low <= hash_ <= high for low, high in bounds)
+
+    # The number of copies can only fall right after the end of a range.
+    after_ends = [high + 1 for _, high in bounds if first <= high < last]
+    return min(copies_of(hash_) for hash_ in {first, *after_ends})
 
 
 DBS = ShardFile("_dbs", "", "")
@@ -124,9 +129,9 @@ class NewCopy(Struct, frozen=True):
     names.
 
     ``removes_source`` is false if the source keeps its copy, because the range gets one more.
-    ``purge_limit`` is the number of purges that the new copy must remember. With ``drops``, no
-    copy is new: the target had one before, and the range gets one fewer. ``purge_seq`` is that of
-    the source when the new copy was last filled.
+    ``purge_limit`` is the number of purges that the new copy must remember. ``drops`` is true if
+    the range only loses a copy: the target had its copy before. ``purge_seq`` is the source's purge
+    sequence at the time when the new copy was last filled.
     """
 
     source: str

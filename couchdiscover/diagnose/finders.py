@@ -62,8 +62,11 @@ def unavailable(kind: Unavailability) -> Finder:
 
 
 def credentials_refused(observation: Observation) -> Subjects:
-    """Pods whose refusal is final. With them come other pods whose last try is still to come, but
-    not this run's own pod: that try decides whether it becomes Ready."""
+    """Pods that refuse the credentials, once one refusal is final.
+
+    This run's own pod only counts if its own refusal is final, because its last try decides whether
+    it becomes Ready.
+    """
     final = unavailable(Unavailability.DENIED)(observation).keys()
     refusing = {pod for pod, node in observation.unavailable.items() if node.refusal}
     others = {pod for pod in refusing if pod != observation.own_pod}
@@ -89,9 +92,12 @@ def node_name_unsuitable(observation: Observation) -> Subjects:
             return ""  # the name resolves, or is a short name (-sname)
         if "." not in host and ":" not in host:
             return node.name
-        labels, expected = host.split("."), pod.host_name.split(".") if pod is not None else []
-        other_service = labels[3:4] == ["svc"] and labels[:3] != expected[:3]
-        return node.name if other_service and not observation.topology.service_problem else ""
+        # The labels of a pod's host name are: pod, Service, namespace, "svc", and the domain.
+        labels = host.split(".")
+        expected = pod.host_name.split(".") if pod is not None else []
+        is_name_of_pod = labels[3:4] == ["svc"]
+        is_wrong = is_name_of_pod and labels[:3] != expected[:3]
+        return node.name if is_wrong and not observation.topology.service_problem else ""
 
     return _pods_where(observation, unsuitable_name) if observation.expects_several else {}
 
@@ -140,16 +146,17 @@ def nodes_disconnected(observation: Observation) -> Subjects:
     Of two nodes that are not connected to each other, this is the one with fewer connections.
     """
     nodes = {node.name: node for node in observation.nodes}
-    subjects = {
-        node.pod: "connected to no other node"
-        for node in observation.nodes
-        if node.members & observation.pods.keys() - {node.name} and node.connected <= {node.name}
-    }
+    subjects = dict[str, str]()
     for node in observation.nodes:
-        for name in sorted(node.members & nodes.keys() - node.connected):
+        peers = (node.members & observation.pods.keys()) - {node.name}
+        if peers and node.connected <= {node.name}:
+            subjects[node.pod] = "connected to no other node"
+    for node in observation.nodes:
+        answering_members = node.members & nodes.keys()
+        for name in sorted(answering_members - node.connected):
             other = nodes[name]
-            fewer = len(node.connected) <= len(other.connected)
-            if observation.own_pod in (None, node.pod) and fewer:
+            has_fewer_connections = len(node.connected) <= len(other.connected)
+            if observation.own_pod in (None, node.pod) and has_fewer_connections:
                 subjects.setdefault(node.pod, f"not connected to {other.pod}")
     return subjects
 
@@ -196,7 +203,10 @@ def suitable_copies(observation: Observation) -> int:
         for node in observation.nodes
         if node.name not in observation.cordoned and node.pod not in policy.pods
     ]
-    return max(1, min(3, len(staying) + len(observation.unavailable), policy.replicas or 3))
+    nodes = len(staying) + len(observation.unavailable)
+    if policy.replicas:
+        nodes = min(nodes, policy.replicas)
+    return max(1, min(3, nodes))
 
 
 def zone_missing(observation: Observation) -> Subjects:
@@ -237,7 +247,7 @@ def _zones(observation: Observation) -> Mapping[str, _Zone]:
     zones: dict[str, _Zone] = {}
     for node in observation.nodes:
         if node.member_settings is None:
-            continue  # they are read if there is a placement
+            continue  # the members' settings are only read if there is a placement
         zone_of = node.member_settings.zones
         members = Counter(zone_of[name] for name in node.members & zone_of.keys())
         for name, copies in parse_placement(node.config.placement).items():
@@ -280,21 +290,22 @@ def members_stale(observation: Observation) -> Subjects:
 
 
 def members_unknown(observation: Observation) -> Subjects:
-    """The same before the setup is finished. ``adopt`` removes the old names of volumes."""
+    """Members without a pod that do not answer, before the setup is finished. The old names of
+    volumes are left out, because ``adopt`` removes them."""
     old_names = volumes.pods_by_old_name(observation).keys() | volumes.retired_names(observation)
     return without_details(absent_members(observation, finished=False).keys() - old_names)
 
 
 def members_scaled_away(observation: Observation) -> Subjects:
-    """Those of these members that a scale-down has removed. A name with the ordinal of an expected
-    pod is a former name of this pod."""
+    """Stale members that a scale-down has removed. A name with the ordinal of an expected pod is
+    left out: it is a former name of that pod."""
     expected = {pod.ordinal for pod in observation.topology.expected}
     ordinals = former_ordinals(observation, members_stale(observation))
     return without_details(name for name, ordinal in ordinals.items() if ordinal not in expected)
 
 
 def members_scaled_away_with_data(observation: Observation) -> Subjects:
-    """The same members, if databases cannot be read without them."""
+    """Members that a scale-down has removed, if databases cannot be read without them."""
     members = members_scaled_away(observation)
     return members if members and _count_unreadable(observation) else {}
 
@@ -347,8 +358,10 @@ def former_ordinals(observation: Observation, names: Iterable[str]) -> Mapping[s
 
 
 def absent_members(observation: Observation, *, finished: bool) -> Subjects:
-    """Members without a pod that do not answer, if the cluster is ``finished``, or if not."""
-    if any(node.finished for node in observation.nodes) is not finished:
+    """Members without a pod that do not answer. ``finished`` says whether to look in a finished
+    cluster or in an unfinished one. In the other kind of cluster, the result is empty."""
+    is_finished = any(node.finished for node in observation.nodes)
+    if is_finished != finished:
         return {}
     return without_details(
         observation.members_without_pod - observation.connected - observation.unused_names
@@ -671,18 +684,18 @@ def is_last_copy(observation: Observation, copy: Copy) -> bool:
 
 
 def copies_not_compared(observation: Observation) -> Subjects:
-    """Pods that refuse the credentials, if the copies of this run's nodes have no other to
-    compare."""
+    """Pods that refuse the credentials, if a copy of this run's nodes has no other copy with which
+    it can be compared."""
     tally = observation.copies.tally
     refusing = (pod for pod, node in observation.unavailable.items() if node.refusal)
     return without_details(refusing) if tally.unmatched else {}
 
 
 def how_to_refill(observation: Observation) -> str:
-    """Returns the command that finds the incomplete copies which this run has found. The sample of
-    the next run is another one."""
-    is_sampled = observation.policy.all_copies or observation.copies.tally.unread
-    return f"`couchdiscover run{' --all-copies' if is_sampled else ''}`"
+    """Returns the command that finds the same incomplete copies as this run. The next run would
+    draw another sample, so it could need ``--all-copies``."""
+    needs_all_copies = observation.policy.all_copies or observation.copies.tally.unread
+    return f"`couchdiscover run{' --all-copies' if needs_all_copies else ''}`"
 
 
 def documents_lost(observation: Observation) -> Subjects:
@@ -694,13 +707,11 @@ def volume_unverified(observation: Observation) -> Subjects:
     """Pods with a new volume whose copies are complete, which only ``run`` can record."""
     states = CopyState.INCOMPLETE, CopyState.NOT_CHECKED, CopyState.LOST
     lost = volumes.lost_volumes(observation).keys() & observation.mapped.keys()
-    return _pods_where(
-        observation,
-        lambda node: (
-            node.name in lost
-            and not (node.is_refilling or observation.copies.files_on(node.name, *states))
-        ),
-    )
+
+    def is_complete(node: Node) -> bool:
+        return not node.is_refilling and not observation.copies.files_on(node.name, *states)
+
+    return _pods_where(observation, lambda node: node.name in lost and is_complete(node))
 
 
 def copies_unavailable(observation: Observation) -> Subjects:
@@ -708,12 +719,13 @@ def copies_unavailable(observation: Observation) -> Subjects:
     because members without a pod do not answer."""
     if not (stale := members_stale(observation).keys()):
         return {}
-    listed = observation.listed
-    return without_details(
-        observation.maps.where(
-            lambda layout: layout.count_copies(listed - stale) < min(2, layout.count_copies(listed))
-        )
-    )
+
+    def has_lost_redundancy(layout: ShardMap) -> bool:
+        mapped = layout.count_copies(observation.listed)
+        left = layout.count_copies(observation.listed - stale)
+        return left < mapped and left < 2
+
+    return without_details(observation.maps.where(has_lost_redundancy))
 
 
 def copies_single(observation: Observation) -> Subjects:

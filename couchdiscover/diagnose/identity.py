@@ -69,25 +69,50 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
         return SettingsDifferences()
     secrets = {node.pod: node.config.identity.get(SECRET) for node in nodes}
     from_environment = observation.topology.secret_intended
-    keys = {UUID, f"admins/{observation.user}", *(() if from_environment else [SECRET])}
-    if observation.policy.sync_settings_from is not None:
-        keys.update(key for node in nodes for key in node.config.hashes)
     is_uuid_lost = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
-    takes_any_hash = observation.policy.sync_settings_from is not None and all(
-        node.release >= READS_ALL_HASHES for node in nodes
-    )
-    repairs: dict[Repair, list[str]] = {}
-    for key in sorted(keys - {UUID} if is_uuid_lost else keys):
-        sharing = _with_present_credentials(nodes) if key.startswith("admins/") else nodes
-        for group in [sharing] if takes_any_hash else _groups_by_scheme(sharing, key):
+    keys = _shared_keys(observation)
+    if is_uuid_lost:
+        keys.remove(UUID)  # no node can give it
+    keys_by_repair: dict[Repair, list[str]] = {}
+    for key in sorted(keys):
+        for group in _groups_that_share(observation, key):
             for repair in _repairs(observation, group, key):
-                repairs.setdefault(repair, []).append(key)
+                keys_by_repair.setdefault(repair, []).append(key)
+    secrets_differ = len(set(secrets.values())) > 1
     return SettingsDifferences(
-        tuple(replace(repair, keys=tuple(repairs[repair])) for repair in sorted(repairs)),
-        tuple(secrets) if from_environment and len(set(secrets.values())) > 1 else (),
-        len(nodes) > 1 and not any(secrets.values()),
-        tuple(node.pod for node in nodes) if is_uuid_lost else (),
+        repairs=tuple(
+            replace(repair, keys=tuple(keys_by_repair[repair])) for repair in sorted(keys_by_repair)
+        ),
+        intended=tuple(secrets) if from_environment and secrets_differ else (),
+        secretless=len(nodes) > 1 and not any(secrets.values()),
+        without_uuid=tuple(node.pod for node in nodes) if is_uuid_lost else (),
     )
+
+
+def _shared_keys(observation: Observation) -> set[str]:
+    """Returns the settings (section/key) that may be copied from one member to another."""
+    keys = {UUID, f"admins/{observation.user}"}
+    if not observation.topology.secret_intended:
+        keys.add(SECRET)
+    if observation.policy.sync_settings_from is not None:
+        keys.update(key for node in observation.joined_nodes for key in node.config.hashes)
+    return keys
+
+
+def _groups_that_share(observation: Observation, key: str) -> Iterable[Sequence[Node]]:
+    """Returns groups of nodes that can take a setting from each other.
+
+    A password hash only goes to nodes with the same scheme, unless the user has named a source and
+    all nodes know all schemes.
+    """
+    nodes = observation.joined_nodes
+    if not key.startswith("admins/"):
+        return [nodes]
+    sharing = _with_present_credentials(nodes)
+    has_named_source = observation.policy.sync_settings_from is not None
+    if has_named_source and all(node.release >= READS_ALL_HASHES for node in nodes):
+        return [sharing]
+    return _groups_by_scheme(sharing, key)
 
 
 def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
@@ -98,10 +123,8 @@ def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
 
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
     """Returns which nodes of a group get a setting from which node, without ``keys``."""
-    members, preferred_source = (
-        _prior_members(observation, group),
-        observation.policy.sync_settings_from,
-    )
+    members = _prior_members(observation, group)
+    preferred_source = observation.policy.sync_settings_from
     lacking = {node.pod for node in group if key not in node.config.identity}
     if key == UUID and preferred_source in lacking:
         preferred_source = None
@@ -124,17 +147,13 @@ def _prior_members(observation: Observation, nodes: Sequence[Node]) -> Sequence[
 
 
 def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:
-    """Returns groups of nodes that can take this setting from each other.
-
-    Only the schemes of password hashes matter. If a node does not have this administrator, the
-    scheme of its other hashes counts.
-    """
-    if not key.startswith("admins/"):
-        return [[*nodes]]
+    """Groups nodes by the scheme of an administrator's password hash. If a node does not have this
+    administrator, the scheme of its other hashes counts."""
     groups = defaultdict[str, list[Node]](list)
     for node in nodes:
         hashes = node.config.hashes
-        scheme, _, _ = (hashes.get(key) or next(iter(hashes.values()), "")).partition(" ")
+        any_hash = next(iter(hashes.values()), "")
+        scheme, _, _ = (hashes.get(key) or any_hash).partition(" ")
         groups[scheme].append(node)
     return groups.values()
 
@@ -182,7 +201,8 @@ def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str,
 
 
 def kept_uuid(observation: Observation) -> str:
-    """Returns the UUID in the members' newest volume marker, "" if none has one."""
+    """Returns the UUID in the members' newest volume marker, "" if no marker has a UUID. Among
+    equally new markers, the most common UUID wins."""
     nodes = [
         node for node in _prior_members(observation, observation.joined_nodes) if node.kept_uuid
     ]
@@ -199,23 +219,30 @@ def uuid_to_keep(observation: Observation) -> str:
     """Returns the UUID for a new volume marker: that of most pods, or else the one kept so far."""
     counts = Counter(node.config.uuid for node in observation.joined_nodes if node.config.uuid)
     pods = len(observation.topology.expected)
-    return next((uuid for uuid in counts if 2 * counts[uuid] > pods), None) or kept_uuid(
-        observation
-    )
+    for uuid, nodes in counts.items():
+        if 2 * nodes > pods:
+            return uuid
+    return kept_uuid(observation)
 
 
 def _needs_kept_uuid(observation: Observation) -> bool:
-    """Whether the nodes show that they have lost the UUID: a configured one would be on each node.
-    One node alone shows this only until it generates a UUID."""
-    members = _prior_members(observation, observation.joined_nodes)
-    having = [node for node in members if UUID in node.config.identity]
-    source = observation.policy.sync_settings_from
-    lacking = {node.pod for node in members if node not in having}
-    if not kept_uuid(observation) or source not in (None, *lacking):
+    """Whether the nodes have lost the UUID of the volume markers.
+
+    A configured UUID would be on each node. So the UUID is lost if no two nodes have the same UUID.
+    A single node shows the loss only until it generates a UUID.
+    """
+    if not kept_uuid(observation):
         return False
-    if len(having) == 1:
-        return len(members) > 1 and having[0].uptime < ESTABLISHED_SECONDS
-    return len({node.config.identity[UUID] for node in having}) == len(having)
+    members = _prior_members(observation, observation.joined_nodes)
+    with_uuid = [node for node in members if UUID in node.config.identity]
+    lacking = {node.pod for node in members if UUID not in node.config.identity}
+    source = observation.policy.sync_settings_from
+    if source is not None and source not in lacking:
+        return False  # the user's choice wins
+    if len(with_uuid) == 1:
+        return len(members) > 1 and with_uuid[0].uptime < ESTABLISHED_SECONDS
+    uuids = {node.config.identity[UUID] for node in with_uuid}
+    return len(uuids) == len(with_uuid)
 
 
 def _node_with_kept_uuid(observation: Observation) -> Node | None:

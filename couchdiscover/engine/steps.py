@@ -80,8 +80,9 @@ class Step(Struct, frozen=True):
     words: ClassVar[tuple[Verb, *tuple[str, ...]]]
     """The fields of its ``Description``. In the texts, ``{0.pod}`` is the step's ``pod``."""
     source_field: ClassVar[str] = ""
+    """The name of the field from which ``source_pod`` comes."""
     subject_fields: ClassVar[tuple[str, ...]] = ()
-    """The fields that have ``source_pod`` and ``subjects``."""
+    """The names of the fields from which ``subjects`` comes."""
     completes_work: ClassVar[bool] = False
     """Whether the work after its success is new work (``watchdog.py``). So a move can have any
     number of steps."""
@@ -103,8 +104,11 @@ class Step(Struct, frozen=True):
     @property
     def subjects(self) -> Sequence[str]:
         """For the JSON output: the databases, settings, files or node names concerned."""
-        values = (attrgetter(name)(self) or () for name in self.subject_fields)
-        return [name for value in values for name in ([value] if isinstance(value, str) else value)]
+        subjects = list[str]()
+        for field in self.subject_fields:
+            value = attrgetter(field)(self) or ()
+            subjects.extend([value] if isinstance(value, str) else value)
+        return subjects
 
     def remember(self, memory: Memory) -> Memory:
         """Returns what the run remembers after this step has succeeded."""

@@ -52,15 +52,17 @@ class Connector(Struct):
         self._attempts |= readers.ask(
             due, lambda link: link.node, partial(_connect, readers)
         ).values
-        nodes = []
-        for node in observation.nodes:
-            tried = {
-                link.member: self._attempts[link].error for link in links if link.node == node.name
-            }
-            errors = {name: error for name, error in tried.items() if error}
-            connected = node.connected | (tried.keys() - errors.keys())
-            nodes.append(replace(node, connected=connected, connection_errors=errors))
-        return replace(observation, nodes=tuple(nodes))
+        nodes = tuple(self._with_attempts(node, links) for node in observation.nodes)
+        return replace(observation, nodes=nodes)
+
+    def _with_attempts(self, node: Node, links: list[_Link]) -> Node:
+        """Returns a node with the results of its last attempts to make these connections."""
+        tried = {
+            link.member: self._attempts[link].error for link in links if link.node == node.name
+        }
+        errors = {name: error for name, error in tried.items() if error}
+        connected = node.connected | (tried.keys() - errors.keys())
+        return replace(node, connected=connected, connection_errors=errors)
 
 
 def _missing_links(observation: Observation) -> list[_Link]:
@@ -72,6 +74,7 @@ def _missing_links(observation: Observation) -> list[_Link]:
     links = list[_Link]()
     for member in sorted(observation.listed):
         pod = observation.pods.get(member)
+        # A run in a pod only tries the connections from and to its own node.
         nodes = [
             node.name
             for node in observation.nodes

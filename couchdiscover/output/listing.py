@@ -13,8 +13,11 @@ LONGEST = 300
 def shorten(sentence: Callable[[int], str]) -> str:
     """Returns a sentence with as many names as fit, at least one. ``sentence`` takes the number of
     names. 30 characters remain for words that a command adds."""
-    texts = map(sentence, (SHOWN, 3, 2))
-    return next((text for text in texts if len(text) <= LONGEST - 30), sentence(1))
+    for names in (SHOWN, 3, 2):
+        text = sentence(names)
+        if len(text) <= LONGEST - 30:
+            return text
+    return sentence(1)
 
 
 def clip(text: str, length: int) -> str:
@@ -22,8 +25,10 @@ def clip(text: str, length: int) -> str:
     failure begins with what has failed, and ends with the reason."""
     if len(text) <= length:
         return text
+    gap = " ... "
     head = length // 3
-    return f"{text[:head]} ... {text[head + 5 - length :]}"
+    tail = length - head - len(gap)
+    return f"{text[:head]}{gap}{text[-tail:]}"
 
 
 def join_names(names: Collection[str], between: str = ", ", *, shown: int = SHOWN) -> str:
@@ -48,7 +53,8 @@ def first_of(
 
 def counted(number: int, noun: str, plural: str = "") -> str:
     """Returns a number with its noun, for example "1 node" or "3 nodes"."""
-    return f"{number:,} {noun if number == 1 else plural or f'{noun}s'}"
+    plural = plural or f"{noun}s"
+    return f"{number:,} {noun if number == 1 else plural}"
 
 
 def describe_size(size: float) -> str:

@@ -22,7 +22,7 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.processes import Result
+from tests.support.processes import Result, Running
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
@@ -39,15 +39,21 @@ def succeed(sandbox: Sandbox, *words: str) -> Result:
     return ended
 
 
+def kill_after_writes(sandbox: Sandbox, writes: int, *words: str) -> Running:
+    """Starts the command, and kills it after this many writes, unless it has ended before."""
+    running = start(sandbox, *words)
+    while running.poll() is None and len(WRITE.findall(running.read("err"))) < writes:
+        time.sleep(0.001)
+    running.kill()
+    assert running.over.wait(60)
+    return running
+
+
 def succeed_after_kills(sandbox: Sandbox, *words: str) -> None:
     """Kills the command after its first write, then after its second one, and so on, until a run
-    ends before."""
+    ends by itself."""
     for writes in itertools.count(1):
-        running = start(sandbox, *words)
-        while running.poll() is None and len(WRITE.findall(running.read("err"))) < writes:
-            time.sleep(0.001)
-        running.kill()
-        assert running.over.wait(60)
+        running = kill_after_writes(sandbox, writes, *words)
         if running.returncode != -signal.SIGKILL:
             assert running.wait().code == 0, running.read("err")
             return
@@ -65,7 +71,7 @@ def edit_map(sandbox: Sandbox, database: str, change: Callable[[list[str]], list
     document = ask(sandbox, "couchdb-0", path)
     by_range = {range_: change(names) for range_, names in document["by_range"].items()}
     names = {name for owners in by_range.values() for name in owners}
-    by_node = {name: [r for r, owners in by_range.items() if name in owners] for name in names}
+    by_node = {name: [range_ for range_ in by_range if name in by_range[range_]] for name in names}
     put(sandbox, "couchdb-0", path, document | {"by_range": by_range, "by_node": by_node})
     wait_until(lambda: all(ask(sandbox, pod, path)["by_range"] == by_range for pod in sandbox.pods))
 
@@ -95,8 +101,12 @@ def lose_maps(sandbox: Sandbox) -> None:
     for pod in sandbox.pods:
         sandbox.stop(pod)
         for path in node(sandbox, pod).data.iterdir():
-            if path.name != "shards":
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
+            if path.name == "shards":
+                continue
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
     for pod in sandbox.pods:
         sandbox.start(pod)
 
@@ -144,11 +154,7 @@ def test_a_killed_drain_that_cannot_move_one_database(real_sandbox: Make) -> Non
     sandbox.scale(4)
     form_cluster(sandbox)
     for writes in (4, 12, 20):
-        running = start(sandbox, "drain", "--pod=couchdb-2")
-        while running.poll() is None and len(WRITE.findall(running.read("err"))) < writes:
-            time.sleep(0.001)
-        running.kill()
-        assert running.over.wait(60)
+        kill_after_writes(sandbox, writes, "drain", "--pod=couchdb-2")
     ended = run(sandbox, "drain", "--pod=couchdb-2")
     ended.expect(3)
     assert "big" in ended.json["message"], ended.err
@@ -243,9 +249,12 @@ def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
         for name in (f"d{number}" for number in range(20))
     }
     edit_map(sandbox, database, lambda _: [old, new])
-    wait_until(
-        lambda: set(next(iter(count_documents(sandbox, database).values())).values()) == {20}
-    )
+
+    def are_copies_filled() -> bool:
+        by_copy = next(iter(count_documents(sandbox, database).values()))  # it has one range
+        return set(by_copy.values()) == {20}
+
+    wait_until(are_copies_filled)
     time.sleep(10)  # CouchDB writes its checkpoints
     edit_map(sandbox, database, lambda _: [new])
     put(sandbox, "couchdb-0", f"/{database}/_purged_infos_limit", 1)

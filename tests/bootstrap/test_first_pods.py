@@ -50,10 +50,13 @@ def test_empty_pods_wait_for_a_peer_that_has_an_address(make_sandbox: Make, pod:
 
 
 @pytest.mark.parametrize("has_address", [False, True])
-def test_the_option_lets_the_first_pod_become_ready(make_sandbox: Make, has_address: bool) -> None:
+def test_start_alone_lets_the_first_pod_become_ready(make_sandbox: Make, has_address: bool) -> None:
     sandbox = make_sandbox(2)
     make_statefulset_old(sandbox)
-    (sandbox.stop if has_address else sandbox.delete)("couchdb-1")
+    if has_address:
+        sandbox.stop("couchdb-1")
+    else:
+        sandbox.delete("couchdb-1")
     ended = run(sandbox, "--timeout=5s", "--start-alone", pod="couchdb-0")
     assert ended.code == 0
     assert "Not checked: couchdb-1 (unavailable)" in ended.last_line
@@ -117,7 +120,8 @@ def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(
 
 @pytest.mark.parametrize("way", ["--start-alone", "postStart"])
 def test_pods_that_do_not_wait_for_each_other(make_sandbox: Make, way: str) -> None:
-    sandbox, words = make_sandbox(3), [way] if way.startswith("--") else []
+    sandbox = make_sandbox(3)
+    words = ["--start-alone"] if way == "--start-alone" else []
     if way == "postStart":
         sandbox.edit_container(lifecycle={"postStart": {"exec": {"command": ["/join.sh"]}}})
     ended = run(sandbox, *words, pod="couchdb-0")

@@ -46,9 +46,9 @@ def test_maps_that_do_not_arrive(make_sandbox: Make) -> None:
     sandbox.scale(4)
     run(sandbox, "--timeout=1s", pod=NEW)
     sandbox.network.skip(250)  # it has the system databases now
-    for words, pod, code in [("run", NEW, 4), ("run", None, 4), ("check --wait", None, 4)]:
+    for words, pod in [("run", NEW), ("run", None), ("check --wait", None)]:
         ended = run(sandbox, *words.split(), "--timeout=2s", pod=pod)
-        assert ended.code == code
+        assert ended.code == 4
         assert f"{NEW} to have all shard maps" in ended.last_line
     assert run(sandbox, "check").code == 3
     hook = run(sandbox, "--timeout=2s", "--no-wait-for-copies", pod=NEW)
@@ -128,8 +128,12 @@ def test_the_only_other_member_is_in_another_statefulset(make_sandbox: Make) -> 
     other = make_sandbox(1, statefulset="zone-b", beside=sandbox)
     put(other, "zone-b-0", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
     sandbox.network.skip(2.5)
-    is_relayed = re.compile("/_node/couchdb@.*/_dbs/_all_docs").match
-    intercept(other, lambda _, r: Response(500, {"error": "busy"}) if is_relayed(r.path) else None)
+
+    def fail_relayed_reads(_pod: str, request: Request) -> Response | None:
+        is_relayed = re.match("/_node/couchdb@.*/_dbs/_all_docs", request.path)
+        return Response(500, {"error": "busy"}) if is_relayed else None
+
+    intercept(other, fail_relayed_reads)
     assert run(other, "--timeout=1s", pod="zone-b-0").code == 4
     other.intercept = None
     assert run(other, pod="zone-b-0").code == 0

@@ -18,7 +18,7 @@ from tests.support.sandbox import Sandbox
 
 
 @pytest.mark.parametrize("words", [(), ("--wait",)])
-def test_a_whole_cluster(any_sandbox: Make, words: tuple[str, ...]) -> None:
+def test_a_complete_cluster(any_sandbox: Make, words: tuple[str, ...]) -> None:
     sandbox = form_cluster(any_sandbox(3))
     ended = run(sandbox, "check", *words)
     ended.expect(0, result="done", problems={})
@@ -26,14 +26,14 @@ def test_a_whole_cluster(any_sandbox: Make, words: tuple[str, ...]) -> None:
     assert ended.written == set()
 
 
-def test_a_set_that_nobody_has_assembled(make_sandbox: Make) -> None:
+def test_nodes_that_have_not_joined(make_sandbox: Make) -> None:
     ended = run(make_sandbox(3), "check")
     ended.expect(3, result="incomplete", written=set())
     assert "couchdb-1 and couchdb-2 have not joined the cluster." in ended.last_line
 
 
 def test_a_node_that_is_down(make_sandbox: Make) -> None:
-    """What cannot be read is unknown. An application is held up until it comes."""
+    """``check`` fails while a node cannot be read. ``check --wait`` ends when the node is back."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
     for words, code in ((), 3), (("--wait", "--timeout", "2s"), 4):
@@ -47,8 +47,9 @@ def test_a_node_that_is_down(make_sandbox: Make) -> None:
     assert run(sandbox, "check", "--wait").code == 0
 
 
-def test_documents_that_come_meanwhile(make_sandbox: Make) -> None:
-    """One copy has them a moment before another one is asked: no volume is an older one."""
+def test_documents_that_are_written_during_the_check(make_sandbox: Make) -> None:
+    """A client writes between the reads of two copies. The copy that was read first must not count
+    as an older, restored one."""
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
 
@@ -62,8 +63,8 @@ def test_documents_that_come_meanwhile(make_sandbox: Make) -> None:
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_copy_that_lacks_an_edit_is_not_taken_for_whole(make_sandbox: Make) -> None:
-    """It has as many documents as the others."""
+def test_a_copy_that_lacks_an_edit_is_incomplete(make_sandbox: Make) -> None:
+    """The copy has as many documents as the other copies."""
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")
     put(sandbox, "couchdb-0", "/orders/a", {})
@@ -78,18 +79,21 @@ def test_a_copy_that_lacks_an_edit_is_not_taken_for_whole(make_sandbox: Make) ->
 
 
 def without_a_range(sandbox: Sandbox) -> None:
-    """CouchDB takes such a map."""
+    """Removes a range from the shard map. CouchDB accepts such a map."""
     document = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")
     gone = max(document["by_range"])
     document["by_range"].pop(gone)
-    by_node = {name: [r for r in each if r != gone] for name, each in document["by_node"].items()}
+    by_node = {
+        name: [range_ for range_ in ranges if range_ != gone]
+        for name, ranges in document["by_node"].items()
+    }
     put(sandbox, "couchdb-0", "/_node/_local/_dbs/orders", {**document, "by_node": by_node})
 
 
 def without_the_only_copy(sandbox: Sandbox) -> None:
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-1"].name})
     shards = sandbox.node("couchdb-1").volume.shards
-    del shards[next(each for each in shards if f"/{name}." in each)]
+    del shards[next(path for path in shards if f"/{name}." in path)]
 
 
 def with_files_that_cannot_be_read(sandbox: Sandbox) -> None:
@@ -97,19 +101,19 @@ def with_files_that_cannot_be_read(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize(
-    ("happens", "reason"),
+    ("damage", "reason"),
     [
         (without_a_range, "files_unmapped"),
         (without_the_only_copy, "shards_lost"),
         (with_files_that_cannot_be_read, "copies_unreadable"),
     ],
 )
-def test_what_cannot_be_read_is_not_whole(
-    make_sandbox: Make, happens: Callable[[Sandbox], None], reason: str
+def test_data_that_cannot_be_read_fails_the_check(
+    make_sandbox: Make, damage: Callable[[Sandbox], None], reason: str
 ) -> None:
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
-    happens(sandbox)
+    damage(sandbox)
     sandbox.network.skip(60)
     ended = run(sandbox, "check")
     ended.expect(3, reason=reason)

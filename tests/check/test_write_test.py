@@ -66,11 +66,8 @@ def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
 
     def lose_answer(_: str, request: Request, proceed: Proceed) -> Response | Wire:
         answer = proceed()
-        return (
-            Wire(reset=True)
-            if request.method == "PUT" and request.path.startswith(CLUSTER)
-            else answer
-        )
+        is_test_write = request.method == "PUT" and request.path.startswith(CLUSTER)
+        return Wire(reset=True) if is_test_write else answer
 
     sandbox.intercept = lose_answer
     assert run(sandbox, "check", "--write-test").code == 3
@@ -80,13 +77,12 @@ def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
 def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(2))
     missing = Response(404, {"error": "not_found", "reason": "missing"})
-    path = f"{CLUSTER}/{PREFIX}"
-    intercept(
-        sandbox,
-        lambda pod, request: (
-            missing if pod == "couchdb-1" and request.path.startswith(path) else None
-        ),
-    )
+
+    def hide_document(pod: str, request: Request) -> Response | None:
+        is_test_document = request.path.startswith(f"{CLUSTER}/{PREFIX}")
+        return missing if pod == "couchdb-1" and is_test_document else None
+
+    intercept(sandbox, hide_document)
     ended = run(sandbox, "check", "--write-test")
     ended.expect(3, "read through couchdb-1")
 

@@ -14,36 +14,65 @@ STAGE = "couchdb@couchdb-2.couchdb.stage.svc.cluster.local"
 @pytest.mark.parametrize(
     ("seen", "clusters", "coordinator"),
     [
-        (observation(node(0), node(1), node(2)), "0 1 2", 0),
-        (observation(*cluster(1, 2), node(0)), "0 12", 1),
-        (observation(node(0, 1), node(1), size=2), "01", 0),  # listed from one side only
-        (observation(node(0, DEAD), node(1, DEAD), size=2), "0 1", 0),
-        (observation(node(0, 2), node(1, 2)), "012", 0),  # a silent pod belongs to a living node
-        (
+        pytest.param(observation(node(0), node(1), node(2)), "0 1 2", 0, id="three separate nodes"),
+        pytest.param(
+            observation(*cluster(1, 2), node(0)), "0 12", 1, id="a cluster and a new node"
+        ),
+        pytest.param(
+            observation(node(0, 1), node(1), size=2), "01", 0, id="listed from one side only"
+        ),
+        pytest.param(
+            observation(node(0, DEAD), node(1, DEAD), size=2),
+            "0 1",
+            0,
+            id="a dead member links no nodes",
+        ),
+        pytest.param(observation(node(0, 2), node(1, 2)), "012", 0, id="a silent pod links nodes"),
+        pytest.param(
             observation(node(0, STAGE), node(1, STAGE), size=2),
             "01",
             0,
-        ),  # as does one that is connected
-        (observation(node(0), member(1, 0, 2), member(2, 0, 1)), "012", 1),  # 0 has lost its volume
-        (observation(node(0), node(1)), "0 1", None),  # 2 may have a cluster
-        (
+            id="a member in another namespace links nodes",
+        ),
+        pytest.param(
+            observation(node(0), member(1, 0, 2), member(2, 0, 1)),
+            "012",
+            1,
+            id="node 0 has lost its volume",
+        ),
+        pytest.param(
+            observation(node(0), node(1)), "0 1", None, id="silent pod 2 could have a cluster"
+        ),
+        pytest.param(
             observation(node(0), node(1), own_pod=1, absent=(2,)),
             "0 1",
             0,
-        ),  # 2 is made after this pod
-        (observation(node(1), own_pod=1, absent=(0, 2)), "1", None),
-        (observation(*cluster(0, 1), *cluster(2, 3), size=4, own_pod=3), "01 23", 2),  # its own one
+            id="pod 2 is created after this pod",
+        ),
+        pytest.param(
+            observation(node(1), own_pod=1, absent=(0, 2)), "1", None, id="the first pod is absent"
+        ),
+        pytest.param(
+            observation(*cluster(0, 1), *cluster(2, 3), size=4, own_pod=3),
+            "01 23",
+            2,
+            id="a pod chooses its own cluster",
+        ),
     ],
 )
 def test_clusters(seen: Observation, clusters: str, coordinator: int | None) -> None:
-    def short(each: Cluster) -> str:
-        return "".join(sorted(seen.pods.get(one, "")[-1:] for one in each.names))
+    """``clusters`` has a word for each cluster, with the ordinals of its pods."""
 
-    assert " ".join(map(short, seen.clusters)) == clusters
-    found = seen.coordinator
-    assert (found and found.pod) == (
-        coordinator if coordinator is None else f"couchdb-{coordinator}"
-    )
+    def ordinals(found: Cluster) -> str:
+        pods = [seen.pods[name] for name in found.names if name in seen.pods]
+        return "".join(sorted(pod[-1] for pod in pods))
+
+    assert " ".join(map(ordinals, seen.clusters)) == clusters
+    if coordinator is None:
+        assert seen.coordinator is None
+    else:
+        assert seen.coordinator is not None
+        assert seen.coordinator.pod == f"couchdb-{coordinator}"
 
 
 @pytest.mark.parametrize(
@@ -59,7 +88,7 @@ def test_clusters(seen: Observation, clusters: str, coordinator: int | None) -> 
     ],
 )
 def test_which_pod_a_member_is(listed: str, connected: bool, pod: str | None) -> None:
-    """Of pods that do not answer: 2, and 5, which is not wanted any more."""
+    """Pods 2 and 5 do not answer. Pod 5 is beyond the size of the cluster."""
     there = names(0, 1) | ({listed} if connected else set())
     seen = observation(
         member(0, 1, listed, connected=there), member(1, 0), excess_pods=("couchdb-5",)
@@ -79,12 +108,16 @@ def test_which_pod_a_member_is(listed: str, connected: bool, pod: str | None) ->
     ],
 )
 def test_equal_shard_maps(pushes: str, equal: bool) -> None:
-    """Each push has the last characters of the two UUIDs."""
+    """A push is the UUID of its source, the UUID of its target, and an optional mark. With "-", the
+    source has changed since the push. With "?", only the source has a trace of the push."""
     traces: dict[str, list[Trace]] = {}
     for push in pushes.split():
         source, target, mark = push[0], push[1], push[2:]
         trace = Trace(source, source, "2026", target, 6 if mark == "-" else 7)
-        for uuid in source if mark == "?" else {source, target}:
+        with_trace = [source] if mark == "?" else [source, target]
+        for uuid in with_trace:
             traces.setdefault(uuid, []).append(trace)
-    nodes = [node(n, uuid=str(n), edits=7, traces=tuple(traces.get(str(n), ()))) for n in range(3)]
+    nodes = [
+        node(int(uuid), uuid=uuid, edits=7, traces=tuple(traces.get(uuid, ()))) for uuid in "012"
+    ]
     assert have_equal_maps(nodes) is equal

@@ -15,13 +15,15 @@ from tests.support.nodes import Make, ask, put
     [("", "", 600), ("", "86400", 86400), ("300", "86400", 300), ("1h", "60", 60)],
 )
 def test_the_timeout_is_the_one_that_couchdb_uses(new: str, old: str, timeout: int) -> None:
+    """``new`` and ``old`` are the timeouts in the present and in the former section."""
     config = {
         "admins": {"ann": "-pbkdf2-00,salt,10"},
         "chttpd_auth": {"secret": "s", "timeout": new},
         "couch_httpd_auth": {"timeout": old},
     }
     session = base64.urlsafe_b64decode(f"{expiring_session(config, 'ann', 100_000, 5)}==")
-    assert int(session.split(b":")[1], 16) + timeout == 100_005
+    issued_at = int(session.split(b":")[1], 16)  # a session is user:time:signature
+    assert issued_at + timeout == 100_005
 
 
 @pytest.mark.slow

@@ -64,16 +64,18 @@ def test_a_missing_kubectl(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     ("error", "code", "message"),
     [
-        (
+        pytest.param(
             'error: error upgrading connection: pods "couchdb-0" is forbidden: User "ann" cannot '
             'create resource "pods/portforward" in API group "" in the namespace "default"',
             5,
             "Grant `create` on pods/portforward",
+            id="forbidden",
         ),
-        (
+        pytest.param(
             "error: unable to forward port because pod is not running. Current status=Pending",
             3,
             "pod is not running",
+            id="the pod is pending",
         ),
     ],
 )

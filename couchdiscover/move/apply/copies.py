@@ -56,9 +56,10 @@ def create_copies(work: MoveContext, steps: Sequence[CopyShard]) -> Iterator[Cop
     that are done."""
     journal, total = work.journal, _size_of(steps)
     unfilled = unmapped = total
-    first, *later = map(set, rounds_of((step.move for step in steps), work.observation.cordoned))
-    waiting = {move.file for moves in later for move in moves}
-    journal.planned = [step.move for step in steps if step.move.file in waiting]
+    moves = (step.move for step in steps)
+    first, *later = map(set, rounds_of(moves, work.observation.cordoned))
+    later_files = {move.file for round_ in later for move in round_}
+    journal.planned = [step.move for step in steps if step.move.file in later_files]
     to_fill = deque(_batches(steps))
     filled, indexes = deque[_FilledBatch](), IndexWatch(work)
     work.meanwhile = indexes.look
@@ -66,7 +67,7 @@ def create_copies(work: MoveContext, steps: Sequence[CopyShard]) -> Iterator[Cop
         if to_fill and (not filled or _fills_first(filled[0], len(to_fill), indexes)):
             work.count_from(Progress(Work.COPYING, unfilled, total, BYTES))
             batch = to_fill.popleft()
-            rounds = [[step for step in batch if step.move in moves] for moves in (first, *later)]
+            rounds = [[step for step in batch if step.move in round_] for round_ in (first, *later)]
             filled.append(_fill_batch(work, rounds, indexes))
             unfilled -= filled[-1].size
         else:
@@ -97,22 +98,35 @@ def _fill_batch(
 ) -> _FilledBatch:
     """Fills the copies of these rounds. The first round comes last, so that it is the freshest."""
     prepared = _take_prepared(work, [step for steps in rounds for step in steps])
-    later, size = dict[Copy, Prepared](), 0
-    for steps in filter(None, rounds[1:]):
-        filled = _fill(work, steps, indexes)[1]
-        designs = read_designs(work.readers, _databases_of(steps)) if filled.states else {}
-        for (_, copy), state in filled.states.items():
-            limit, own = filled.purge_limits[copy.file.database], designs[copy.file.database]
-            later[copy] = Prepared(state.source, limit, digest_of(own))
-        size += _size_of(steps)
-        work.advance(_size_of(steps))
-    steps, filled = _fill(work, rounds[0], indexes)
+    first_round, *later_rounds = rounds
+    later = dict[Copy, Prepared]()
+    for steps in later_rounds:
+        if steps:
+            later |= _fill_early(work, steps, indexes)
+    steps, filled = _fill(work, first_round, indexes)
     targets = [*(transfer.target for transfer in filled.states), *later]
-    waits = not index_now(work, targets, prepared)
-    write_fill_markers(
-        work, [*(filled.states if waits else ()), *(_transfers_of(chain(*rounds[1:])))]
-    )
-    return _FilledBatch(steps, later, filled, waits, size + _size_of(rounds[0]))
+    waits_for_indexes = not index_now(work, targets, prepared)
+    # Only the copies that must wait for their shard map get a fill marker.
+    waiting = list(filled.states) if waits_for_indexes else []
+    waiting += _transfers_of(chain(*later_rounds))
+    write_fill_markers(work, waiting)
+    return _FilledBatch(steps, later, filled, waits_for_indexes, _size_of(chain(*rounds)))
+
+
+def _fill_early(
+    work: MoveContext, steps: Sequence[CopyShard], indexes: IndexWatch
+) -> dict[Copy, Prepared]:
+    """Fills the copies of a later round. Returns what that round must know about each copy."""
+    _, filled = _fill(work, steps, indexes)
+    designs = read_designs(work.readers, _databases_of(steps)) if filled.states else {}
+    prepared = dict[Copy, Prepared]()
+    for transfer, state in filled.states.items():
+        database = transfer.target.file.database
+        prepared[transfer.target] = Prepared(
+            state.source, filled.purge_limits[database], digest_of(designs[database])
+        )
+    work.advance(_size_of(steps))
+    return prepared
 
 
 def _take_prepared(work: MoveContext, steps: Sequence[CopyShard]) -> dict[Copy, Digest]:
@@ -127,11 +141,13 @@ def _take_prepared(work: MoveContext, steps: Sequence[CopyShard]) -> dict[Copy, 
     ]
     indexed = {}
     for (_, copy), state in read_states(work.readers, transfers).items():
-        then = journal.prepared.pop(copy)
-        if state.source.counts.purges - then.source.counts.purges > then.purge_limit:
+        prepared = journal.prepared.pop(copy)
+        new_purges = state.source.counts.purges - prepared.source.counts.purges
+        new_changes = state.source.update_seq - prepared.source.update_seq
+        if new_purges > prepared.purge_limit:
             journal.filled.discard(copy)
-        elif state.source.update_seq - then.source.update_seq <= FEW_CHANGES:
-            indexed[copy] = then.designs
+        elif new_changes <= FEW_CHANGES:
+            indexed[copy] = prepared.designs
     return {copy: designs for copy, designs in indexed.items() if copy.file in files[copy.node]}
 
 
@@ -214,9 +230,10 @@ def _wait_for_replicators(work: MoveContext, steps: Iterable[CopyShard]) -> None
     They do it at different times. If a replicator database got a copy in between, two nodes could
     leave a replication to each other. A drain need not wait: its restart makes all choose again.
     """
-    if all(
-        step.move.removes_source or not is_replicator(step.move.file.database) for step in steps
-    ):
+    adds_replicator_copy = any(
+        is_replicator(step.move.file.database) and not step.move.removes_source for step in steps
+    )
+    if not adds_replicator_copy:
         return
     old = [node.name for node in work.observation.nodes if node.release < REPLICATIONS_FOLLOW_MAPS]
 

@@ -37,7 +37,7 @@ BUILD = "to build indexes"
 
 
 def digest_of(designs: Sequence[Document]) -> Digest:
-    """Returns what changes with any of these design documents."""
+    """Returns a digest that changes if any of these design documents changes."""
     return digest([[design["_id"], design["_rev"]] for design in designs])
 
 
@@ -58,8 +58,8 @@ def index_now(work: MoveContext, copies: Iterable[Copy], prepared: Mapping[Copy,
         ]
         work.renew_lease()
         answers = work.readers.ask(unindexed, lambda copy: copy.node, partial(build_views, designs))
-        if not all(map(answers.values.get, unindexed)):  # a long build goes on, and is watched
-            return False
+        if not all(answers.values.get(copy) for copy in unindexed):
+            return False  # a long build goes on, and ``IndexWatch`` watches it
     return True
 
 
@@ -132,13 +132,16 @@ class IndexWatch:
             self._work.wait(poll)
 
     def _read_few_designs(self, copies: Collection[Copy], filled_at: float) -> Designs | None:
-        """Returns None if CouchDB could have too many indexes to begin them all at once."""
-        busiest = max(map(len, map(self._copies.on, self._copies.nodes)), default=0)
-        if busiest > INDEX_CHANNELS or self.seconds_left(filled_at) <= 0:
+        """Returns the design documents of these copies. Returns None if the wait is over, or if a
+        node could have too many indexes to begin them all at once."""
+        copies_per_node = [len(self._copies.on(node)) for node in self._copies.nodes]
+        if max(copies_per_node, default=0) > INDEX_CHANNELS or self.seconds_left(filled_at) <= 0:
             return None
         designs = read_designs(self._work.readers, {copy.file.database for copy in copies})
-        indexes = Counter(copy.node for copy in copies for _ in designs[copy.file.database])
-        return designs if max(indexes.values(), default=0) <= INDEX_CHANNELS else None
+        designs_per_node = Counter[str]()
+        for copy in copies:
+            designs_per_node[copy.node] += len(designs[copy.file.database])
+        return designs if max(designs_per_node.values(), default=0) <= INDEX_CHANNELS else None
 
     def _wait_for_end(self) -> None:
         """Waits for the present builds only, so that what is left can only get smaller."""

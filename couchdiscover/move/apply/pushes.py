@@ -72,7 +72,8 @@ def push_to_unmapped(work: MoveContext, states: Mapping[Transfer, TransferState]
 class _Push:
     """Watches pushes. Some are lost, so those that do not advance are started again.
 
-    ``last_seqs`` is how far they had come at the last start: one that is still there is stuck.
+    ``last_seqs`` has the sequence of each push at the last start. A push that is still at this
+    sequence is stuck.
     """
 
     def __init__(
@@ -92,20 +93,9 @@ class _Push:
         self._start_at = work.clock.now()
 
     def poll(self) -> Wait | None:
+        """Returns the wait for the pushes that are not complete yet, None if all are complete."""
         work = self._work
-        seconds = min(self._pause, PLACEHOLDER_SECONDS)
-        can_end_in_time = work.readers.pool.deadline.seconds_left > 2 * seconds
-        if work.clock.now() >= self._start_at and can_end_in_time:
-            stuck = [
-                transfer
-                for transfer, seq in self._seqs.items()
-                if self._last_seqs.get(transfer) == seq
-            ]
-            if stuck:
-                _refuse_deleted(work, stuck)
-                self._start(work, stuck, seconds)
-            self._last_seqs, self._pause = self._seqs, self._pause * 2
-            self._start_at = work.clock.now() + self._pause
+        self._start_stuck_pushes()
         self._seqs = self._comparison.compare(work.readers, self._seqs.keys())
         work.note_filled({transfer: self._share_of(transfer) for transfer in self._states})
         changes = sum(
@@ -114,6 +104,23 @@ class _Push:
         )
         targets = (transfer.target.node for transfer in self._seqs)
         return work.pending(targets, "to get all documents by internal replication", changes)
+
+    def _start_stuck_pushes(self) -> None:
+        """Starts the stuck pushes again, if the pause is over and the deadline is not near."""
+        work = self._work
+        seconds = min(self._pause, PLACEHOLDER_SECONDS)
+        can_end_in_time = work.readers.pool.deadline.seconds_left > 2 * seconds
+        if work.clock.now() < self._start_at or not can_end_in_time:
+            return
+        stuck = [
+            transfer for transfer, seq in self._seqs.items() if self._last_seqs.get(transfer) == seq
+        ]
+        if stuck:
+            _refuse_deleted(work, stuck)
+            self._start(work, stuck, seconds)
+        self._last_seqs = self._seqs
+        self._pause *= 2
+        self._start_at = work.clock.now() + self._pause
 
     def _share_of(self, transfer: Transfer) -> float:
         """Returns which share of the source's changes the target has."""

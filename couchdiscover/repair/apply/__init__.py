@@ -60,7 +60,7 @@ def send_repair(step: RepairStep, writer: NodeWriter, readers: Readers, watch: C
 
 
 def copy_shard_maps(step: repair_steps.CopyShardMaps, readers: Readers) -> None:
-    """Sends a step that moves have, too. Raises CouchFailure."""
+    """Copies stalled shard maps to a node. Moves use this step, too. Raises CouchFailure."""
     writer = NodeWriter(readers.of_pod(step.pod))
     for source in step.sources:
         writer.copy_maps(readers.of_pod(source), step.stalled.databases)
@@ -117,15 +117,16 @@ def _copy_file_settings(
     """Reads the settings right before it writes them, and again afterwards: a client could have
     changed them in between, and a revoked permission must not come back.
 
-    In maintenance mode, a node misses each new local document. So it gets them only once.
+    A node in maintenance mode misses each new local document, so it could differ after each round.
+    Its local documents therefore count as complete once they were written.
     """
     observation, readers = readers.observation, replace(readers, connections=CONNECTIONS)
     node = readers.node(step.pod)
 
     def is_done(refill: Refill, *, was_written: bool) -> bool:
         if was_written and node.is_in_maintenance:
-            missed = refill.wanted.local_documents
-            refill = replace(refill, present=replace(refill.present, local_documents=missed))
+            present = replace(refill.present, local_documents=refill.wanted.local_documents)
+            refill = replace(refill, present=present)
         return refill.is_done
 
     for files in batches([*step.files], BATCH):
