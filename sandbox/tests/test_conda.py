@@ -105,11 +105,13 @@ def test_a_broken_connection_is_tried_again(channel: Api) -> None:
 @pytest.mark.parametrize(
     ("answer", "limit", "reason"),
     [
-        (Response(404), "", "404"),
-        (Response(200, b"Log in to use this network"), "", "checksum"),
-        (Wire((5.0,)), "ANSWER_SECONDS", "did not answer"),
-        (Wire((BEGINNING, 5.0)), "STALL_SECONDS", "sent nothing"),
-        (Wire((BEGINNING, 5.0)), "DOWNLOAD_SECONDS", "took more than"),
+        pytest.param(Response(404), "", "404", id="not found"),
+        pytest.param(
+            Response(200, b"Log in to use this network"), "", "checksum", id="a login page"
+        ),
+        pytest.param(Wire((5.0,)), "ANSWER_SECONDS", "did not answer", id="no answer"),
+        pytest.param(Wire((BEGINNING, 5.0)), "STALL_SECONDS", "sent nothing", id="a stall"),
+        pytest.param(Wire((BEGINNING, 5.0)), "DOWNLOAD_SECONDS", "took more than", id="too slow"),
     ],
 )
 def test_a_failed_download_leaves_nothing(

@@ -193,39 +193,151 @@ def mounted(path: str) -> dict[str, object]:
 @pytest.mark.parametrize(
     ("env", "fields", "text", "code", "message"),
     [
-        (USUAL, {}, "", 0, ""),
+        pytest.param(USUAL, {}, "", 0, "", id="as usual"),
         # whether the image's entry point can write its files
-        (
+        pytest.param(
             USUAL,
             secure(runAsUser=5984, capabilities={"drop": ["ALL"]}),
             "",
             0,
             "",
+            id="the user of CouchDB without capabilities",
         ),
-        (USUAL, secure(runAsNonRoot=True), "", 4, "root"),
-        (USUAL, secure(capabilities={"drop": ["ALL"]}), "", 4, "root"),
-        (USUAL, secure(runAsUser=1000), "", 4, "vm.args"),
-        (USUAL, secure(readOnlyRootFilesystem=True), "", 4, "local.d"),
-        (USUAL, mounted("/opt/couchdb/etc/local.d"), "", 4, "subPath"),
-        (USUAL, {"image": "example.com/own/couchdb", **secure(runAsUser=1000)}, "", 0, ""),
-        (USUAL, WITH_HOOK | secure(runAsUser=1000), "", 4, "vm.args"),
-        (USUAL, WITH_HOOK | secure(runAsNonRoot=True), "", 0, ""),
-        (USUAL, WITH_HOOK | {"command": ["couchdb"]}, "", 4, "docker-entrypoint.sh"),
+        pytest.param(USUAL, secure(runAsNonRoot=True), "", 4, "root", id="runAsNonRoot"),
+        pytest.param(
+            USUAL,
+            secure(capabilities={"drop": ["ALL"]}),
+            "",
+            4,
+            "root",
+            id="root without capabilities",
+        ),
+        pytest.param(USUAL, secure(runAsUser=1000), "", 4, "vm.args", id="another user"),
+        pytest.param(
+            USUAL, secure(readOnlyRootFilesystem=True), "", 4, "local.d", id="a read-only root"
+        ),
+        pytest.param(
+            USUAL, mounted("/opt/couchdb/etc/local.d"), "", 4, "subPath", id="local.d is mounted"
+        ),
+        pytest.param(
+            USUAL,
+            {"image": "example.com/own/couchdb", **secure(runAsUser=1000)},
+            "",
+            0,
+            "",
+            id="another user in another image",
+        ),
+        pytest.param(
+            USUAL,
+            WITH_HOOK | secure(runAsUser=1000),
+            "",
+            4,
+            "vm.args",
+            id="a hook and another user",
+        ),
+        pytest.param(
+            USUAL, WITH_HOOK | secure(runAsNonRoot=True), "", 0, "", id="a hook and runAsNonRoot"
+        ),
+        pytest.param(
+            USUAL,
+            WITH_HOOK | {"command": ["couchdb"]},
+            "",
+            4,
+            "docker-entrypoint.sh",
+            id="a hook and another command",
+        ),
         # variables, in the order of their definition
-        (CREDENTIALS | COOKIE | NAME | POD, {}, "", 6, "Define the variable above"),
-        ({**USUAL, "COUCHDB_PASSWORD": "$(NODENAME)"}, {}, "", 2, "looks like a placeholder"),
-        (POD | USUAL | {"COUCHDB_PASSWORD": "$(POD_NAME)"}, {}, "", 2, "depends on metadata.name"),
-        ({"WORD": "w", **USUAL, "COUCHDB_PASSWORD": "$(WORD)-$$(WORD)"}, {}, "", 0, ""),
-        ({**USUAL, "COUCHDB_ZONE": ""}, {}, "[cluster]\nplacement = a:2", 3, "placement"),
+        pytest.param(
+            CREDENTIALS | COOKIE | NAME | POD,
+            {},
+            "",
+            6,
+            "Define the variable above",
+            id="POD_NAME is defined too late",
+        ),
+        pytest.param(
+            {**USUAL, "COUCHDB_PASSWORD": "$(NODENAME)"},
+            {},
+            "",
+            2,
+            "looks like a placeholder",
+            id="the password refers to a later variable",
+        ),
+        pytest.param(
+            POD | USUAL | {"COUCHDB_PASSWORD": "$(POD_NAME)"},
+            {},
+            "",
+            2,
+            "depends on metadata.name",
+            id="the password refers to the pod name",
+        ),
+        pytest.param(
+            {"WORD": "w", **USUAL, "COUCHDB_PASSWORD": "$(WORD)-$$(WORD)"},
+            {},
+            "",
+            0,
+            "",
+            id="the password refers to an earlier variable",
+        ),
+        pytest.param(
+            {**USUAL, "COUCHDB_ZONE": ""},
+            {},
+            "[cluster]\nplacement = a:2",
+            3,
+            "placement",
+            id="an empty zone",
+        ),
         # seeds
-        (USUAL, {}, f"[cluster]\nseedlist = {','.join(SEEDS)}", 0, ""),
-        (USUAL, {}, f"[cluster]\nseedlist = {', '.join(SEEDS)}", 6, "`[cluster] seedlist`"),
+        pytest.param(USUAL, {}, f"[cluster]\nseedlist = {','.join(SEEDS)}", 0, "", id="a seedlist"),
+        pytest.param(
+            USUAL,
+            {},
+            f"[cluster]\nseedlist = {', '.join(SEEDS)}",
+            6,
+            "`[cluster] seedlist`",
+            id="a seedlist with spaces",
+        ),
         # Erlang's flags
-        ({**USUAL, "ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 0, "given twice"),
-        (CREDENTIALS | POD | NAME | {"ERL_FLAGS": "-setcookie c -setcookie c"}, {}, "", 4, "twice"),
-        (CREDENTIALS | POD | NAME | {"ERL_FLAGS": "-setcookie a#b"}, {}, "", 0, ""),
-        (CREDENTIALS | POD | NAME, {}, "-setcookie #b", 4, "Erlang cookie"),
-        (CREDENTIALS | POD | NAME, {}, "-setcookie '#b'", 0, ""),
+        pytest.param(
+            {**USUAL, "ERL_FLAGS": "-setcookie c -setcookie c"},
+            {},
+            "",
+            0,
+            "given twice",
+            id="-setcookie twice beside the variable",
+        ),
+        pytest.param(
+            CREDENTIALS | POD | NAME | {"ERL_FLAGS": "-setcookie c -setcookie c"},
+            {},
+            "",
+            4,
+            "twice",
+            id="-setcookie twice",
+        ),
+        pytest.param(
+            CREDENTIALS | POD | NAME | {"ERL_FLAGS": "-setcookie a#b"},
+            {},
+            "",
+            0,
+            "",
+            id="a hash sign in ERL_FLAGS",
+        ),
+        pytest.param(
+            CREDENTIALS | POD | NAME,
+            {},
+            "-setcookie #b",
+            4,
+            "Erlang cookie",
+            id="a comment in vm.args",
+        ),
+        pytest.param(
+            CREDENTIALS | POD | NAME,
+            {},
+            "-setcookie '#b'",
+            0,
+            "",
+            id="a quoted hash sign in vm.args",
+        ),
     ],
 )
 def test_settings_of_the_container(
@@ -304,18 +416,25 @@ def test_a_folder_and_standard_input(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "stdin"),
     [
-        (["--manifest", "-"], ""),
-        (["--manifest", "-"], b"\xff\xfe\x00"),
-        (["--manifest", "-"], "a: b: c"),
-        (["--manifest", "-"], MANIFEST.replace("kind: StatefulSet", "kind: Deployment")),
-        (
+        pytest.param(["--manifest", "-"], "", id="empty input"),
+        pytest.param(["--manifest", "-"], b"\xff\xfe\x00", id="binary input"),
+        pytest.param(["--manifest", "-"], "a: b: c", id="invalid YAML"),
+        pytest.param(
+            ["--manifest", "-"],
+            MANIFEST.replace("kind: StatefulSet", "kind: Deployment"),
+            id="no StatefulSet",
+        ),
+        pytest.param(
             ["--manifest", "-"],
             MANIFEST.replace("matchLabels: {app: couchdb}", "matchLabels: {app: x}"),
+            id="a wrong selector",
         ),
-        (["--manifest", "/nowhere.yaml"], ""),
-        (["--manifest", "-", "--namespace", "No One"], MANIFEST),
-        (["--scenario", "nothing"], ""),
-        (["--statefulset", "couchdb"], ""),
+        pytest.param(["--manifest", "/nowhere.yaml"], "", id="a missing file"),
+        pytest.param(
+            ["--manifest", "-", "--namespace", "No One"], MANIFEST, id="an invalid namespace"
+        ),
+        pytest.param(["--scenario", "nothing"], "", id="an unknown scenario"),
+        pytest.param(["--statefulset", "couchdb"], "", id="--statefulset without a manifest"),
     ],
 )
 def test_invalid_input(words: list[str], stdin: str | bytes) -> None:

@@ -56,13 +56,14 @@ def test_errors(api: KubernetesApi, path: str, token: str | None, name: str) -> 
 @pytest.mark.parametrize(
     ("path", "name"),
     [
-        (f"{STATEFULSETS}/couchdb", "statefulset-5-all-ready"),
-        (f"{CORE}/secrets/couchdb", "secret"),
-        (f"{CORE}/configmaps/couchdb", "configmap"),
-        (f"{CORE}/endpoints/couchdb", "endpoints-5-all-ready"),
-        (
+        pytest.param(f"{STATEFULSETS}/couchdb", "statefulset-5-all-ready", id="StatefulSet"),
+        pytest.param(f"{CORE}/secrets/couchdb", "secret", id="Secret"),
+        pytest.param(f"{CORE}/configmaps/couchdb", "configmap", id="ConfigMap"),
+        pytest.param(f"{CORE}/endpoints/couchdb", "endpoints-5-all-ready", id="Endpoints"),
+        pytest.param(
             f"{SLICES}?labelSelector=kubernetes.io%2Fservice-name=couchdb",
             "endpointslices-5-all-ready",
+            id="EndpointSlices",
         ),
     ],
 )

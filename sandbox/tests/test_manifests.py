@@ -46,11 +46,15 @@ def container(**fields: Any) -> Container:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("a: b: c", "Invalid YAML in a test, line 1"),
-        ("just text", "Not a Kubernetes object"),
-        ("{kind: Secret, apiVersion: v1}", "metadata.name"),
-        (OBJECTS.replace("c2VjcmV0", "not-base64!"), "Secret s"),
-        (OBJECTS.replace("from the map", "12"), "Expected `str`, got `int`"),
+        pytest.param("a: b: c", "Invalid YAML in a test, line 1", id="invalid YAML"),
+        pytest.param("just text", "Not a Kubernetes object", id="plain text"),
+        pytest.param("{kind: Secret, apiVersion: v1}", "metadata.name", id="no name"),
+        pytest.param(OBJECTS.replace("c2VjcmV0", "not-base64!"), "Secret s", id="invalid base64"),
+        pytest.param(
+            OBJECTS.replace("from the map", "12"),
+            "Expected `str`, got `int`",
+            id="a number in a ConfigMap",
+        ),
     ],
 )
 def test_invalid_manifests(text: str, problem: str) -> None:
@@ -84,12 +88,18 @@ def reference(kind: str, key: str, **fields: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("entry", "value"),
     [
-        ({"value": "$(POD)-$(A)-$(LATER)-$$(A)"}, "couchdb-0-from the map-$(LATER)-$(A)"),
-        (reference("secretKeyRef", "a"), "plain"),
-        (reference("secretKeyRef", "b"), "secret"),
-        (reference("configMapKeyRef", "A"), "from the map"),
-        (reference("secretKeyRef", "none", optional=True), None),
-        ({}, ""),
+        pytest.param(
+            {"value": "$(POD)-$(A)-$(LATER)-$$(A)"},
+            "couchdb-0-from the map-$(LATER)-$(A)",
+            id="references",
+        ),
+        pytest.param(reference("secretKeyRef", "a"), "plain", id="a plain key of a Secret"),
+        pytest.param(reference("secretKeyRef", "b"), "secret", id="an encoded key of a Secret"),
+        pytest.param(reference("configMapKeyRef", "A"), "from the map", id="a key of a ConfigMap"),
+        pytest.param(
+            reference("secretKeyRef", "none", optional=True), None, id="an optional key is missing"
+        ),
+        pytest.param({}, "", id="no value"),
     ],
 )
 def test_a_variable(entry: dict[str, Any], value: str | None) -> None:

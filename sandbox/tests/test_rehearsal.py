@@ -52,28 +52,72 @@ def variable(**source: Object) -> Object:
 @pytest.mark.parametrize(
     ("fields", "fault"),
     [
-        ({}, ""),
-        ({"envFrom": [{"secretRef": {"name": "absent"}}]}, "Secret absent is missing"),
-        ({"envFrom": [{"secretRef": {"name": "absent", "optional": True}}]}, ""),
-        (variable(configMapKeyRef={"name": "absent", "key": "x"}), "ConfigMap absent is missing"),
-        (variable(secretKeyRef={"name": "couchdb-admin", "key": "x"}), "has no key 'x'"),
-        (variable(fieldRef={"fieldPath": "spec.hostname"}), "invalid fieldPath"),
-        (mount("absent"), "ConfigMap absent is missing"),
-        (mount("optional"), ""),
-        (mount("key"), "has no key 'other'"),
-        (mount("projected"), "Secret tls is missing"),
-        (mount("ca"), ""),
-        (mount("typo"), "no such volume"),
-        (mount("data"), ""),
-        (mount("data", subPath="/x"), "invalid subPath"),
-        (mount("data", subPathExpr="$(POD_NAME)"), "needs the variable POD_NAME"),
-        ({"securityContext": {"runAsNonRoot": True}}, "runs as root"),
-        ({"securityContext": {"runAsNonRoot": True}, "image": "example.com/own"}, ""),
-        ({"securityContext": {"runAsNonRoot": True, "runAsUser": 0}}, "forbids runAsUser: 0"),
-        ({"name": "db"}, "two containers are named db"),
-        ({"image": "exporter:${TAG}"}, "invalid image"),
-        ({"image": "localhost:5000/a/b_c:V1.2@sha256:0f"}, ""),
-        ({"ports": [{"name": "couchdb-exporter", "containerPort": 1}]}, "invalid port name"),
+        pytest.param({}, "", id="nothing special"),
+        pytest.param(
+            {"envFrom": [{"secretRef": {"name": "absent"}}]},
+            "Secret absent is missing",
+            id="envFrom a missing Secret",
+        ),
+        pytest.param(
+            {"envFrom": [{"secretRef": {"name": "absent", "optional": True}}]},
+            "",
+            id="envFrom an optional Secret",
+        ),
+        pytest.param(
+            variable(configMapKeyRef={"name": "absent", "key": "x"}),
+            "ConfigMap absent is missing",
+            id="a variable from a missing ConfigMap",
+        ),
+        pytest.param(
+            variable(secretKeyRef={"name": "couchdb-admin", "key": "x"}),
+            "has no key 'x'",
+            id="a variable from a missing key",
+        ),
+        pytest.param(
+            variable(fieldRef={"fieldPath": "spec.hostname"}),
+            "invalid fieldPath",
+            id="an invalid fieldPath",
+        ),
+        pytest.param(
+            mount("absent"), "ConfigMap absent is missing", id="a volume of a missing ConfigMap"
+        ),
+        pytest.param(mount("optional"), "", id="an optional volume"),
+        pytest.param(mount("key"), "has no key 'other'", id="a volume of a missing key"),
+        pytest.param(mount("projected"), "Secret tls is missing", id="a projected volume"),
+        pytest.param(mount("ca"), "", id="the volume ca"),
+        pytest.param(mount("typo"), "no such volume", id="an unknown volume"),
+        pytest.param(mount("data"), "", id="the data volume"),
+        pytest.param(mount("data", subPath="/x"), "invalid subPath", id="an absolute subPath"),
+        pytest.param(
+            mount("data", subPathExpr="$(POD_NAME)"),
+            "needs the variable POD_NAME",
+            id="subPathExpr without its variable",
+        ),
+        pytest.param(
+            {"securityContext": {"runAsNonRoot": True}}, "runs as root", id="runAsNonRoot"
+        ),
+        pytest.param(
+            {"securityContext": {"runAsNonRoot": True}, "image": "example.com/own"},
+            "",
+            id="runAsNonRoot in an unknown image",
+        ),
+        pytest.param(
+            {"securityContext": {"runAsNonRoot": True, "runAsUser": 0}},
+            "forbids runAsUser: 0",
+            id="runAsNonRoot as user 0",
+        ),
+        pytest.param({"name": "db"}, "two containers are named db", id="a duplicate name"),
+        pytest.param({"image": "exporter:${TAG}"}, "invalid image", id="an invalid image"),
+        pytest.param(
+            {"image": "localhost:5000/a/b_c:V1.2@sha256:0f"},
+            "",
+            id="an image with a port and a digest",
+        ),
+        pytest.param(
+            {"ports": [{"name": "couchdb-exporter", "containerPort": 1}]},
+            "invalid port name",
+            id="a long port name",
+        ),
     ],
 )
 def test_faults(place: str, fields: Object, fault: str) -> None:

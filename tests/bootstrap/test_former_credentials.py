@@ -33,7 +33,13 @@ def refused_logins(ended: Result) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("changes", [{"password": NEW}, {"user": "root", "password": NEW}])
+@pytest.mark.parametrize(
+    "changes",
+    [
+        pytest.param({"password": NEW}, id="a new password"),
+        pytest.param({"user": "root", "password": NEW}, id="a new user and password"),
+    ],
+)
 def test_a_rollout_with_the_former_credentials(make_sandbox: Make, changes: dict[str, str]) -> None:
     sandbox = form_cluster(make_sandbox(3))
     hashes = {**sandbox.node("couchdb-0").config.admins}

@@ -84,7 +84,7 @@ def test_values_get_their_types(parse: Parse) -> None:
         "run --scope=cluster",
         "run --request-timeout=0",
         "run --ensure-db=a,_orders",
-        f"run --ensure-db={'a' * 239}",
+        pytest.param(f"run --ensure-db={'a' * 239}", id="run --ensure-db with a long name"),
         "run --cluster-state=new",
         "run --scheme=ftp",
         "run --port=65536",

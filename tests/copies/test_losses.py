@@ -67,7 +67,9 @@ def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None
         assert send_request(sandbox, pod, "/orders/d7").ok
 
 
-@pytest.mark.parametrize("answer", [Wire(reset=True), Response(401, {"error": "unauthorized"})])
+@pytest.mark.parametrize(
+    "answer", [Wire(reset=True), Response(401, {"error": "unauthorized"})], ids=["a reset", "401"]
+)
 def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
     make_sandbox: Make, answer: Response | Wire
 ) -> None:

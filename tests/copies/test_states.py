@@ -79,21 +79,49 @@ def facts(*sources: Source, **changes: bool) -> Facts:
 @pytest.mark.parametrize(
     ("known", "state"),
     [
-        (facts(EQUAL, EQUAL), CopyState.COMPLETE),
-        (facts(EQUAL, AHEAD), CopyState.INCOMPLETE),
-        (facts(replace(EQUAL, is_verified=False)), CopyState.INCOMPLETE),
-        (facts(EQUAL, lacks_settings=True), CopyState.INCOMPLETE),
-        (facts(EQUAL, is_failing=True), CopyState.INCOMPLETE),
-        (facts(EQUAL, is_failing=True, is_unreadable=True), CopyState.UNREADABLE),
-        (facts(EQUAL, replace(DOWN, has_just_answered=True)), CopyState.INCOMPLETE),
-        (facts(EQUAL, DOWN), CopyState.COMPLETE),
-        (facts(DOWN), CopyState.NOT_CHECKED),
-        (facts(replace(AHEAD, is_unreadable=True)), CopyState.NOT_CHECKED),
-        (facts(replace(EQUAL, range=HALF), DOWN), CopyState.NOT_CHECKED),
-        (facts(EQUAL, EMPTY), CopyState.COMPLETE),
-        (facts(EQUAL, replace(EMPTY, has_file=True)), CopyState.INCOMPLETE),
-        (facts(EMPTY, is_lost=True), CopyState.LOST),
-        (facts(), CopyState.COMPLETE),
+        pytest.param(facts(EQUAL, EQUAL), CopyState.COMPLETE, id="equal to both sources"),
+        pytest.param(facts(EQUAL, AHEAD), CopyState.INCOMPLETE, id="a source is ahead"),
+        pytest.param(
+            facts(replace(EQUAL, is_verified=False)),
+            CopyState.INCOMPLETE,
+            id="the source is not verified",
+        ),
+        pytest.param(
+            facts(EQUAL, lacks_settings=True), CopyState.INCOMPLETE, id="settings are missing"
+        ),
+        pytest.param(
+            facts(EQUAL, is_failing=True), CopyState.INCOMPLETE, id="the last read has failed"
+        ),
+        pytest.param(
+            facts(EQUAL, is_failing=True, is_unreadable=True),
+            CopyState.UNREADABLE,
+            id="the file is unreadable",
+        ),
+        pytest.param(
+            facts(EQUAL, replace(DOWN, has_just_answered=True)),
+            CopyState.INCOMPLETE,
+            id="a source has just stopped",
+        ),
+        pytest.param(facts(EQUAL, DOWN), CopyState.COMPLETE, id="one of two sources is down"),
+        pytest.param(facts(DOWN), CopyState.NOT_CHECKED, id="the only source is down"),
+        pytest.param(
+            facts(replace(AHEAD, is_unreadable=True)),
+            CopyState.NOT_CHECKED,
+            id="the only source is unreadable",
+        ),
+        pytest.param(
+            facts(replace(EQUAL, range=HALF), DOWN),
+            CopyState.NOT_CHECKED,
+            id="half of the range is compared",
+        ),
+        pytest.param(facts(EQUAL, EMPTY), CopyState.COMPLETE, id="a lost source has no file"),
+        pytest.param(
+            facts(EQUAL, replace(EMPTY, has_file=True)),
+            CopyState.INCOMPLETE,
+            id="a lost source has a file",
+        ),
+        pytest.param(facts(EMPTY, is_lost=True), CopyState.LOST, id="all copies are lost"),
+        pytest.param(facts(), CopyState.COMPLETE, id="the only copy"),
     ],
 )
 def test_verdicts(known: Facts, state: CopyState) -> None:

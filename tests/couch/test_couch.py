@@ -46,15 +46,15 @@ def client(api: Api, *answers: Answer, seconds: float = 30, deadline: float = 60
 @pytest.mark.parametrize(
     "answer",
     [
-        Response(200, "<html>Welcome to nginx!</html>"),
-        Response(200, "null"),
-        Response(200, "[" * 100_000),
-        Response(200, b'{"name": "couchdb@\xff"}'),
-        Response(200, {"name": "a@\ud800"}),
-        Response(302, "", {"location": "http://127.0.0.1:1/"}),
-        Response(502, "<html>Bad Gateway</html>"),
-        Wire(reset=True),
-        Wire((60.0,)),
+        pytest.param(Response(200, "<html>Welcome to nginx!</html>"), id="HTML"),
+        pytest.param(Response(200, "null"), id="null"),
+        pytest.param(Response(200, "[" * 100_000), id="deep nesting"),
+        pytest.param(Response(200, b'{"name": "couchdb@\xff"}'), id="invalid UTF-8"),
+        pytest.param(Response(200, {"name": "a@\ud800"}), id="a lone surrogate"),
+        pytest.param(Response(302, "", {"location": "http://127.0.0.1:1/"}), id="a redirect"),
+        pytest.param(Response(502, "<html>Bad Gateway</html>"), id="an error of a proxy"),
+        pytest.param(Wire(reset=True), id="a reset"),
+        pytest.param(Wire((60.0,)), id="silence"),
     ],
 )
 @pytest.mark.parametrize(
@@ -73,16 +73,16 @@ BEGINNING = b'HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n["_dbs", "a"]'
 @pytest.mark.parametrize(
     "answer",
     [
-        Response(200, '["_dbs", "a"'),
-        Response(200, '["_dbs"] ["a"]'),
-        Response(200, '["_dbs", ["a"]]'),
-        Response(200, ["_dbs", "a\nINFO done"]),
-        Response(200, {"item": "_dbs"}),
-        Response(200, b'["\xff"]'),
-        Response(200, "[]"),
-        Response(200, ""),
-        Wire((BEGINNING,)),
-        Wire((BEGINNING, 60.0)),
+        pytest.param(Response(200, '["_dbs", "a"'), id="no closing bracket"),
+        pytest.param(Response(200, '["_dbs"] ["a"]'), id="two lists"),
+        pytest.param(Response(200, '["_dbs", ["a"]]'), id="a nested list"),
+        pytest.param(Response(200, ["_dbs", "a\nINFO done"]), id="a line break in a name"),
+        pytest.param(Response(200, {"item": "_dbs"}), id="an object"),
+        pytest.param(Response(200, b'["\xff"]'), id="invalid UTF-8"),
+        pytest.param(Response(200, "[]"), id="an empty list"),
+        pytest.param(Response(200, ""), id="an empty body"),
+        pytest.param(Wire((BEGINNING,)), id="the answer breaks off"),
+        pytest.param(Wire((BEGINNING, 60.0)), id="the answer stalls"),
     ],
 )
 def test_a_list_of_files_is_complete_or_unknown(api: Api, answer: Answer) -> None:

@@ -487,10 +487,27 @@ def test_a_permission_is_granted(
 @pytest.mark.parametrize(
     ("source", "code", "advice"),
     [
-        ({"valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}, 2, "Set the variable for"),
-        ({"value": "$(DB_SERVICE_HOST)"}, 2, "Set the variable for"),
-        ({"value": "vault:secret/couchdb#password"}, 5, "set the credentials for"),
-        ({"value": "-pbkdf2-0a,0b,10"}, 2, "Set COUCHDB_USER and COUCHDB_PASSWORD for"),
+        pytest.param(
+            {"valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
+            2,
+            "Set the variable for",
+            id="a field of the pod",
+        ),
+        pytest.param(
+            {"value": "$(DB_SERVICE_HOST)"}, 2, "Set the variable for", id="a variable of a Service"
+        ),
+        pytest.param(
+            {"value": "vault:secret/couchdb#password"},
+            5,
+            "set the credentials for",
+            id="a placeholder",
+        ),
+        pytest.param(
+            {"value": "-pbkdf2-0a,0b,10"},
+            2,
+            "Set COUCHDB_USER and COUCHDB_PASSWORD for",
+            id="a hash",
+        ),
     ],
 )
 def test_own_credentials_are_set(

@@ -37,30 +37,63 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
     ("nodes", "more", "repairs"),
     [
         # the majority, for each setting
-        (
+        pytest.param(
             members({SECRET: "t"}, {}, {ADMIN: OTHER}),
             {},
             "0<1 secret, 2<0 admin",
+            id="two majorities",
         ),
         # without a majority: the lowest ordinal among equally old nodes
-        (members({}, {SECRET: "t"}, uptimes=(98.0, 100.0)), {}, "1<0 secret ?"),
+        pytest.param(
+            members({}, {SECRET: "t"}, uptimes=(98.0, 100.0)), {}, "1<0 secret ?", id="no majority"
+        ),
         # --sync-settings-from names a pod that does not answer
-        (members({}, {}, {SECRET: "t"}), {"sync_settings_from": "couchdb-7"}, ""),
+        pytest.param(
+            members({}, {}, {SECRET: "t"}),
+            {"sync_settings_from": "couchdb-7"},
+            "",
+            id="the named source is silent",
+        ),
         # a secret from the environment is never overwritten
-        (members({}, {}, {SECRET: "t"}), {"secret_intended": True}, ""),
+        pytest.param(
+            members({}, {}, {SECRET: "t"}), {"secret_intended": True}, "", id="an intended secret"
+        ),
         # CouchDB 3.3 takes a newer hash for a plain password
-        (members({ADMIN: OLD}, {}, {}), {}, ""),
-        (members({ADMIN: OLD}, {}, {ADMIN: OTHER}), {}, "2<1 admin ?"),
+        pytest.param(members({ADMIN: OLD}, {}, {}), {}, "", id="an old scheme"),
+        pytest.param(
+            members({ADMIN: OLD}, {}, {ADMIN: OTHER}),
+            {},
+            "2<1 admin ?",
+            id="an old scheme and no majority",
+        ),
         # other administrators are copied only from a node that the user names
-        (members({EVE: HASH}, {EVE: HASH}, {}), {}, ""),
-        (members({EVE: HASH}, {EVE: HASH}, {EVE: OTHER}), {}, ""),
-        (members({EVE: HASH}, {}, uptimes=(900.0, 9.0)), {}, ""),
-        (
+        pytest.param(
+            members({EVE: HASH}, {EVE: HASH}, {}), {}, "", id="another administrator is missing"
+        ),
+        pytest.param(
+            members({EVE: HASH}, {EVE: HASH}, {EVE: OTHER}),
+            {},
+            "",
+            id="another administrator differs",
+        ),
+        pytest.param(
+            members({EVE: HASH}, {}, uptimes=(900.0, 9.0)),
+            {},
+            "",
+            id="only the oldest node has an administrator",
+        ),
+        pytest.param(
             members({EVE: HASH}, {EVE: OTHER}, {}),
             {"sync_settings_from": "couchdb-0"},
             "1<0 eve, 2<0 eve",
+            id="the named source has an administrator",
         ),
-        (members({EVE: HASH}, {}), {"sync_settings_from": "couchdb-1"}, ""),
+        pytest.param(
+            members({EVE: HASH}, {}),
+            {"sync_settings_from": "couchdb-1"},
+            "",
+            id="the named source lacks an administrator",
+        ),
     ],
 )
 def test_repairs(nodes: list[Node], more: dict[str, Any], repairs: str) -> None:

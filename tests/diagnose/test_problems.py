@@ -53,31 +53,49 @@ BOTH = frozenset(f"couchdb@{host}" for host in SHORT)
     ("observed", "keys"),
     [
         # names
-        (observation(*named(*SHORT), size=2), "node_name_unsuitable"),
-        (observation(*named(*SHORT, connected=BOTH), size=2), ""),  # with -sname
+        pytest.param(observation(*named(*SHORT), size=2), "node_name_unsuitable", id="short names"),
+        pytest.param(
+            observation(*named(*SHORT, connected=BOTH), size=2),
+            "",
+            id="short names that connect with -sname",
+        ),
         # members without a pod
-        (observation(member(0, DEAD), size=1), "members_stale copies_unavailable"),
+        pytest.param(
+            observation(member(0, DEAD), size=1),
+            "members_stale copies_unavailable",
+            id="a dead member",
+        ),
         # settings
-        (observation(*cluster(0, 1, 2, **config(copies=2))), "cluster_n_unsuitable"),
-        (observation(*cluster(0, 1, **config(copies=2)), size=2), ""),
-        (
+        pytest.param(
+            observation(*cluster(0, 1, 2, **config(copies=2))),
+            "cluster_n_unsuitable",
+            id="n = 2 on three nodes",
+        ),
+        pytest.param(
+            observation(*cluster(0, 1, **config(copies=2)), size=2), "", id="n = 2 on two nodes"
+        ),
+        pytest.param(
             observation(member(0, 1, **config(copies=2)), member(1, 0), size=2),
             "cluster_n_unsuitable",
+            id="n differs",
         ),
-        (
+        pytest.param(
             observation(
                 *cluster(0, 1, **config(placement="a:1,b:1"), zones={name(0): "a"}), size=2
             ),
             "zone_too_small",
+            id="a node without a zone",
         ),
         # copies
-        (
+        pytest.param(
             observation(*cluster(0, 1, maps=[database("orders", 0, 7)]), size=2),
             "copies_too_few",
+            id="a copy on an unknown node",
         ),
-        (
+        pytest.param(
             observation(*cluster(0, 1, maps=[database("orders", 0)]), size=2),
             "copies_too_few",
+            id="one copy",
         ),
     ],
 )

@@ -39,19 +39,52 @@ def marked(was: str, uuid: str, *earlier: str) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("nodes", "more", "pods", "doubtful"),
     [
-        (pair({}, {}, (name(0), name(1))), {}, {}, {}),
-        (pair({}, {}), {}, {A: "couchdb-0", B: "couchdb-1"}, {}),
-        (pair(BOTH, BOTH), {}, {}, {A: EITHER, B: EITHER}),
-        (pair(BOTH | history(A, "0"), BOTH), {}, {A: "couchdb-0", B: "couchdb-1"}, {}),
-        (pair(BOTH | history(A, "of another"), BOTH), {}, {}, {A: EITHER, B: EITHER}),
-        (pair(BOTH | marked(B, "0"), BOTH), {}, {A: "couchdb-1", B: "couchdb-0"}, {}),
-        (pair(BOTH | marked(name(0), "0", A), BOTH, (A, name(1))), {}, {A: "couchdb-0"}, {}),
-        (pair({"connected": names(0, 1) | {A}}, {}), {}, {B: "couchdb-1"}, {}),  # node A runs
-        (
+        pytest.param(pair({}, {}, (name(0), name(1))), {}, {}, {}, id="no name has changed"),
+        pytest.param(pair({}, {}), {}, {A: "couchdb-0", B: "couchdb-1"}, {}, id="the files tell"),
+        pytest.param(
+            pair(BOTH, BOTH), {}, {}, {A: EITHER, B: EITHER}, id="both volumes have both files"
+        ),
+        pytest.param(
+            pair(BOTH | history(A, "0"), BOTH),
+            {},
+            {A: "couchdb-0", B: "couchdb-1"},
+            {},
+            id="the history tells",
+        ),
+        pytest.param(
+            pair(BOTH | history(A, "of another"), BOTH),
+            {},
+            {},
+            {A: EITHER, B: EITHER},
+            id="the history of another volume",
+        ),
+        pytest.param(
+            pair(BOTH | marked(B, "0"), BOTH),
+            {},
+            {A: "couchdb-1", B: "couchdb-0"},
+            {},
+            id="the marker tells",
+        ),
+        pytest.param(
+            pair(BOTH | marked(name(0), "0", A), BOTH, (A, name(1))),
+            {},
+            {A: "couchdb-0"},
+            {},
+            id="the marker has a former name",
+        ),
+        pytest.param(
+            pair({"connected": names(0, 1) | {A}}, {}),
+            {},
+            {B: "couchdb-1"},
+            {},
+            id="node A still runs",
+        ),
+        pytest.param(
             pair(BOTH, BOTH),
             {"pods_by_former_name": {A: "couchdb-1"}},
             {A: "couchdb-1", B: "couchdb-0"},
             {},
+            id="the user tells",
         ),
     ],
 )
@@ -68,16 +101,33 @@ def test_former_names(
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
-        ({"volume_marker": VolumeMarker(name(0), "0", {name(1): ("before",)})}, {}, {name(1): ""}),
-        ({"volume_marker": VolumeMarker(name(0), "0", {name(1): ("1",)})}, {}, {}),
-        (history(name(1), "before"), {}, {name(1): "2026"}),
-        (
+        pytest.param(
+            {"volume_marker": VolumeMarker(name(0), "0", {name(1): ("before",)})},
+            {},
+            {name(1): ""},
+            id="a marker has seen another volume",
+        ),
+        pytest.param(
+            {"volume_marker": VolumeMarker(name(0), "0", {name(1): ("1",)})},
+            {},
+            {},
+            id="a marker has seen this volume",
+        ),
+        pytest.param(
+            history(name(1), "before"), {}, {name(1): "2026"}, id="the history has another volume"
+        ),
+        pytest.param(
             {"traces": tuple(Trace(name(1), "before", at) for at in ("2026", "2025"))},
             {},
-            {name(1): "2026"},  # the latest time
+            {name(1): "2026"},
+            id="the latest time counts",
         ),
-        (history(name(1), "before"), marked(name(1), "1"), {}),  # the new volume has a marker
-        (history(name(1), "before"), history(B, "1"), {}),  # the volume was moved, not lost
+        pytest.param(
+            history(name(1), "before"), marked(name(1), "1"), {}, id="the new volume has a marker"
+        ),
+        pytest.param(
+            history(name(1), "before"), history(B, "1"), {}, id="the volume was moved, not lost"
+        ),
     ],
 )
 def test_lost_volumes(
@@ -89,9 +139,9 @@ def test_lost_volumes(
 @pytest.mark.parametrize(
     ("first", "copies", "originals"),
     [
-        ({}, {"couchdb-0": A}, {}),  # the maps expect its files there
-        (marked(A, "0"), {"couchdb-0": A}, {}),
-        (marked(name(0), "0"), {}, {"couchdb-0": A}),
+        pytest.param({}, {"couchdb-0": A}, {}, id="the maps expect the files on the other node"),
+        pytest.param(marked(A, "0"), {"couchdb-0": A}, {}, id="the marker names the other node"),
+        pytest.param(marked(name(0), "0"), {}, {"couchdb-0": A}, id="the marker names this node"),
     ],
 )
 def test_duplicated_volumes(

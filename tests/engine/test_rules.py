@@ -89,13 +89,17 @@ READING = [
 ]
 
 
+def not_joined(make: Make) -> Sandbox:
+    return make(3)
+
+
 @pytest.mark.parametrize(
     "situation",
     [
         scaled_up,
         *(
             pytest.param(situation, marks=pytest.mark.slow)
-            for situation in (lambda make: make(3), restored, with_a_lost_volume, drained)
+            for situation in (not_joined, restored, with_a_lost_volume, drained)
         ),
     ],
 )

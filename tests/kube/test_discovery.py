@@ -115,22 +115,70 @@ def init(*command: str) -> Object:
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
-        ({}, {"service": "couchdb", "warnings": (), "rollout": False}),
-        ({"size": 2}, {"first": "couchdb-0", "excess_pods": ("couchdb-2",)}),
-        ({"env": literals(COUCHDB_CLUSTER_SIZE="2")}, {"excess_pods": ("couchdb-2",)}),
-        ({"env": literals(COUCHDB_CLUSTER_SIZE="${N}")}, "Invalid value of COUCHDB_CLUSTER_SIZE"),
-        ({"spec": {"replicas": 2, "ordinals": {"start": 1}}}, {"departing_pods": ("couchdb-0",)}),
-        ({"spec": {"replicas": -1}}, "has -1 replicas"),
-        ({"spec": {"replicas": "three"}}, "invalid StatefulSet"),
-        ({"spec": {"serviceName": "../x"}}, "spec.serviceName"),
-        ({"env": []}, {"secret_intended": False, "lacks_cookie": True}),
-        ({"env": [from_secret("COUCHDB_SECRET", "no", optional=True)]}, {"secret_intended": False}),
-        (rolling({}), {"rollout": True, "created_pods": 3}),
-        (rolling({"rollingUpdate": {"partition": 1}}), {"rollout": False}),
-        (rolling({}, observedGeneration=None), {"rollout": False, "created_pods": None}),
-        (init("sh", "-c", "until /opt/bin/couchdiscover; do sleep 1; done"), "would wait forever"),
-        (init("cp", "/usr/local/bin/couchdiscover", "/shared"), {"service": "couchdb"}),
-        (init("couchdiscover", "check", "--wait"), {"service": "couchdb"}),
+        pytest.param(
+            {}, {"service": "couchdb", "warnings": (), "rollout": False}, id="as recorded"
+        ),
+        pytest.param(
+            {"size": 2},
+            {"first": "couchdb-0", "excess_pods": ("couchdb-2",)},
+            id="a smaller size as an option",
+        ),
+        pytest.param(
+            {"env": literals(COUCHDB_CLUSTER_SIZE="2")},
+            {"excess_pods": ("couchdb-2",)},
+            id="a smaller size as a variable",
+        ),
+        pytest.param(
+            {"env": literals(COUCHDB_CLUSTER_SIZE="${N}")},
+            "Invalid value of COUCHDB_CLUSTER_SIZE",
+            id="an invalid size",
+        ),
+        pytest.param(
+            {"spec": {"replicas": 2, "ordinals": {"start": 1}}},
+            {"departing_pods": ("couchdb-0",)},
+            id="ordinals start at 1",
+        ),
+        pytest.param({"spec": {"replicas": -1}}, "has -1 replicas", id="negative replicas"),
+        pytest.param(
+            {"spec": {"replicas": "three"}}, "invalid StatefulSet", id="replicas as a word"
+        ),
+        pytest.param(
+            {"spec": {"serviceName": "../x"}}, "spec.serviceName", id="an invalid serviceName"
+        ),
+        pytest.param(
+            {"env": []}, {"secret_intended": False, "lacks_cookie": True}, id="no variables"
+        ),
+        pytest.param(
+            {"env": [from_secret("COUCHDB_SECRET", "no", optional=True)]},
+            {"secret_intended": False},
+            id="an optional secret is missing",
+        ),
+        pytest.param(rolling({}), {"rollout": True, "created_pods": 3}, id="a rollout"),
+        pytest.param(
+            rolling({"rollingUpdate": {"partition": 1}}),
+            {"rollout": False},
+            id="a partitioned rollout",
+        ),
+        pytest.param(
+            rolling({}, observedGeneration=None),
+            {"rollout": False, "created_pods": None},
+            id="no observed generation",
+        ),
+        pytest.param(
+            init("sh", "-c", "until /opt/bin/couchdiscover; do sleep 1; done"),
+            "would wait forever",
+            id="an init container runs run",
+        ),
+        pytest.param(
+            init("cp", "/usr/local/bin/couchdiscover", "/shared"),
+            {"service": "couchdb"},
+            id="an init container copies the program",
+        ),
+        pytest.param(
+            init("couchdiscover", "check", "--wait"),
+            {"service": "couchdb"},
+            id="an init container runs check",
+        ),
     ],
 )
 def test_the_statefulset(kubernetes: Environment, changes: Object, expected: Object | str) -> None:
@@ -389,23 +437,66 @@ ADMIN = from_secret("COUCHDB_USER", "adminUsername")
 @pytest.mark.parametrize(
     ("own", "env", "expected"),
     [
-        (OURS | OFFICIAL, [], "ours:ours-pw"),
-        (OFFICIAL, literals(**OURS), "image:image-pw"),
-        ({}, literals(**OFFICIAL, COUCHDB_ADMIN_USER="half"), "image:image-pw"),
-        (OFFICIAL | {"COUCHDB_PASSWORD": ""}, literals(**OURS), "ours:ours-pw"),
-        ({}, None, f"admin:{PASSWORD}"),  # as recorded, from a Secret
+        pytest.param(OURS | OFFICIAL, [], "ours:ours-pw", id="our variables come first"),
+        pytest.param(
+            OFFICIAL,
+            literals(**OURS),
+            "image:image-pw",
+            id="our environment comes before the container",
+        ),
+        pytest.param(
+            {},
+            literals(**OFFICIAL, COUCHDB_ADMIN_USER="half"),
+            "image:image-pw",
+            id="an incomplete pair in the container",
+        ),
+        pytest.param(
+            OFFICIAL | {"COUCHDB_PASSWORD": ""},
+            literals(**OURS),
+            "ours:ours-pw",
+            id="an empty password",
+        ),
+        pytest.param({}, None, f"admin:{PASSWORD}", id="from a Secret, as recorded"),
         # as the kubelet resolves variables
-        ({}, [ADMIN, *literals(COUCHDB_PASSWORD="$1-$$-")], "admin:$1-$-"),
-        (
+        pytest.param(
+            {}, [ADMIN, *literals(COUCHDB_PASSWORD="$1-$$-")], "admin:$1-$-", id="dollar signs"
+        ),
+        pytest.param(
             {},
             [*literals(**OFFICIAL), from_secret("COUCHDB_USER", "no", optional=True)],
             "image:image-pw",
+            id="an optional key is missing",
         ),
-        ({}, [], re.compile("neither couchdiscover nor container couchdb has")),
-        ({"COUCHDB_USER": "a:b", "COUCHDB_PASSWORD": "x"}, None, re.compile("no colon")),
-        ({}, [from_secret("COUCHDB_USER", "no")], re.compile("Secret couchdb has no key 'no'")),
-        ({}, [from_secret("COUCHDB_USER", name="../x")], re.compile("Invalid Secret name '../x'")),
-        ({}, [from_secret("COUCHDB_USER", name="later")], re.compile("Cannot find secrets/later")),
+        pytest.param(
+            {},
+            [],
+            re.compile("neither couchdiscover nor container couchdb has"),
+            id="no credentials",
+        ),
+        pytest.param(
+            {"COUCHDB_USER": "a:b", "COUCHDB_PASSWORD": "x"},
+            None,
+            re.compile("no colon"),
+            id="a colon in the user name",
+        ),
+        pytest.param(
+            {},
+            [from_secret("COUCHDB_USER", "no")],
+            re.compile("Secret couchdb has no key 'no'"),
+            id="a key is missing",
+        ),
+        pytest.param(
+            {},
+            [from_secret("COUCHDB_USER", name="../x")],
+            re.compile("Invalid Secret name '../x'"),
+            id="an invalid Secret name",
+        ),
+        pytest.param(
+            {},
+            [from_secret("COUCHDB_USER", name="later")],
+            re.compile("Cannot find secrets/later"),
+            id="the Secret is missing",
+        ),
     ],
 )
 def test_the_administrator(
@@ -438,23 +529,67 @@ def password(value: str) -> Object:
 @pytest.mark.parametrize(
     ("env", "expected"),
     [
-        ([*literals(A="a", B="$(A)b"), password("$(B)-$(A)")], "ab-a"),
-        ([*literals(A="a"), password("x$$(A)$$$(A)")], "x$(A)$a"),
-        ([*literals(A="$$(B)", B="b"), password("x$(A)")], "x$(B)"),  # replaced only once
-        ([password("x$(A)"), *literals(A="later")], "x$(A)"),
-        ([*literals(A="1"), password("$(A)"), *literals(A="2")], "1"),
-        ([password("a"), password("$(COUCHDB_PASSWORD)b")], "ab"),
-        ([*literals(A=""), password("x$(A)$()$(A$$")], "x$()$(A$"),
-        ([from_secret("A", "adminPassword"), password("$(A)!")], f"{PASSWORD}!"),
-        ([from_secret("A", "no", optional=True), password("x$(A)")], "x$(A)"),
-        ([password("$(FROM_KEY)")], "a$(COUCHDB_USER)$$"),
-        ([from_field("A", "metadata.namespace"), password("$(A)")], "couch"),
-        ([from_field("A", "status.podIP"), password("a")], "a"),
-        ([from_field("A", "status.podIP"), password("$(A)")], re.compile("on status.podIP")),
-        ([from_field("A", "metadata.name"), password("$(A)")], re.compile("on metadata.name")),
-        ([password("$(DB_SERVICE_HOST)")], re.compile("variable of a Service")),
-        ([password("$(DB_PORT_5984_TCP_ADDR)")], re.compile("variable of a Service")),
-        ([*literals(DB_PORT="1"), password("$(DB_PORT)")], "1"),
+        pytest.param(
+            [*literals(A="a", B="$(A)b"), password("$(B)-$(A)")], "ab-a", id="nested references"
+        ),
+        pytest.param(
+            [*literals(A="a"), password("x$$(A)$$$(A)")], "x$(A)$a", id="escaped references"
+        ),
+        pytest.param(
+            [*literals(A="$$(B)", B="b"), password("x$(A)")], "x$(B)", id="replaced only once"
+        ),
+        pytest.param([password("x$(A)"), *literals(A="later")], "x$(A)", id="defined later"),
+        pytest.param(
+            [*literals(A="1"), password("$(A)"), *literals(A="2")], "1", id="defined again later"
+        ),
+        pytest.param(
+            [password("a"), password("$(COUCHDB_PASSWORD)b")], "ab", id="a reference to itself"
+        ),
+        pytest.param(
+            [*literals(A=""), password("x$(A)$()$(A$$")],
+            "x$()$(A$",
+            id="empty and malformed references",
+        ),
+        pytest.param(
+            [from_secret("A", "adminPassword"), password("$(A)!")],
+            f"{PASSWORD}!",
+            id="from a Secret",
+        ),
+        pytest.param(
+            [from_secret("A", "no", optional=True), password("x$(A)")],
+            "x$(A)",
+            id="an optional key is missing",
+        ),
+        pytest.param([password("$(FROM_KEY)")], "a$(COUCHDB_USER)$$", id="from envFrom"),
+        pytest.param(
+            [from_field("A", "metadata.namespace"), password("$(A)")], "couch", id="the namespace"
+        ),
+        pytest.param([from_field("A", "status.podIP"), password("a")], "a", id="an unused field"),
+        pytest.param(
+            [from_field("A", "status.podIP"), password("$(A)")],
+            re.compile("on status.podIP"),
+            id="the pod IP",
+        ),
+        pytest.param(
+            [from_field("A", "metadata.name"), password("$(A)")],
+            re.compile("on metadata.name"),
+            id="the pod name",
+        ),
+        pytest.param(
+            [password("$(DB_SERVICE_HOST)")],
+            re.compile("variable of a Service"),
+            id="the host of a Service",
+        ),
+        pytest.param(
+            [password("$(DB_PORT_5984_TCP_ADDR)")],
+            re.compile("variable of a Service"),
+            id="the port of a Service",
+        ),
+        pytest.param(
+            [*literals(DB_PORT="1"), password("$(DB_PORT)")],
+            "1",
+            id="defined, but named like a port",
+        ),
     ],
 )
 def test_references_to_other_variables(
@@ -527,25 +662,52 @@ def test_the_cookie_variable_of_the_predecessor(kubernetes: Environment) -> None
 @pytest.mark.parametrize(
     ("changes", "lacks_cookie"),
     [
-        ({"env": literals(ERLANG_COOKIE="c")}, True),
-        ({"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie $(ERLANG_COOKIE)")}, False),
-        ({"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")}, True),
-        ({"env": literals(ERLANG_COOKIE="c"), "args": ["start ${ERLANG_COOKIE}"]}, False),
-        ({}, True),
-        (
+        pytest.param({"env": literals(ERLANG_COOKIE="c")}, True, id="an unused variable"),
+        pytest.param(
+            {"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie $(ERLANG_COOKIE)")},
+            False,
+            id="a variable in ERL_FLAGS",
+        ),
+        pytest.param(
+            {"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")},
+            True,
+            id="an unused variable and -setcookie twice",
+        ),
+        pytest.param(
+            {"env": literals(ERLANG_COOKIE="c"), "args": ["start ${ERLANG_COOKIE}"]},
+            False,
+            id="a variable in args",
+        ),
+        pytest.param({}, True, id="nothing"),
+        pytest.param(
             {"env": literals(COUCHDB_ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")},
             False,
+            id="the official variable and -setcookie twice",
         ),
-        ({"env": literals(ERL_FLAGS="-setcookie a")}, False),
-        ({"env": literals(ERL_FLAGS="-setcookie a -setcookie a")}, True),
-        ({"env": [from_secret("ERL_FLAGS")]}, False),
-        ({"env": [from_secret("COUCHDB_USER")]}, True),
-        ({"envFrom": [{"secretRef": {"name": "couchdb"}}]}, False),
-        ({"args": ["-args_file", "/flags"]}, False),
-        ({"image": "bitnami/couchdb:3"}, False),
-        ({"volumeMounts": [{"mountPath": "/opt/couchdb/etc"}]}, False),
-        ({"volumeMounts": [{"mountPath": "/opt/couchdb/etc/vm.args"}]}, False),
-        ({"volumeMounts": [{"mountPath": "/opt/couchdb/etc/local.d"}]}, True),
+        pytest.param({"env": literals(ERL_FLAGS="-setcookie a")}, False, id="-setcookie once"),
+        pytest.param(
+            {"env": literals(ERL_FLAGS="-setcookie a -setcookie a")}, True, id="-setcookie twice"
+        ),
+        pytest.param({"env": [from_secret("ERL_FLAGS")]}, False, id="ERL_FLAGS from a Secret"),
+        pytest.param(
+            {"env": [from_secret("COUCHDB_USER")]}, True, id="another variable from a Secret"
+        ),
+        pytest.param({"envFrom": [{"secretRef": {"name": "couchdb"}}]}, False, id="envFrom"),
+        pytest.param({"args": ["-args_file", "/flags"]}, False, id="-args_file"),
+        pytest.param({"image": "bitnami/couchdb:3"}, False, id="another image"),
+        pytest.param(
+            {"volumeMounts": [{"mountPath": "/opt/couchdb/etc"}]}, False, id="etc is mounted"
+        ),
+        pytest.param(
+            {"volumeMounts": [{"mountPath": "/opt/couchdb/etc/vm.args"}]},
+            False,
+            id="vm.args is mounted",
+        ),
+        pytest.param(
+            {"volumeMounts": [{"mountPath": "/opt/couchdb/etc/local.d"}]},
+            True,
+            id="local.d is mounted",
+        ),
     ],
 )
 def test_the_erlang_cookie(changes: Object, lacks_cookie: bool) -> None:
@@ -589,21 +751,38 @@ IN_POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
 @pytest.mark.parametrize(
     ("host", "options", "expected"),
     [
-        (HOST, {"environment": IN_POD}, "my-couch couch my-couch-2 searched.example"),
-        (HOST, {"environment": IN_POD, "scope": Scope.STATEFULSET}, "my-couch couch None"),
-        (HOST, {"environment": IN_POD, "statefulset": "x"}, "x couch None searched.example"),
-        (HOST, {}, "Set --statefulset"),  # a computer outside the Kubernetes cluster
-        (
+        pytest.param(
+            HOST,
+            {"environment": IN_POD},
+            "my-couch couch my-couch-2 searched.example",
+            id="in a pod",
+        ),
+        pytest.param(
+            HOST,
+            {"environment": IN_POD, "scope": Scope.STATEFULSET},
+            "my-couch couch None",
+            id="in a pod, for the whole StatefulSet",
+        ),
+        pytest.param(
+            HOST,
+            {"environment": IN_POD, "statefulset": "x"},
+            "x couch None searched.example",
+            id="in a pod of another StatefulSet",
+        ),
+        pytest.param(HOST, {}, "Set --statefulset", id="outside the Kubernetes cluster"),
+        pytest.param(
             "x-1",
             {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "db"}},
             "c db c-0 searched.example",
+            id="POD_NAME and POD_NAMESPACE",
         ),
-        ("job-x2k", {"statefulset": "c"}, "c couch None searched.example"),
-        ("job-x2k", {}, "Set --statefulset"),
-        (
+        pytest.param("job-x2k", {"statefulset": "c"}, "c couch None searched.example", id="a Job"),
+        pytest.param("job-x2k", {}, "Set --statefulset", id="a Job without --statefulset"),
+        pytest.param(
             "job-x2k",
             {"statefulset": "c", "scope": Scope.POD},
             "job-x2k is not a pod of StatefulSet c",
+            id="a Job with the scope of a pod",
         ),
     ],
 )

@@ -65,17 +65,65 @@ def failure(kube: Kube) -> CouchdiscoverError:
 @pytest.mark.parametrize(
     ("answer", "error_class", "message", "retry_after"),
     [
-        (status("404-secret"), Missing, "Cannot find secrets/s in namespace db", 1.0),
-        (status("401-badtoken"), DeniedForNow, "Unauthorized: cannot get secrets/s", None),
-        (status("403-anonymous"), DeniedForNow, "Forbidden: cannot get secrets/s in", None),
-        (Response(503, "null"), InvalidAnswer, "returned status 503", 1.0),
-        (Response(200, "<html>hello</html>"), InvalidAnswer, "returned no Kubernetes object", 1.0),
-        (Response(200, {"kind": "Status"}), InvalidAnswer, "returned no Kubernetes object", 1.0),
-        (Response(200, "null"), InvalidAnswer, "returned no Kubernetes object", 1.0),
-        (Response(503, {"error": "odd"}), InvalidAnswer, "returned status 503", 1.0),
-        (Response(302, {}, {"location": "/"}), InvalidAnswer, "returned status 302", 1.0),
-        (Wire(reset=True), ApiUnavailable, "connection reset by peer", None),
-        (Wire((60.0,)), ApiUnavailable, "request timed out", None),
+        pytest.param(
+            status("404-secret"),
+            Missing,
+            "Cannot find secrets/s in namespace db",
+            1.0,
+            id="not found",
+        ),
+        pytest.param(
+            status("401-badtoken"),
+            DeniedForNow,
+            "Unauthorized: cannot get secrets/s",
+            None,
+            id="a bad token",
+        ),
+        pytest.param(
+            status("403-anonymous"),
+            DeniedForNow,
+            "Forbidden: cannot get secrets/s in",
+            None,
+            id="anonymous",
+        ),
+        pytest.param(
+            Response(503, "null"), InvalidAnswer, "returned status 503", 1.0, id="503 with null"
+        ),
+        pytest.param(
+            Response(200, "<html>hello</html>"),
+            InvalidAnswer,
+            "returned no Kubernetes object",
+            1.0,
+            id="HTML",
+        ),
+        pytest.param(
+            Response(200, {"kind": "Status"}),
+            InvalidAnswer,
+            "returned no Kubernetes object",
+            1.0,
+            id="a Status with 200",
+        ),
+        pytest.param(
+            Response(200, "null"), InvalidAnswer, "returned no Kubernetes object", 1.0, id="null"
+        ),
+        pytest.param(
+            Response(503, {"error": "odd"}),
+            InvalidAnswer,
+            "returned status 503",
+            1.0,
+            id="503 with other JSON",
+        ),
+        pytest.param(
+            Response(302, {}, {"location": "/"}),
+            InvalidAnswer,
+            "returned status 302",
+            1.0,
+            id="a redirect",
+        ),
+        pytest.param(
+            Wire(reset=True), ApiUnavailable, "connection reset by peer", None, id="a reset"
+        ),
+        pytest.param(Wire((60.0,)), ApiUnavailable, "request timed out", None, id="silence"),
     ],
 )
 def test_errors_and_invalid_answers(
@@ -237,11 +285,23 @@ def test_several_kubeconfigs(secured: Secured, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("document", "message"),
     [
-        ([], "Cannot use kubeconfig .*AttributeError"),
-        (config("http://127.0.0.1:1", **{"as": "somebody"}), "unknown field `as`.*plugin"),
-        (config("http://127.0.0.1:1") | {"current-context": "x"}, "no context 'x'"),
-        (config(""), "has no server"),
-        (config("http://127.0.0.1:1", **{"client-key": "/lost"}), "'/lost' file does not exist"),
+        pytest.param([], "Cannot use kubeconfig .*AttributeError", id="a list"),
+        pytest.param(
+            config("http://127.0.0.1:1", **{"as": "somebody"}),
+            "unknown field `as`.*plugin",
+            id="impersonation",
+        ),
+        pytest.param(
+            config("http://127.0.0.1:1") | {"current-context": "x"},
+            "no context 'x'",
+            id="an unknown context",
+        ),
+        pytest.param(config(""), "has no server", id="no server"),
+        pytest.param(
+            config("http://127.0.0.1:1", **{"client-key": "/lost"}),
+            "'/lost' file does not exist",
+            id="a missing key file",
+        ),
     ],
 )
 def test_kubeconfigs_that_cannot_be_used(connect: Connect, document: object, message: str) -> None:

@@ -45,18 +45,27 @@ def dripping(head: bytes, drip: bytes) -> Wire:
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
-        (Wire((60.0,)), LATE),
-        (dripping(b"", b"x: y\r\n"), LATE),
-        (dripping(b"transfer-encoding: chunked\r\n\r\n", b"1\r\nx\r\n"), LATE),
-        (Wire(reset=True), LOST),
-        (Wire((OK + b"content-length: 99\r\n\r\nabc",)), INVALID),
-        (Wire((OK + b"transfer-encoding: chunked\r\n\r\nzz\r\n",)), INVALID),
-        (Wire((b"SSH-2.0-OpenSSH_9.9\r\n",)), INVALID),
-        (Response(200, b"\0" * (1 << 20)), "\0" * (1 << 20)),
-        (Response(200, b"\0" * (1 << 21)), "answer too large"),
-        (
+        pytest.param(Wire((60.0,)), LATE, id="silence"),
+        pytest.param(dripping(b"", b"x: y\r\n"), LATE, id="endless headers"),
+        pytest.param(
+            dripping(b"transfer-encoding: chunked\r\n\r\n", b"1\r\nx\r\n"),
+            LATE,
+            id="endless chunks",
+        ),
+        pytest.param(Wire(reset=True), LOST, id="a reset"),
+        pytest.param(Wire((OK + b"content-length: 99\r\n\r\nabc",)), INVALID, id="a short body"),
+        pytest.param(
+            Wire((OK + b"transfer-encoding: chunked\r\n\r\nzz\r\n",)),
+            INVALID,
+            id="an invalid chunk",
+        ),
+        pytest.param(Wire((b"SSH-2.0-OpenSSH_9.9\r\n",)), INVALID, id="not HTTP"),
+        pytest.param(Response(200, b"\0" * (1 << 20)), "\0" * (1 << 20), id="the largest answer"),
+        pytest.param(Response(200, b"\0" * (1 << 21)), "answer too large", id="too large"),
+        pytest.param(
             Response(200, gzip.compress(b"\0" * (1 << 21)), {"content-encoding": "gzip"}),
             "answer too large",
+            id="too large after gzip",
         ),
     ],
 )

@@ -21,17 +21,63 @@ def connected(pod: str) -> Event:
 @pytest.mark.parametrize(
     ("before", "event", "phase", "ignored"),
     [
-        (JUDGING, connected("other"), Phase.JUDGING, {"unread"}),
-        (JUDGING, connected("unread"), Phase.JUDGING, set()),
-        (JUDGING, ScaleDown.waiting, Phase.JUDGING, {"unread"}),
-        (DRAINING, connected("other"), Phase.DRAINING, {"unread", "without-volume"}),
-        (DRAINING, connected("without-volume"), Phase.JUDGING, {"unread"}),
-        (DRAINING, connected("unread"), Phase.JUDGING, set()),
-        (DRAINING, lambda state: state.drained(["a volume"], []), Phase.DRAINED, {"unread"}),
-        (DRAINED, connected("other"), Phase.DRAINED, {"unread"}),
-        (DRAINED, connected("unread"), Phase.DRAINED, set()),
-        (DRAINED, ScaleDown.waiting, Phase.JUDGING, {"unread"}),
-        (DRAINED, lambda state: state.draining([]), Phase.DRAINING, set()),
+        pytest.param(
+            JUDGING,
+            connected("other"),
+            Phase.JUDGING,
+            {"unread"},
+            id="judging, another pod connects",
+        ),
+        pytest.param(
+            JUDGING, connected("unread"), Phase.JUDGING, set(), id="judging, an unread pod connects"
+        ),
+        pytest.param(JUDGING, ScaleDown.waiting, Phase.JUDGING, {"unread"}, id="judging, a wait"),
+        pytest.param(
+            DRAINING,
+            connected("other"),
+            Phase.DRAINING,
+            {"unread", "without-volume"},
+            id="draining, another pod connects",
+        ),
+        pytest.param(
+            DRAINING,
+            connected("without-volume"),
+            Phase.JUDGING,
+            {"unread"},
+            id="draining, a pod without a volume connects",
+        ),
+        pytest.param(
+            DRAINING,
+            connected("unread"),
+            Phase.JUDGING,
+            set(),
+            id="draining, an unread pod connects",
+        ),
+        pytest.param(
+            DRAINING,
+            lambda state: state.drained(["a volume"], []),
+            Phase.DRAINED,
+            {"unread"},
+            id="draining, the drain ends",
+        ),
+        pytest.param(
+            DRAINED,
+            connected("other"),
+            Phase.DRAINED,
+            {"unread"},
+            id="drained, another pod connects",
+        ),
+        pytest.param(
+            DRAINED, connected("unread"), Phase.DRAINED, set(), id="drained, an unread pod connects"
+        ),
+        pytest.param(DRAINED, ScaleDown.waiting, Phase.JUDGING, {"unread"}, id="drained, a wait"),
+        pytest.param(
+            DRAINED,
+            lambda state: state.draining([]),
+            Phase.DRAINING,
+            set(),
+            id="drained, another drain begins",
+        ),
     ],
 )
 def test_transitions(before: ScaleDown, event: Event, phase: Phase, ignored: set[str]) -> None:

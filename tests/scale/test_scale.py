@@ -96,16 +96,23 @@ def test_a_dry_run_shows_the_whole_plan(make_sandbox: Make, old: int, new: int) 
 @pytest.mark.parametrize(
     ("metadata", "manager"),
     [
-        ({"annotations": {"meta.helm.sh/release-name": "db"}}, "Helm"),
-        ({"managedFields": [{"manager": "argocd-controller"}]}, "Argo CD"),
-        (
+        pytest.param({"annotations": {"meta.helm.sh/release-name": "db"}}, "Helm", id="Helm"),
+        pytest.param(
+            {"managedFields": [{"manager": "argocd-controller"}]}, "Argo CD", id="Argo CD"
+        ),
+        pytest.param(
             {
                 "labels": {"helm.toolkit.fluxcd.io/name": "db"},
                 "annotations": {"meta.helm.sh/release-name": "db"},
             },
             "Flux",
+            id="Flux",
         ),
-        ({"ownerReferences": [{"kind": "Peer", "name": "a", "controller": True}]}, "Peer a"),
+        pytest.param(
+            {"ownerReferences": [{"kind": "Peer", "name": "a", "controller": True}]},
+            "Peer a",
+            id="an operator",
+        ),
     ],
 )
 def test_replicas_that_another_tool_manages(

@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 
 from couchdiscover_sandbox.http import Loop
 from tests.support.api import Api
+from tests.support.ids import id_of
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
 from tests.support.processes import PASSWORD, REAL_PASSWORD
@@ -67,6 +68,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Skips the import of deselected folders, which every worker process would repeat."""
     is_default = config.getoption("markexpr") == BY_DEFAULT
     return True if is_default and collection_path in (*SLOW_FOLDERS, TESTS / "e2e") else None
+
+
+def pytest_make_parametrize_id(val: object, argname: str) -> str:
+    """Names each case that has no id by its values."""
+    return id_of(val, argname)
 
 
 @pytest.hookimpl(tryfirst=True)
