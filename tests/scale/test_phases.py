@@ -21,22 +21,75 @@ def connected(pod: str) -> Event:
 @pytest.mark.parametrize(
     ("before", "event", "phase", "ignored"),
     [
-        (JUDGING, connected("other"), ScaleDownPhase.JUDGING, {"unread"}),
-        (JUDGING, connected("unread"), ScaleDownPhase.JUDGING, set()),
-        (JUDGING, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}),
-        (DRAINING, connected("other"), ScaleDownPhase.DRAINING, {"unread", "without-volume"}),
-        (DRAINING, connected("without-volume"), ScaleDownPhase.JUDGING, {"unread"}),
-        (DRAINING, connected("unread"), ScaleDownPhase.JUDGING, set()),
-        (
+        pytest.param(
+            JUDGING,
+            connected("other"),
+            ScaleDownPhase.JUDGING,
+            {"unread"},
+            id="judging, another pod connects",
+        ),
+        pytest.param(
+            JUDGING,
+            connected("unread"),
+            ScaleDownPhase.JUDGING,
+            set(),
+            id="judging, an unread pod connects",
+        ),
+        pytest.param(
+            JUDGING, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}, id="judging, a wait"
+        ),
+        pytest.param(
+            DRAINING,
+            connected("other"),
+            ScaleDownPhase.DRAINING,
+            {"unread", "without-volume"},
+            id="draining, another pod connects",
+        ),
+        pytest.param(
+            DRAINING,
+            connected("without-volume"),
+            ScaleDownPhase.JUDGING,
+            {"unread"},
+            id="draining, a pod without a volume connects",
+        ),
+        pytest.param(
+            DRAINING,
+            connected("unread"),
+            ScaleDownPhase.JUDGING,
+            set(),
+            id="draining, an unread pod connects",
+        ),
+        pytest.param(
             DRAINING,
             lambda state: state.drained(["a volume"], []),
             ScaleDownPhase.DRAINED,
             {"unread"},
+            id="draining, the drain ends",
         ),
-        (DRAINED, connected("other"), ScaleDownPhase.DRAINED, {"unread"}),
-        (DRAINED, connected("unread"), ScaleDownPhase.DRAINED, set()),
-        (DRAINED, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}),
-        (DRAINED, lambda state: state.draining([]), ScaleDownPhase.DRAINING, set()),
+        pytest.param(
+            DRAINED,
+            connected("other"),
+            ScaleDownPhase.DRAINED,
+            {"unread"},
+            id="drained, another pod connects",
+        ),
+        pytest.param(
+            DRAINED,
+            connected("unread"),
+            ScaleDownPhase.DRAINED,
+            set(),
+            id="drained, an unread pod connects",
+        ),
+        pytest.param(
+            DRAINED, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}, id="drained, a wait"
+        ),
+        pytest.param(
+            DRAINED,
+            lambda state: state.draining([]),
+            ScaleDownPhase.DRAINING,
+            set(),
+            id="drained, another drain begins",
+        ),
     ],
 )
 def test_transitions(
