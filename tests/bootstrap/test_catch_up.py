@@ -20,8 +20,6 @@ from tests.support.refills import clone_databases, find_behind, miss_documents, 
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 
-pytestmark = pytest.mark.slow
-
 NAMES = [f"db{number:02}" for number in range(60)]
 LAST = NAMES[-1]
 FOLLOWED = "that CouchDB has synchronized by itself"
@@ -33,11 +31,11 @@ def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search, "RANGES_AT_ONCE", 2)
 
 
-def with_databases(make: Make, nodes: int = 3) -> Sandbox:
-    """CouchDB's synchronization needs 15 s."""
+def with_databases(make: Make, nodes: int = 3, names: Sequence[str] = NAMES) -> Sandbox:
+    """CouchDB's synchronization needs 15 s for all ``NAMES``."""
     sandbox = form_cluster(make(nodes, pace=1.0))
     with sandbox.network.simulated():
-        for name in NAMES:
+        for name in names:
             sandbox.ask(FIRST, "PUT", f"/{name}?q=1")
     sandbox.network.skip(60)
     sandbox.network.replication.sync_rate = 4
@@ -70,6 +68,19 @@ def act_after(sandbox: Sandbox, seconds: float, action: Callable[[], object]) ->
     intercept(sandbox, act)
 
 
+def test_a_pod_that_returns_waits_until_it_has_caught_up(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search, "SAMPLE", 2)  # so that the samples leave some databases unread
+    names = NAMES[:16]
+    sandbox = miss_writes(with_databases(make_sandbox, names=names), names)
+    sandbox.network.replication.sync_rate = 1.5  # a push in the first seconds is no evidence
+    ended = come_back(sandbox).expect(0, FOLLOWED)
+    assert "sync_shards" not in ended.step_kinds
+    assert [name for name in names if "d0" not in file_on(sandbox, POD, name).docs] == []
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "pod"), [(3, POD), (3, None), (5, POD)])
 def test_nothing_is_pushed(make_sandbox: Make, nodes: int, pod: str | None) -> None:
     ended = come_back(miss_writes(with_databases(make_sandbox, nodes), NAMES), pod=pod)
@@ -77,6 +88,7 @@ def test_nothing_is_pushed(make_sandbox: Make, nodes: int, pod: str | None) -> N
     assert "sync_shards" not in ended.step_kinds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["write before", "write at the start", "write later", "run"])
 def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> None:
     sandbox = miss_writes(with_databases(make_sandbox), ["db50", LAST])
@@ -97,6 +109,7 @@ def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> No
     assert "d0" in file_on(sandbox, POD, "db50").docs
 
 
+@pytest.mark.slow
 def test_a_slow_sample_is_not_a_stall(make_sandbox: Make) -> None:
     sandbox = miss_writes(with_databases(make_sandbox), NAMES[50:])
     sandbox.network.replication.sync_rate = 2
@@ -110,6 +123,7 @@ def test_a_slow_sample_is_not_a_stall(make_sandbox: Make) -> None:
     assert "sync_shards" not in come_back(sandbox).expect(0, FOLLOWED).step_kinds
 
 
+@pytest.mark.slow
 def test_a_large_push_is_awaited_and_is_progress(make_sandbox: Make) -> None:
     sandbox = miss_writes(with_databases(make_sandbox), NAMES)
     write(sandbox, "db20", range(1, 100))
@@ -119,6 +133,7 @@ def test_a_large_push_is_awaited_and_is_progress(make_sandbox: Make) -> None:
     assert len(file_on(sandbox, POD, "db20").docs) == 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["never comes", "has gaps", "--all-copies"])
 def test_without_evidence_everything_is_read_and_pushed(make_sandbox: Make, case: str) -> None:
     sandbox = miss_writes(with_databases(make_sandbox), NAMES)
@@ -129,6 +144,7 @@ def test_without_evidence_everything_is_read_and_pushed(make_sandbox: Make, case
     assert ended.json["not_checked"] == []
 
 
+@pytest.mark.slow
 def test_ranges_with_two_copies_are_all_read_and_pushed(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox)
     pairs = [f"pair{number:02}" for number in range(20)]
@@ -141,6 +157,7 @@ def test_ranges_with_two_copies_are_all_read_and_pushed(make_sandbox: Make) -> N
     }
 
 
+@pytest.mark.slow
 @pytest.mark.release
 def test_the_order_on_real_nodes_with_a_writer(real_sandbox: Make) -> None:
     """With two pushes at a time, CouchDB needs long enough also on a fast machine."""

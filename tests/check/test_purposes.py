@@ -7,8 +7,6 @@ from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.situations import configure
 
-pytestmark = pytest.mark.slow
-
 SERVING = ("check", "--for=serving")
 
 
@@ -26,6 +24,7 @@ def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
     ended.expect(3, f"to open {single}")
 
 
+@pytest.mark.slow
 def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     ended = run(sandbox, *SERVING, "--wait", "--timeout=5s")
@@ -42,6 +41,7 @@ def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox: Make) -> None
     ended.expect(3, "nolb")
 
 
+@pytest.mark.slow
 def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(2))
     sandbox.rename(namespace="restored")
@@ -49,6 +49,7 @@ def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: M
     ended.expect(6, reason="shard_maps_outdated")
 
 
+@pytest.mark.slow
 def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: Make) -> None:
     """They would create the database again."""
     sandbox = form_cluster(make_sandbox(1))
@@ -60,6 +61,7 @@ def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: M
     assert ended.problems["files_unmapped"] == "error"
 
 
+@pytest.mark.slow
 def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox: Make) -> None:
     """The second copy was on a pod that a scale-down has removed."""
     sandbox = form_cluster(make_sandbox(4))
@@ -101,6 +103,7 @@ def set_initializing(sandbox: Sandbox, *, is_initializing: bool) -> None:
     sandbox.publish()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("purpose", ["--for=healthy", "--for=serving"])
 def test_check_waits_for_a_ready_pod(make_sandbox: Make, purpose: str) -> None:
     sandbox = form_cluster(make_sandbox(2))
@@ -112,12 +115,14 @@ def test_check_waits_for_a_ready_pod(make_sandbox: Make, purpose: str) -> None:
     run(sandbox, "check", purpose, "--wait").expect(0)
 
 
+@pytest.mark.slow
 def test_the_missing_setup_is_named_before_the_pods_that_wait_for_it(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     set_initializing(sandbox, is_initializing=True)
     run(sandbox, "check").expect(3, "Run `couchdiscover run`")
 
 
+@pytest.mark.slow
 def test_no_pod_is_ready_in_maintenance_mode(make_sandbox: Make) -> None:
     """The message names the cause."""
     sandbox = form_cluster(make_sandbox(2))
@@ -128,6 +133,7 @@ def test_no_pod_is_ready_in_maintenance_mode(make_sandbox: Make) -> None:
     assert ended.problems["pod_not_ready"] == "error"
 
 
+@pytest.mark.slow
 def test_unknown_readiness_is_not_an_error(make_sandbox: Make) -> None:
     """The controller has not counted the pods, and v1 Endpoints list all of them as addresses."""
     sandbox = form_cluster(make_sandbox(2))
@@ -137,10 +143,12 @@ def test_unknown_readiness_is_not_an_error(make_sandbox: Make) -> None:
     run(sandbox, "check").expect(0)
 
 
+@pytest.mark.slow
 def test_no_pod_is_expected_with_0_replicas(make_sandbox: Make) -> None:
     run(make_sandbox(0), "check").expect(0, "scaled to 0", problems={})
 
 
+@pytest.mark.slow
 def test_a_move_needs_no_ready_pod(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(4))
     set_initializing(sandbox, is_initializing=True)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
+from couchdiscover.copies import refill_indexes
 from couchdiscover.copies.indexes import INDEX_SECONDS
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.nodes import Make, ask, intercept, put, stop_pods
@@ -15,8 +16,6 @@ from tests.support.orders import FIRST, POD, SECOND, file_on, with_orders
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
-
-pytestmark = pytest.mark.slow
 
 VIEW = {
     "views": {
@@ -52,6 +51,24 @@ def lose_indexed_volume(make: Make, build: Build, nodes: int = 3) -> Sandbox:
     return sandbox
 
 
+def test_the_maintenance_mode_ends_after_the_build(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The build takes longer than the wait for an indexer that does nothing."""
+    monkeypatch.setattr(refill_indexes, "INDEX_SECONDS", 3.0)
+    modes = list[str | None]()
+
+    def build(_second: int) -> tuple[int, int] | None:
+        modes.append(sandbox.node(SECOND).maintenance)
+        return (1, 500 * len(modes)) if len(modes) < 10 else None
+
+    sandbox = lose_indexed_volume(make_sandbox, build)
+    assert run(sandbox, pod=SECOND).expect(0).json["warnings"] == []
+    assert modes[:10] == ["true"] * 10
+    assert sandbox.node(SECOND).maintenance != "true"
+
+
+@pytest.mark.slow
 def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Make) -> None:
     sandbox = lose_indexed_volume(make_sandbox, lambda at: (1, at) if 55 < at < 150 else None)
     began = sandbox.network.now()
@@ -63,6 +80,7 @@ def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Mak
     assert "/_active_tasks" not in paths[mode_end:]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "build", [lambda at: divmod(at, 8), lambda _: (1, 7)], ids=["fails", "hangs"]
 )
@@ -72,6 +90,7 @@ def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make, build: Build) -> No
     assert f"does not finish indexes on {SECOND}: orders." in str(ended.json["warnings"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make, nodes: int) -> None:
     def build(at: int) -> tuple[int, int]:
@@ -83,6 +102,7 @@ def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make, nodes: int) 
     assert "no majority of copies" in str(run(sandbox, pod=SECOND).expect(0).json["warnings"])
 
 
+@pytest.mark.slow
 def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> None:
     sandbox = lose_indexed_volume(make_sandbox, lambda _: None)
     intercept(sandbox, lambda _, request: Wire(reset=True) if "_active" in request.path else None)
@@ -91,6 +111,7 @@ def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> 
     assert sandbox.node(SECOND).maintenance == "true"
 
 
+@pytest.mark.slow
 def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
     sandbox = with_orders(make_sandbox)
     sandbox.lose_volume(POD)
@@ -98,6 +119,7 @@ def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
     assert paths.isdisjoint(["/_active_tasks", "/orders/_all_docs"])
 
 
+@pytest.mark.slow
 def test_no_view_is_short_on_real_nodes(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
     put(sandbox, FIRST, "/app")

@@ -28,6 +28,7 @@ def lose_releases(sandbox: Sandbox) -> None:
     sandbox.intercept = intercept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missing", ["all", "_replicator", "orders"])
 def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
     """Both find the lock free, and write their entries at the same moment."""
@@ -61,6 +62,7 @@ def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
     assert_ready(sandbox)
 
 
+@pytest.mark.slow
 def test_a_cluster_is_not_finished_again(make_sandbox: Make) -> None:
     """Another run finishes it after the observation. CouchDB would copy the settings again."""
     sandbox = make_sandbox(3)
@@ -89,6 +91,7 @@ def test_a_lock_that_is_not_released_expires(make_sandbox: Make) -> None:
     assert ended.err.count(BUSY) == 1
 
 
+@pytest.mark.slow
 def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.intercept = lambda _, request, proceed: (
@@ -99,6 +102,7 @@ def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox: Make) ->
     assert sum(creates_database(each.request) for each in ended.requests) == 1
 
 
+@pytest.mark.slow
 def test_the_lock_lasts_for_many_slow_requests(make_sandbox: Make) -> None:
     sandbox, is_locked = form_cluster(make_sandbox(3)), list[bool]()
 
@@ -114,6 +118,7 @@ def test_the_lock_lasts_for_many_slow_requests(make_sandbox: Make) -> None:
     assert is_locked == [True] * 8
 
 
+@pytest.mark.slow
 def test_simultaneous_jobs_leave_no_conflicts(real_sandbox: Make) -> None:
     """With more nodes than copies, CouchDB chooses other nodes for each request."""
     sandbox = real_sandbox(4)
