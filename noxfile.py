@@ -12,6 +12,7 @@ import tomllib
 from pathlib import Path
 
 import nox
+from nox.command import CommandFailed
 
 ROOT = Path(__file__).parent
 DIST = ROOT / "dist"
@@ -133,13 +134,22 @@ def package(session: nox.Session) -> None:
 
 @nox.session
 def dist(session: nox.Session) -> None:
-    """Builds all that a release publishes in dist/, and installs from there on a real cluster. If
-    this machine cannot run a cluster, it says why, and builds no image."""
+    """Builds all that a release publishes in dist/, and installs from there on a real cluster.
+
+    If this machine cannot run a cluster, the session says why, builds no image, and ends as
+    skipped. In a GitHub workflow it fails instead, because nobody reads the log of a green check.
+    """
     wheel = _build_and_install(session)
     session.install(f"{wheel}[test]")
     session.env["E2E_DIST"] = str(DIST)
     tests = session.posargs or ["tests/e2e/test_short.py"]
-    _test_on_cluster(session, tests, success_codes=[0, CANNOT_START])
+    try:
+        _test_on_cluster(session, tests)
+    except CommandFailed as failure:
+        has_no_cluster = failure.reason == f"Returned code {CANNOT_START}"
+        if has_no_cluster and os.environ.get("GITHUB_ACTIONS") != "true":
+            session.skip("No cluster can start on this machine")
+        raise
 
 
 def _build_and_install(session: nox.Session) -> Path:
@@ -169,15 +179,14 @@ def _build_and_install(session: nox.Session) -> Path:
 def e2e(session: nox.Session) -> None:
     """Builds the images, and runs tests/e2e on a throw-away Kubernetes cluster."""
     install_project(session, "test")
-    _test_on_cluster(session, ["-o", "testpaths=tests/e2e", *session.posargs], success_codes=[0])
+    _test_on_cluster(session, ["-o", "testpaths=tests/e2e", *session.posargs])
 
 
-def _test_on_cluster(session: nox.Session, arguments: list[str], success_codes: list[int]) -> None:
+def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
     """Runs pytest with these arguments beside a cluster, one test at a time."""
     pytest = ["pytest", "-m", "", "-n", "0", "--durations=0", "--durations-min=10", *arguments]
     session.run(
         *("python", "-m", "tests.e2e.cluster", *pytest),
-        success_codes=success_codes,
         interrupt_timeout=CLEAN_UP_SECONDS,
     )
 

@@ -12,7 +12,7 @@ jobs:
   ci:
     name: Tests with Python ${{ matrix.python }} on ${{ matrix.os }}
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 90 # .ci/run takes about 30 minutes on two cores
+    timeout-minutes: 150 # .ci/run takes about 50 minutes on two cores
     strategy:
       fail-fast: false
       matrix:
@@ -25,6 +25,11 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+          fetch-depth: 2 # with the base of a pull request
+      - name: Find out whether only pages have changed
+        id: pages
+        if: github.event_name == 'pull_request' # HEAD merges it into its base
+        run: if .ci/only-pages HEAD^1; then echo only=true >>"$GITHUB_OUTPUT"; fi
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
@@ -32,8 +37,8 @@ jobs:
         if: runner.os == 'Linux'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: All checks
-        if: matrix.python == '3.11'
+        if: matrix.python == '3.11' && steps.pages.outputs.only != 'true'
         run: .ci/run
       - name: The short checks
-        if: matrix.python != '3.11'
+        if: matrix.python != '3.11' || steps.pages.outputs.only == 'true'
         run: .ci/run --short

@@ -35,10 +35,16 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the test of an upgrade installs the charts of earlier commits
+      # A filter of paths, or a condition on the job, would leave the required checks of this matrix pending.
+      - name: Find out whether only pages have changed
+        id: pages
+        if: github.event_name == 'pull_request' # HEAD merges it into its base
+        run: if .ci/only-pages HEAD^1; then echo only=true >>"$GITHUB_OUTPUT"; fi
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.13"
       - name: Tests
+        if: steps.pages.outputs.only != 'true'
         run: |
           python3 -m venv .venv
           .venv/bin/pip install --quiet '.[test]' ./sandbox nox

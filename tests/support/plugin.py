@@ -3,7 +3,7 @@
 import functools
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 
 from couchdiscover_sandbox.http import Loop
 from tests.support.api import Api
+from tests.support.long_pages import only_listed_pages
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
 from tests.support.processes import PASSWORD, REAL_PASSWORD
@@ -90,6 +91,15 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         limits = [limit for mark, limit in TIME_LIMITS.items() if item.get_closest_marker(mark)]
         if limits and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(limits[0]))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Lets a long test and its fixtures read only pages for which CI runs the long tests."""
+    if not (item.get_closest_marker("slow") or item.get_closest_marker("e2e")):
+        return (yield)
+    with only_listed_pages():
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)

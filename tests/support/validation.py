@@ -8,7 +8,11 @@ from types import ModuleType
 
 from tests.support.examples import EXAMPLES, Object, containers
 
-(OLDEST,) = re.findall(r"Kubernetes 1\.(\d+) or newer", (EXAMPLES / "README.md").read_text())
+
+def oldest_minor() -> int:
+    """Returns the minor version of the oldest Kubernetes that the examples support."""
+    (minor,) = re.findall(r"Kubernetes 1\.(\d+) or newer", (EXAMPLES / "README.md").read_text())
+    return int(minor)
 
 
 @functools.cache
@@ -24,7 +28,7 @@ def validator() -> ModuleType:
 def validate(content: Object) -> None:
     """Raises an error unless the object is valid in all supported versions of Kubernetes."""
     minors = sorted({int(version.split(".")[1]) for version in validator().utils.all_versions()})
-    for minor in minors[minors.index(int(OLDEST)) :]:
+    for minor in minors[minors.index(oldest_minor()) :]:
         validator().validate(content, f"1.{minor}", strict=True)
 
 
