@@ -14,7 +14,7 @@ def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
     sandbox = form_cluster(newest_or_real(3))
     single = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
     sandbox.stop("couchdb-2")
-    ended = run(sandbox, *SERVING, "--wait")
+    ended = run(sandbox, *SERVING, "--wait", "--timeout=30s")
     ended.expect(0)
     assert ended.json["verified"] == ["2 databases through 2 nodes"]
     assert "couchdb-2" in str(ended.json["warnings"])
