@@ -42,6 +42,7 @@ def test_forming(real_sandbox: Make) -> None:
     assert run(sandbox, "check").code == 0
 
 
+@pytest.mark.slow  # test_run.py has it on simulated nodes for the usual tests
 def test_a_scale_up(real_sandbox: Make) -> None:
     sandbox = form_cluster_with_documents(real_sandbox)
     sandbox.scale(4)
