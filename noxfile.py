@@ -184,6 +184,6 @@ def _test_on_cluster(session: nox.Session, arguments: list[str], success_codes: 
 
 @nox.session
 def picture(session: nox.Session) -> None:
-    """Updates the picture in docs/how-it-works.md from the imports."""
+    """Updates the picture in docs/design/how-it-works.md from the imports."""
     install_project(session)
     session.run("python", "-m", "tests.support.architecture", env={"PYTHONPATH": str(ROOT)})

@@ -93,7 +93,7 @@ class Policy(Struct, frozen=True):
     ``sync_settings_from`` is the pod whose shared settings all nodes get. ``pods_by_former_name``
     maps an old node name to the pod that has its volume now. ``extra_databases`` are created if
     they do not exist. ``undelete`` are deleted databases that ``adopt`` makes readable again.
-    ``docs/options.md`` describes the other fields.
+    ``docs/reference/options.md`` describes the other fields.
     """
 
     timeout: float = TIMEOUT

@@ -1,7 +1,7 @@
 blank_issues_enabled: true
 contact_links:
   - name: Exit codes
-    url: https://github.com/couchdiscover/couchdiscover/blob/main/docs/troubleshooting.md#exit-codes
+    url: https://github.com/couchdiscover/couchdiscover/blob/main/docs/how-to/troubleshooting.md#exit-codes
     about: What each exit code means, and what to do.
   - name: Report a vulnerability
     url: https://github.com/couchdiscover/couchdiscover/security/advisories/new

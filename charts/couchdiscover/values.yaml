@@ -32,7 +32,7 @@ removeUnread: []
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.
 timeout: 5m
-# More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. docs/options.md lists them.
+# More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. docs/reference/options.md lists them.
 env: []
 
 # Makes the shared settings the same again after a CouchDB container has restarted between two upgrades. If it is not

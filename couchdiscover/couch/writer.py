@@ -150,7 +150,7 @@ class NodeWriter(NodeReader):
 
     def add_member(self, name: str, document: Document) -> None:
         """Adds a node to this node's cluster, with a document in ``_nodes``. The setup action
-        ``add_node`` writes the same document, but can fail silently (docs/how-it-works.md).
+        ``add_node`` writes the same document, but can fail silently (docs/design/how-it-works.md).
 
         ``document`` is the new node's own document about itself, which may have a ``zone``. Usually
         an empty document is enough: internal replication replaces it by the node's own one without

@@ -156,7 +156,7 @@ def check_secret(name: str, secret: Metadata | None, pvcs: Sequence[str]) -> Non
         raise Unsafe(
             f"Secret {name} is missing, but {join_names(pvcs, shown=1)} could have data. A new "
             "Secret keeps the data, but changes the password, the session secret and the Erlang "
-            "cookie. Restore it, or create one as in docs/rotation.md and restart all pods at once."
+            "cookie. Restore it, or create one as in docs/how-to/rotation.md and restart all pods at once."
         )
     annotations = secret.annotations if secret else {}
     is_kept = annotations.get("helm.sh/resource-policy") == "keep"

@@ -1,4 +1,4 @@
-"""The names of the problems in the JSON output and in ``docs/problems.md``."""
+"""The names of the problems in the JSON output and in ``docs/reference/problems.md``."""
 
 from enum import StrEnum, auto
 

@@ -400,7 +400,7 @@ PROBLEMS = (
         finders.if_rollback_possible(finders.files_unmapped),
         "Shard maps do not name the files of these databases: {}. If a pod went back from CouchDB "
         "3.5 to 3.3, start 3.5 again and write nothing. If not, see `files_unmapped` in "
-        "docs/problems.md.",
+        "docs/reference/problems.md.",
         FAILS,
     ),
     Problem(
@@ -576,7 +576,7 @@ PROBLEMS = (
         finders.if_rollback_possible(lambda observation: without_details(observation.copies.older)),
         "Copies are older than the other nodes remember: {}. If a pod went back from CouchDB 3.5 "
         "to 3.3, start 3.5 again and write nothing. If not, see `copies_outdated` in "
-        "docs/problems.md.",
+        "docs/reference/problems.md.",
         FAILS,
     ),
     Problem(

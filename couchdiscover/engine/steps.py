@@ -76,7 +76,7 @@ class Step(Struct, frozen=True):
     """One change. ``pod`` is the pod whose node changes, or through which the cluster changes."""
 
     key: ClassVar[str]
-    """The name in the JSON output (docs/output.md)."""
+    """The name in the JSON output (docs/reference/output.md)."""
     words: ClassVar[tuple[Verb, *tuple[str, ...]]]
     """The fields of its ``Description``. In the texts, ``{0.pod}`` is the step's ``pod``."""
     source_field: ClassVar[str] = ""

@@ -1,6 +1,6 @@
 """The placeholders and constants of a move that depend on undocumented behaviour of CouchDB. Pure.
 
-docs/moves-design.md lists all such behaviour, and the releases that were tested.
+docs/design/moves-design.md lists all such behaviour, and the releases that were tested.
 """
 
 import zlib

@@ -2,7 +2,7 @@
 
 Only one copy of a range moves at a time, so the old and the new shard map share a majority of
 copies. Requests with either map see every acknowledged write. The old copy leaves the map only
-after requests with the old map have ended. docs/moves-design.md has the whole argument.
+after requests with the old map have ended. docs/design/moves-design.md has the whole argument.
 
 The shard map stores the move in a ``NewCopy`` entry, so any run can continue the move. The entry
 has no time: the clocks of two runs can differ, and a map can reach a node long after it was

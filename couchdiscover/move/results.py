@@ -123,7 +123,7 @@ def describe_balance(
     if sizes.get(largest, 0) > max(EMPTY_COPY, 2 * tolerance * mean):
         return (
             f"The data is uneven, {span}. The ranges of {largest.database} are too large to "
-            f"balance: split them as in docs/moving-data.md.{left_out}"
+            f"balance: split them as in docs/how-to/moving-data.md.{left_out}"
         )
     return f"The data is balanced as far as moves help, {span}.{left_out}"
 

@@ -282,7 +282,7 @@ def judge_rollback(observation: Observation, version: str) -> Verdict[Never]:
         text = (
             f"CouchDB {version} cannot read what a newer release wrote on these pods: "
             f"{join_names(at_risk)}. Going back would hide documents. Keep the present image, and "
-            "read docs/upgrades.md. If this is not CouchDB's version, set `couchdbVersion`."
+            "read docs/how-to/upgrades.md. If this is not CouchDB's version, set `couchdbVersion`."
         )
         return Refuse(Unsafe(text, ProblemKey.RELEASE_ROLLED_BACK))
     if refused := refuse_danger(observation, find_problems(observation, Role.CHECK)):

@@ -206,7 +206,7 @@ spec:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_PASSWORD
-            # Only for a change of the credentials: see docs/rotation.md.
+            # Only for a change of the credentials: see docs/how-to/rotation.md.
             - name: COUCHDB_FORMER_USER
               valueFrom:
                 secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_USER, optional: true}

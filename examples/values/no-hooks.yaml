@@ -1,5 +1,5 @@
 # Three nodes for a tool that runs no Helm hooks, such as Pulumi, Tanka with `noHooks`, or `helm template --no-hooks`.
-# Nothing drains a pod there: read "What runs no hooks" in ../../docs/gitops.md before you change `replicas`.
+# Nothing drains a pod there: read "What runs no hooks" in ../../docs/how-to/gitops.md before you change `replicas`.
 
 # It must have COUCHDB_USER, COUCHDB_PASSWORD, COUCHDB_SECRET and COUCHDB_ERLANG_COOKIE.
 existingSecret: couchdb-admin

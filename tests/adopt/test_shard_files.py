@@ -107,7 +107,7 @@ def test_an_empty_half_next_to_more_documents_than_are_compared(
     split(sandbox, "big", "couchdb-2")
     run(sandbox).expect(0)
     run(sandbox, "check", "--wait").expect(0)
-    ask(sandbox, "couchdb-0", "/big/_sync_shards", "POST")  # as docs/problems.md advises
+    ask(sandbox, "couchdb-0", "/big/_sync_shards", "POST")  # as docs/reference/problems.md advises
     sandbox.network.skip(120)
     assert run(sandbox, "check").problems == {}
 

@@ -33,7 +33,7 @@ def number_pods(sandbox: Sandbox, start: int, replicas: int) -> None:
 
 
 def test_number_pods_from_1(make_sandbox: Make) -> None:
-    """As in docs/moving-data.md."""
+    """As in docs/how-to/moving-data.md."""
     sandbox = make_cluster(make_sandbox)
     sandbox.scale(4)
     assert run(sandbox).code == 0

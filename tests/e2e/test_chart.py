@@ -31,7 +31,7 @@ def identity(namespace: Namespace) -> tuple[Json, str]:
 
 
 def change_password(namespace: Namespace) -> None:
-    """As in docs/rotation.md."""
+    """As in docs/how-to/rotation.md."""
     secret = namespace.get("secret", "db-couchdb")
     data = secret["data"]
     data["COUCHDB_FORMER_PASSWORD"] = data["COUCHDB_PASSWORD"]
@@ -119,7 +119,7 @@ def official_values(cluster: ClusterRelease, folder: Path) -> Path:
 def test_a_cluster_that_exists(
     namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
 ) -> None:
-    """Steps 1 to 3 of docs/existing-cluster.md."""
+    """Steps 1 to 3 of docs/how-to/existing-cluster.md."""
     first, name = "shop-couchdb-0", "--statefulset=shop-couchdb"
     keys = ("adminUsername", "adminPassword", "cookieAuthSecret", "erlangCookie")
     literals = [f"--from-literal={key}=own-{key}" for key in keys]

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/kubernetes-nodes.md in a strict namespace, while a client writes."""
+"""Runs the commands of docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes."""
 
 import os
 import subprocess
@@ -14,7 +14,7 @@ from tests.support.pages import run_block
 
 pytestmark = pytest.mark.timeout(1800)
 
-PAGE = ROOT / "docs" / "kubernetes-nodes.md"
+PAGE = ROOT / "docs" / "how-to" / "kubernetes-nodes.md"
 FIRST, SECOND, _ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 

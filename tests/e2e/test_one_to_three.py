@@ -9,7 +9,7 @@ from tests.support.kubectl import Namespace, statefulset_patch
 from tests.support.pages import run_block
 from tests.support.waiting import wait_until
 
-PAGE = ROOT / "docs" / "one-to-three.md"
+PAGE = ROOT / "docs" / "how-to" / "one-to-three.md"
 IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 

@@ -296,7 +296,7 @@ def test_the_hooks_in_the_sandbox(make_sandbox: Make) -> None:
 
 
 def test_the_examples_for_gitops() -> None:
-    text = (ROOT / "docs" / "gitops.md").read_text()
+    text = (ROOT / "docs" / "how-to" / "gitops.md").read_text()
     blocks = re.findall(r"```yaml\n(apiVersion.*?)```", text, re.DOTALL)
     application, _, release = (obj["spec"] for block in blocks for obj in yaml.safe_load_all(block))
     source = application["source"]

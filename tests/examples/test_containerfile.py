@@ -46,5 +46,5 @@ def test_dependencies_are_pinned_and_have_a_licence() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert {requirement.partition(">")[0] for requirement in project["dependencies"]} <= pinned
     assert "py-rattler" not in pinned, "only the demo needs it"
-    licences = rows((ROOT / "docs" / "licences.md").read_text(), "| package |")
+    licences = rows((ROOT / "docs" / "reference" / "licences.md").read_text(), "| package |")
     assert {row[0].split()[0] for row in licences} == pinned

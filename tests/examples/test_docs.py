@@ -28,7 +28,7 @@ from tests.support.situations import SITUATIONS
 PROGRAM = typer.main.get_command(app)
 assert isinstance(PROGRAM, TyperGroup)
 COMMANDS = PROGRAM.commands
-DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
+DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 DOCUMENTS += [ROOT / "tests" / "README.md", ROOT / "examples" / "README.md"]
 DOCUMENTS += sorted(ROOT.glob("charts/*/README.md"))
 OF_HELM = {"--set", "--no-hooks", "--reuse-values", "--atomic", "--rollback-on-failure", "--logs"}
@@ -51,7 +51,7 @@ def test_commands() -> None:
 
 def variable_of(option: str) -> str | None:
     """Returns the variable that the first paragraph of the options gives to an option."""
-    paragraph = " ".join(page("options.md").split("\n\n")[1].split())
+    paragraph = " ".join(page("reference/options.md").split("\n\n")[1].split())
     rule, _, missing = paragraph.partition("Without a variable:")
     if option in code(missing):
         return None
@@ -70,7 +70,7 @@ def test_options_their_variables_and_their_commands() -> None:
             variable_of(code(option)[0]),
             COMMANDS.keys() - {"demo"} if commands == "all" else set(commands.split()),
         )
-        for option, commands, _ in rows(page("options.md"), "| option |")
+        for option, commands, _ in rows(page("reference/options.md"), "| option |")
     }
 
 
@@ -90,7 +90,7 @@ def test_exit_codes() -> None:
     known |= {0: "done", 1: "internal_error", 130: "interrupted", 143: "interrupted"}
     table = [(re.findall(r"\d+", row[0]), code(row[1])[0]) for row in rows(README, "| code |")]
     assert {int(number): result for numbers, result in table for number in numbers} == known
-    assert {str(number) for number in known} <= anchors(page("troubleshooting.md"))
+    assert {str(number) for number in known} <= anchors(page("how-to/troubleshooting.md"))
 
 
 EFFECTS = {
@@ -116,7 +116,7 @@ def test_problems_and_their_effects() -> None:
             known.add((problem.key, run, pod, check, "waits" if wait == "3" else wait))
         if adopt.isdigit():
             ending.add((problem.key, adopt))
-    text = page("problems.md")
+    text = page("reference/problems.md")
     assert {(key, *row[1:]) for row in rows(text, "| problem |") for key in code(row[0])} == known
     adopt_rows = rows(text, "| `adopt` ends with |")
     assert {(key, number) for number, keys in adopt_rows for key in code(keys)} == ending
@@ -131,7 +131,7 @@ def test_problems_and_their_effects() -> None:
 def test_steps() -> None:
     steps = {step for union in (AdoptStep, ScaleStep) for step in get_args(union)}
     steps -= {CreateChecksumMarker, WriteVolumeMarker, WriteCatchUpRecord}
-    assert set(first(page("output.md"), "| step |")) == {step.key for step in steps}
+    assert set(first(page("reference/output.md"), "| step |")) == {step.key for step in steps}
 
 
 def test_the_words_of_steps_name_their_fields() -> None:
@@ -155,7 +155,7 @@ def test_the_words_of_steps_name_their_fields() -> None:
 
 def test_keys_of_the_result(make_sandbox: Make) -> None:
     result = run(make_sandbox(2), "check").json
-    (example,) = re.findall(r"```json\n(.*?)```", page("output.md"), re.DOTALL)
+    (example,) = re.findall(r"```json\n(.*?)```", page("reference/output.md"), re.DOTALL)
     documented = json.loads(example)
     assert set(result) - {"problems"} == set(documented)
     assert set(documented["nodes"][0]) == set(result["nodes"][0])
@@ -177,12 +177,12 @@ def test_links_and_files(path: Path) -> None:
 
 def test_the_index_lists_each_page() -> None:
     linked = set(re.findall(r"\]\(([\w-]+\.md)", page("README.md")))
-    assert linked == {path.name for path in (ROOT / "docs").glob("*.md")} - {"README.md"}
+    assert linked == {path.name for path in (ROOT / "docs").rglob("*.md")} - {"README.md"}
 
 
 @pytest.mark.slow
 def test_the_picture_of_the_imports_is_up_to_date() -> None:
     from tests.support import architecture  # it needs the extra ``dev``
 
-    (picture,) = architecture.BLOCK.findall(page("how-it-works.md"))
+    (picture,) = architecture.BLOCK.findall(page("design/how-it-works.md"))
     assert picture == architecture.draw(), "update it with: nox -s picture"

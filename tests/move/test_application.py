@@ -1,6 +1,6 @@
 """After each command that changes shard copies, all that an application uses still works.
 
-docs/moves-design.md lists the parts of CouchDB that remember their copies.
+docs/design/moves-design.md lists the parts of CouchDB that remember their copies.
 """
 
 import pytest

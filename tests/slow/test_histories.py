@@ -98,4 +98,4 @@ def test_the_referee_notices_users_without_a_database(monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
 def test_an_excuse_is_a_documented_limit(limit: Limit) -> None:
-    assert (ROOT / "docs" / "limits.md").read_text().count(limit.value) == 1
+    assert (ROOT / "docs" / "reference" / "limits.md").read_text().count(limit.value) == 1

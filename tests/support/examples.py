@@ -97,7 +97,7 @@ def texts() -> list[Path]:
     return [
         ROOT / "README.md",
         ROOT / "Containerfile",
-        *sorted((ROOT / "docs").glob("*.md")),
+        *sorted((ROOT / "docs").rglob("*.md")),
         EXAMPLES / "README.md",
         *sorted(EXAMPLES.rglob("*.yaml")),
         *sorted((ROOT / "charts").rglob("*.md")),

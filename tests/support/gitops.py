@@ -14,7 +14,7 @@ from tests.support.examples import EXAMPLES, ROOT
 from tests.support.kubectl import Json, Namespace
 from tests.support.waiting import wait_until
 
-PAGE = ROOT / "docs" / "gitops.md"
+PAGE = ROOT / "docs" / "how-to" / "gitops.md"
 
 SYNC_SECONDS = 900
 FINAL_PHASES = ("Succeeded", "Failed", "Error")

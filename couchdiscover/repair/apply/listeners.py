@@ -1,6 +1,6 @@
 """Tells the parts of CouchDB that remember their shard copies about a new shard map.
 
-docs/moves-design.md has the table of these parts. The functions raise CouchFailure.
+docs/design/moves-design.md has the table of these parts. The functions raise CouchFailure.
 """
 
 import secrets
