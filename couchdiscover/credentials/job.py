@@ -155,8 +155,8 @@ def check_secret(name: str, secret: Metadata | None, pvcs: Sequence[str]) -> Non
     if secret is None and pvcs:
         raise Unsafe(
             f"Secret {name} is missing, but {join_names(pvcs, shown=1)} could have data. A new "
-            "Secret keeps the data, but changes the password, the session secret and the Erlang "
-            "cookie. Restore it, or create one as in docs/how-to/rotation.md and restart all pods at once."
+            "Secret keeps the data, but changes the password, session secret and Erlang cookie. "
+            "Restore it, or create one as in docs/how-to/rotation.md and restart all pods at once."
         )
     annotations = secret.annotations if secret else {}
     is_kept = annotations.get("helm.sh/resource-policy") == "keep"

@@ -399,8 +399,8 @@ PROBLEMS = (
         ProblemKey.FILES_UNMAPPED,
         finders.if_rollback_possible(finders.files_unmapped),
         "Shard maps do not name the files of these databases: {}. If a pod went back from CouchDB "
-        "3.5 to 3.3, start 3.5 again and write nothing. If not, see `files_unmapped` in "
-        "docs/reference/problems.md.",
+        "3.5 to 3.3, start 3.5 again and write nothing. If not, see "
+        "docs/reference/problems.md#files_unmapped.",
         FAILS,
     ),
     Problem(
@@ -575,8 +575,8 @@ PROBLEMS = (
         ProblemKey.COPIES_OUTDATED,
         finders.if_rollback_possible(lambda observation: without_details(observation.copies.older)),
         "Copies are older than the other nodes remember: {}. If a pod went back from CouchDB 3.5 "
-        "to 3.3, start 3.5 again and write nothing. If not, see `copies_outdated` in "
-        "docs/reference/problems.md.",
+        "to 3.3, start 3.5 again and write nothing. If not, see "
+        "docs/reference/problems.md#copies_outdated.",
         FAILS,
     ),
     Problem(

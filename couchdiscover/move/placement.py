@@ -369,7 +369,8 @@ def _nodes_needed(ranges: Iterable[_Range], domains: Domains) -> str:
 def _too_few_nodes(range_: _Range, ranges: Iterable[_Range], staying: int, rules: Rules) -> Unsafe:
     reason = f"too few nodes would remain. Keep at least {_nodes_needed(ranges, rules.domains)}."
     if old := sorted(copy.node for copy in rules.blocked if copy.file == range_.file):
-        reason = f"these nodes have old files of it: {', '.join(old)}. See docs/how-to/moving-data.md."
+        nodes = ", ".join(old)
+        reason = f"these nodes have old files of it: {nodes}. See docs/how-to/moving-data.md."
     elif staying and not rules.domains.placement:
         option = ", and use --allow-one-copy" if staying == 1 else ""
         reason += f" To drop copies instead, set `[cluster] n` to {staying} on all nodes{option}."

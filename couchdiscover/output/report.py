@@ -1,4 +1,4 @@
-"""The result of a run, in the shape of the JSON output. docs/reference/output.md describes the keys.
+"""The result of a run, in the shape of the JSON output. docs/reference/output.md has the keys.
 
 Texts in a report contain no secret: ``cli/report.py`` has removed them.
 """
@@ -76,4 +76,6 @@ class Report(Struct, frozen=True, omit_defaults=True):
 
 def docs_url(reason: str | None, exit_code: int = 0) -> str:
     """Returns the address of the section on a problem, or else on an exit code."""
-    return f"{DOCS}/reference/problems.md#{reason}" if reason else f"{DOCS}/how-to/troubleshooting.md#{exit_code}"
+    if reason:
+        return f"{DOCS}/reference/problems.md#{reason}"
+    return f"{DOCS}/how-to/troubleshooting.md#{exit_code}"

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes."""
+"""Follows docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes."""
 
 import os
 import subprocess

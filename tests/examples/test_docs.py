@@ -15,6 +15,7 @@ from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.cli.app import app
 from couchdiscover.cli.options import PREFIX
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
+from couchdiscover.output.report import DOCS, docs_url
 from couchdiscover.repair.steps import CreateChecksumMarker, WriteCatchUpRecord, WriteVolumeMarker
 from couchdiscover.scale.plan import SAFE_PROBE
 from couchdiscover.scale.steps import ScaleStep
@@ -29,8 +30,8 @@ PROGRAM = typer.main.get_command(app)
 assert isinstance(PROGRAM, TyperGroup)
 COMMANDS = PROGRAM.commands
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
-DOCUMENTS += [ROOT / "tests" / "README.md", ROOT / "examples" / "README.md"]
-DOCUMENTS += sorted(ROOT.glob("charts/*/README.md"))
+DOCUMENTS += [ROOT / folder / "README.md" for folder in ("examples", "sandbox")]
+DOCUMENTS += [*sorted(ROOT.glob("tests/**/README.md")), *sorted(ROOT.glob("charts/*/README.md"))]
 OF_HELM = {"--set", "--no-hooks", "--reuse-values", "--atomic", "--rollback-on-failure", "--logs"}
 OF_ARGO_CD = {"--strategy"}
 README = (ROOT / "README.md").read_text()
@@ -175,9 +176,34 @@ def test_links_and_files(path: Path) -> None:
         assert (ROOT / name).exists() or name == SAFE_PROBE, name
 
 
-def test_the_index_lists_each_page() -> None:
-    linked = set(re.findall(r"\]\(([\w-]+\.md)", page("README.md")))
-    assert linked == {path.name for path in (ROOT / "docs").rglob("*.md")} - {"README.md"}
+def test_the_index_lists_each_page_under_the_name_of_its_folder() -> None:
+    listed = set()
+    for section in page("README.md").split("\n## ")[1:]:
+        folder = section.splitlines()[0].lower()
+        listed |= set(re.findall(rf"\]\(({folder}/[\w-]+\.md)", section))
+    pages = {str(path.relative_to(ROOT / "docs")) for path in (ROOT / "docs").rglob("*.md")}
+    assert listed == pages - {"README.md"}
+
+
+def leads_somewhere(address: str) -> bool:
+    """Whether an address such as ``reference/limits.md#checks`` names a page and its anchor."""
+    name, _, anchor = address.partition("#")
+    return (ROOT / "docs" / name).is_file() and (not anchor or anchor in anchors(page(name)))
+
+
+def test_pages_that_messages_comments_and_urls_name() -> None:
+    paths = [*texts(), *DOCUMENTS, ROOT / "noxfile.py", ROOT / "pyproject.toml"]
+    paths += [*ROOT.glob("charts/*/templates/*.t*"), *ROOT.glob("charts/*/**/*.sh")]
+    paths += [*ROOT.glob("couchdiscover/**/*.py"), *ROOT.glob("tests/**/*.py")]
+    addresses = find_matches(r"\bdocs/([\w/-]+\.md(?:#[\w-]+)?)", paths)
+    assert "how-to/rotation.md" in addresses, "the search must find the page of a known message"
+    assert {address for address in addresses if not leads_somewhere(address)} == set()
+
+
+def test_the_links_in_results() -> None:
+    urls = {docs_url(problem.key) for problem in PROBLEMS}
+    urls |= {docs_url(None, kind.exit_code) for kind in errors.CouchdiscoverError.__subclasses__()}
+    assert {url for url in urls if not leads_somewhere(url.removeprefix(f"{DOCS}/"))} == set()
 
 
 @pytest.mark.slow

@@ -85,7 +85,8 @@ def writing_client(sandbox: Sandbox, database: str) -> Iterator[None]:
     finally:
         over.set()
         client.join()
-    print(f"{len(acknowledged)} acknowledged writes")  # noqa: T201 - for docs/reference/scaling-reference.md
+    # The number is for docs/reference/scaling-reference.md.
+    print(f"{len(acknowledged)} acknowledged writes")  # noqa: T201
     assert len(acknowledged) > 100
     for pod in sandbox.pods:
         rows = ask(sandbox, pod, f"/{database}/_all_docs")["rows"]

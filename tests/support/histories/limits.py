@@ -1,4 +1,4 @@
-"""The only excuses for a history. The value of each is a part of its line in docs/reference/limits.md."""
+"""The only excuses for a history. Each value quotes its line in docs/reference/limits.md."""
 
 from collections.abc import Collection
 from enum import Enum
