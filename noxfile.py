@@ -18,7 +18,7 @@ ROOT = Path(__file__).parent
 DIST = ROOT / "dist"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DEPENDENCY_TESTS = [
-    "tests/bootstrap/test_run.py",
+    "tests/commands/run/test_run.py",
     "tests/kube/test_kube.py",
     "tests/kube/test_kubernetes.py",
     "tests/couch/test_couch.py",
@@ -93,7 +93,7 @@ def coverage(session: nox.Session) -> None:
     env = {name: str(path) for name, path in variables.items()}
     session.run("coverage", "erase")
     session.run("pytest", env=env)
-    session.run("pytest", "-m", "slow and not real", "tests/adopt/test_adopt.py", env=env)
+    session.run("pytest", "-m", "slow and not real", "tests/commands/adopt/test_adopt.py", env=env)
     session.run("coverage", "combine", "--quiet")
     session.run("coverage", "report")
 

@@ -128,7 +128,7 @@ def run(settings: Settings, execute: Execute) -> int:
     This is the default command. You can stop it at any time and run it again: it continues from the
     state that it finds.
     """
-    from couchdiscover.bootstrap import command
+    from couchdiscover.commands.run import command
 
     return execute(command.run, settings)
 
@@ -139,7 +139,7 @@ def plan(settings: Settings, execute: Execute) -> int:
 
     Exits with 0 if no step is needed, and with 3 if steps are planned.
     """
-    from couchdiscover.bootstrap import command
+    from couchdiscover.commands.run import command
 
     return execute(command.run, replace(settings, dry_run=True))
 
@@ -161,7 +161,7 @@ def check(settings: Settings, execute: Execute) -> int:
     """
     if settings.all_copies and settings.purpose is Purpose.SERVING:
         raise typer.BadParameter("--all-copies does not work with --for serving.")
-    from couchdiscover.check import command
+    from couchdiscover.commands.check import command
 
     return execute(command.check, replace(settings, scope=Scope.STATEFULSET, sync_settings=False))
 
@@ -181,7 +181,7 @@ def adopt(settings: Settings, execute: Execute) -> int:
     CouchDB cannot find the data of a volume if its node has a new name. This command replaces the
     old node names in the shard maps.
     """
-    from couchdiscover.adopt import command
+    from couchdiscover.commands.adopt import command
 
     return execute(command.adopt, replace(settings, scope=Scope.STATEFULSET))
 
@@ -193,7 +193,7 @@ def rebalance(settings: Settings, execute: Execute) -> int:
     Use it after a scale-up. It also adds missing shard copies, and leaves out pods that are being
     drained. Applications can read and write all the time.
     """
-    from couchdiscover.move import command
+    from couchdiscover.commands.move import command
 
     return execute(
         command.rebalance, replace(settings, scope=Scope.STATEFULSET, sync_settings=False)
@@ -216,7 +216,7 @@ def drain(settings: Settings, execute: Execute) -> int:
     """
     if not (settings.replicas or settings.pods or settings.cancel):
         raise typer.BadParameter("No pods to drain. Set --replicas or --pod.")
-    from couchdiscover.move import command
+    from couchdiscover.commands.move import command
 
     return execute(command.drain, replace(settings, scope=Scope.STATEFULSET, sync_settings=False))
 
@@ -253,7 +253,7 @@ def scale(settings: Settings, execute: Execute) -> int:
         raise typer.BadParameter("Invalid --replicas 0: no node would keep the data.")
     if settings.couchdb_version and phase is not ScalePhase.BEFORE:
         raise typer.BadParameter("--couchdb-version needs --phase before.")
-    from couchdiscover.scale import command
+    from couchdiscover.commands.scale import command
 
     return execute(command.scale, replace(settings, scope=Scope.STATEFULSET))
 

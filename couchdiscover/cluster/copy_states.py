@@ -24,7 +24,7 @@ Item = TypeVar("Item")
 
 
 class CopyState(Enum):
-    """What is known about a copy that could be incomplete. ``copies/states.py`` decides it."""
+    """What is known about a copy that could be incomplete: see ``observe/copies/states.py``."""
 
     COMPLETE = auto()
     """It has everything that the available, readable copies had when they were first read
@@ -71,7 +71,7 @@ class Tally(Struct, frozen=True):
 
 
 class Indexing(Struct, frozen=True):
-    """The indexes of refilled nodes in maintenance mode (``copies/refill_indexes.py``)."""
+    """The indexes of refilled nodes in maintenance mode (``observe/copies/refill_indexes.py``)."""
 
     awaited: frozenset[str] = frozenset()
     """The names of the nodes that could still lack an index."""

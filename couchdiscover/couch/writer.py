@@ -40,7 +40,7 @@ from couchdiscover.net.workers import batches
 
 SESSION_SECONDS = 5
 """Seconds for which the session of a dangerous request is valid. A paused process cannot know that
-its lease has expired (``move/lease.py``), so CouchDB must refuse such a request if it is late."""
+its lease has expired (``commands/move/lease.py``), so CouchDB must refuse such a late request."""
 
 IN_MEMORY = {"X-Couch-Persist": "false"}
 """The header with which CouchDB changes a setting without writing its ini file."""

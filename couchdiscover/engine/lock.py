@@ -9,7 +9,9 @@ KEEP_SECONDS = 2.0
 
 
 class Lock:
-    """What the loop needs of a lock. This one keeps nobody out: see ``move/lease.py`` for another.
+    """What the loop needs of a lock. This one keeps no run out.
+
+    ``commands/move/lease.py`` has one that does.
 
     Its methods raise the errors in ``errors``. ``take`` and ``confirm`` also raise CouchFailure.
     """

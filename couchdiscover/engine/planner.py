@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Generic, Protocol, TypeVar
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.search import Depth
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step
 from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
 from couchdiscover.kube.topology import Topology
+from couchdiscover.observe.copies.search import Depth
 from couchdiscover.settings import Settings
 
 OwnStep = TypeVar("OwnStep", bound=Step)

@@ -8,9 +8,6 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Memory, Observation
-from couchdiscover.copies.refill_indexes import RefillIndexes
-from couchdiscover.copies.search import Depth
-from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.failures import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import CouchAccess
@@ -26,12 +23,15 @@ from couchdiscover.kube.topology import Topology
 from couchdiscover.net.address import Route
 from couchdiscover.net.deadline import Deadline
 from couchdiscover.net.runtime import Runtime
+from couchdiscover.observe.copies.refill_indexes import RefillIndexes
+from couchdiscover.observe.copies.search import Depth
+from couchdiscover.observe.copies.watch import CopyWatch
 from couchdiscover.observe.missing_maps import MissingMaps
 from couchdiscover.observe.observer import ActEarly, Observer
+from couchdiscover.observe.readers import Readers
 from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.log import detail, warn_early
 from couchdiscover.output.redaction import Redactor
-from couchdiscover.parallel.readers import Readers
 from couchdiscover.settings import Settings
 
 TOPOLOGY_SECONDS = 1.0

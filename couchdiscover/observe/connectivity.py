@@ -13,7 +13,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.kube.topology import Topology
-from couchdiscover.parallel.readers import Readers
+from couchdiscover.observe.readers import Readers
 
 SLOW_FAILURE_FACTOR = 10.0
 """A failed attempt to connect is repeated after so many times its duration."""

@@ -15,8 +15,8 @@ from couchdiscover.couch.answers import CouchFailure, Revisions
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import DBS, ShardMap
 from couchdiscover.net.workers import batches
+from couchdiscover.observe.readers import Readers
 from couchdiscover.output.listing import join_names
-from couchdiscover.parallel.readers import Readers
 
 MAPS_AT_ONCE = 5000
 """The number of shard maps that are compared in one request."""

@@ -16,7 +16,7 @@ from couchdiscover.kube.topology import Pod
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock
 from couchdiscover.observe.config import config_of
-from couchdiscover.parallel.readers import is_refusal
+from couchdiscover.observe.readers import is_refusal
 
 LOGIN_TRIES = 3
 """The refused logins after which one run gives up on a node. A former password gets one more try,

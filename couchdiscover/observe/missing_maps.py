@@ -19,8 +19,8 @@ from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import DBS
 from couchdiscover.net.workers import batches
 from couchdiscover.observe.join_conflicts import MAPS_AT_ONCE
+from couchdiscover.observe.readers import Answers, Readers
 from couchdiscover.output.progress import Progress, ReportProgress, Work
-from couchdiscover.parallel.readers import Answers, Readers
 
 MAPS_SECONDS = 600.0
 """The longest time for reading the shard maps of a node. There can be a hundred thousand."""

@@ -9,8 +9,8 @@ from msgspec import Struct
 
 from couchdiscover.cluster.nodes import SYSTEM_DATABASES
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.copies.outages import has_restarted
 from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.observe.copies.outages import has_restarted
 
 
 class NewDatabases(Struct):

@@ -22,9 +22,6 @@ from couchdiscover.cluster.nodes import (
     release_of,
 )
 from couchdiscover.cluster.observation import Observation, Unaware
-from couchdiscover.copies.refill_indexes import RefillIndexes
-from couchdiscover.copies.search import Depth
-from couchdiscover.copies.watch import CopyWatch
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader, ReaderPool
@@ -38,6 +35,9 @@ from couchdiscover.kube.topology import POD_HOST, Pod, Topology
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.observe.config import config_of
 from couchdiscover.observe.connectivity import Connector
+from couchdiscover.observe.copies.refill_indexes import RefillIndexes
+from couchdiscover.observe.copies.search import Depth
+from couchdiscover.observe.copies.watch import CopyWatch
 from couchdiscover.observe.join_conflicts import find_join_conflicts
 from couchdiscover.observe.logins import (
     LOGIN_TRIES,
@@ -48,9 +48,9 @@ from couchdiscover.observe.logins import (
 )
 from couchdiscover.observe.missing_maps import MAPS_SECONDS, MissingMaps
 from couchdiscover.observe.new_databases import NewDatabases, has_same_nodes
+from couchdiscover.observe.readers import Readers
 from couchdiscover.observe.volume_conflicts import find_volume_conflicts
 from couchdiscover.output.log import LOGGER
-from couchdiscover.parallel.readers import Readers
 from couchdiscover.settings import Policy
 
 OLDEST = (3, 3)

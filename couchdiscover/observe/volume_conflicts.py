@@ -6,7 +6,7 @@ from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.shards import ShardMap
 from couchdiscover.observe.join_conflicts import unknown_revisions
-from couchdiscover.parallel.readers import Readers
+from couchdiscover.observe.readers import Readers
 
 
 def find_volume_conflicts(readers: Readers) -> dict[str, str]:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from couchdiscover.move.placement import Rules, plan_moves
+from couchdiscover.commands.move.placement import Rules, plan_moves
 from couchdiscover_sandbox import Proceed
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row

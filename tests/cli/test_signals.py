@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from couchdiscover.cli import process
-from couchdiscover.move import observe
+from couchdiscover.commands.move import observe
 from couchdiscover_sandbox.http import Request, Wire
 from tests.support.nodes import Make, intercept
 from tests.support.processes import MAX_SECONDS

@@ -918,7 +918,7 @@ def test_a_blank_file_of_a_lost_race_stops_no_drain(make_sandbox: Make) -> None:
 
 
 def test_old_files_are_deleted(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("couchdiscover.move.results.NOTABLE_BYTES", 1)
+    monkeypatch.setattr("couchdiscover.commands.move.results.NOTABLE_BYTES", 1)
     sandbox = grown(make_sandbox)
     advised(sandbox, "rebalance", 0, "restart these pods and run `couchdiscover rebalance` again")
     restart_all(sandbox)

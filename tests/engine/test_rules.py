@@ -41,7 +41,7 @@ def test_only_reader_and_writer_use_a_connection() -> None:
 
 def test_only_apply_sets_the_replicas() -> None:
     users = modules_with(lambda node: getattr(node, "attr", "") == "set_replicas")
-    assert users == {"scale/apply.py"}
+    assert users == {"commands/scale/apply.py"}
 
 
 def defined_names(module: ast.Module) -> Iterator[str]:

@@ -11,14 +11,18 @@ from msgspec.structs import astuple
 from typer.core import TyperGroup
 
 from couchdiscover import errors
-from couchdiscover.adopt.steps import AdoptStep
 from couchdiscover.cli.app import app
 from couchdiscover.cli.options import PREFIX
+from couchdiscover.commands.adopt.steps import AdoptStep
+from couchdiscover.commands.run.repair.steps import (
+    CreateChecksumMarker,
+    WriteCatchUpRecord,
+    WriteVolumeMarker,
+)
+from couchdiscover.commands.scale.plan import SAFE_PROBE
+from couchdiscover.commands.scale.steps import ScaleStep
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
 from couchdiscover.output.report import DOCS, docs_url
-from couchdiscover.repair.steps import CreateChecksumMarker, WriteCatchUpRecord, WriteVolumeMarker
-from couchdiscover.scale.plan import SAFE_PROBE
-from couchdiscover.scale.steps import ScaleStep
 from couchdiscover.settings import RELEASE_VARIABLE
 from tests.support.examples import ROOT, find_matches, texts
 from tests.support.markdown import anchors, code, rows

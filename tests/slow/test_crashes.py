@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from couchdiscover.move import observe
+from couchdiscover.commands.move import observe
 from tests.support.guard import DRAWS, run_and_kill
 from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready, create_documents
 from tests.support.runs import form_cluster, run

@@ -2,7 +2,7 @@
 
 import pytest
 
-from couchdiscover.bootstrap import plan, stops
+from couchdiscover.commands.run import plan, stops
 from couchdiscover.engine.verdicts import Stage
 from tests.support.examples import ROOT
 from tests.support.guard import DRAWS, random_for

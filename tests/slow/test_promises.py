@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
-from couchdiscover.bootstrap import plan
-from couchdiscover.copies.file_settings import Refill
+from couchdiscover.commands.run import plan
+from couchdiscover.commands.run.repair import plan as repairs
 from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
-from couchdiscover.repair import plan as repairs
+from couchdiscover.observe.copies.file_settings import Refill
 from couchdiscover_sandbox.http import Request
 from tests.support.guard import DRAWS
 from tests.support.nodes import Make, ask, create_documents, intercept, pretend_uptime, put

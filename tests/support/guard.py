@@ -5,7 +5,7 @@ import random
 from collections.abc import Callable
 from urllib.parse import unquote
 
-from couchdiscover.copies.file_settings import ADMINS_ONLY
+from couchdiscover.observe.copies.file_settings import ADMINS_ONLY
 from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Request, Response, Wire

@@ -19,8 +19,8 @@ from urllib.parse import urlsplit
 import requests
 
 # Commands are imported late. While a test has patched a constant, that would copy it for good.
-import couchdiscover.adopt.command
-import couchdiscover.scale.command  # noqa: F401
+import couchdiscover.commands.adopt.command
+import couchdiscover.commands.scale.command  # noqa: F401
 from couchdiscover.cli.main import exit_code
 from couchdiscover.net.deadline import Clock
 from couchdiscover.net.runtime import Runtime

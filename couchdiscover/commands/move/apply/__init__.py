@@ -1,0 +1,116 @@
+"""Sends the steps of ``rebalance`` and ``drain``.
+
+``copies.py`` creates new copies, with the help of ``fills.py``, ``pushes.py``, ``redirects.py``,
+``outdated.py``, ``file_settings.py`` and ``indexes.py``. ``restarts.py`` restarts drained nodes,
+and ``finish.py`` gives up the old copies. ``maps.py`` edits shard maps, ``files.py`` deletes files,
+``room.py`` notices full volumes, and ``context.py`` has what all of them need.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import assert_never
+
+from couchdiscover.cluster.nodes import MaintenanceOwner
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.move import steps as move_steps
+from couchdiscover.commands.move.apply.context import MoveContext
+from couchdiscover.commands.move.apply.copies import create_copies
+from couchdiscover.commands.move.apply.files import delete_unused, give_up_copies
+from couchdiscover.commands.move.apply.finish import drop_copies, finish_moves
+from couchdiscover.commands.move.apply.pushes import copy_documents
+from couchdiscover.commands.move.apply.restarts import restart
+from couchdiscover.commands.move.apply.room import VolumeFull, explain_disk_monitor
+from couchdiscover.commands.move.journal import Journal
+from couchdiscover.commands.move.lease import Lease
+from couchdiscover.commands.move.observe import move_readers
+from couchdiscover.commands.move.steps import MoveStep
+from couchdiscover.commands.run.repair.apply import copy_shard_maps
+from couchdiscover.commands.run.repair.apply.listeners import restart_peruser
+from couchdiscover.commands.run.repair.apply.maintenance import end_maintenance
+from couchdiscover.commands.run.repair.steps import CopyShardMaps, RestartPeruser
+from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.loop import SPREAD_SECONDS
+from couchdiscover.engine.planner import Waiter
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome
+from couchdiscover.output.progress import Progress, Work
+
+
+def apply_moves(
+    session: Session,
+    journal: Journal,
+    lease: Lease,
+    steps: Sequence[MoveStep],
+    observation: Observation,
+    waiter: Waiter,
+) -> Iterator[Outcome]:
+    """Applies the steps of a stage. Raises CouchFailure, or Incomplete if a volume is full."""
+    copies = [step for step in steps if isinstance(step, move_steps.CopyShard)]
+    deletions = [step for step in steps if isinstance(step, move_steps.DeleteFile)]
+    drops = [] if copies else [step for step in steps if isinstance(step, move_steps.DropCopy)]
+    databases = {step.move.file.database for step in copies}
+    databases |= {step.move.file.database for step in drops}
+    databases |= {step.copy.file.database for step in deletions}
+    databases.update(observation.maps.where(lambda layout: layout.moving))
+    readers, watch = move_readers(session, observation), session.observer.copies
+    report, warn = session.watchdog.report, session.warn
+    work = MoveContext(readers, journal, lease, waiter, report, warn, watch, databases)
+    if not all(isinstance(step, move_steps.ResumeTraffic) for step in steps):
+        work.renew_lease()  # this needs other nodes, and returning a pod to the Service must not
+    try:
+        if copies:
+            yield from map(Outcome, create_copies(work, copies))
+        if drops:
+            yield from map(Outcome, drop_copies(work, drops))
+        if deletions:
+            yield from map(Outcome, delete_unused(work, deletions))
+        for step in steps:
+            if not isinstance(
+                step, move_steps.CopyShard | move_steps.DropCopy | move_steps.DeleteFile
+            ):
+                _apply_one(work, step)
+                yield Outcome(step)
+    except VolumeFull as full:
+        yield from map(Outcome, give_up_copies(work, full))
+    except CouchFailure as failure:
+        raise explain_disk_monitor(readers, failure) from None
+
+
+def _apply_one(
+    work: MoveContext,
+    step: move_steps.CordonNode
+    | move_steps.UncordonNode
+    | move_steps.RestartNode
+    | move_steps.ResumeTraffic
+    | move_steps.FinishMoves
+    | move_steps.CopyLateWrites
+    | move_steps.DeleteAgain
+    | CopyShardMaps
+    | RestartPeruser,
+) -> None:
+    match step:
+        case move_steps.CordonNode() | move_steps.UncordonNode():
+            document = work.first_node.node_documents().get(step.name, {})
+            cordoned = isinstance(step, move_steps.CordonNode)
+            with work.watching({work.observation.first_node.name: None}):
+                work.first_node.put_member(step.name, {**document, "decom": cordoned})
+        case move_steps.RestartNode():
+            restart(work, step.name)
+            work.report(Progress(Work.RESTARTING, step.following))
+        case move_steps.ResumeTraffic():
+            end_maintenance(work.writer(step.name), MaintenanceOwner.DRAIN)
+        case RestartPeruser():
+            restart_peruser(NodeWriter(work.readers.of_pod(step.pod)))
+        case move_steps.FinishMoves():
+            finish_moves(work, step.databases)
+            work.journal.finished_rounds += 1
+        case move_steps.CopyLateWrites():
+            copy_documents(work, step.transfer, step.since)
+            work.journal.late_writes_copied.add(step)
+        case move_steps.DeleteAgain():
+            work.first_node.delete_map(step.database, step.revision)
+            work.clock.sleep(SPREAD_SECONDS)
+        case CopyShardMaps():
+            copy_shard_maps(step, work.readers)
+        case _:
+            assert_never(step)

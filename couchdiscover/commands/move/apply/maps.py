@@ -1,0 +1,124 @@
+"""Edits shard maps."""
+
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+
+from couchdiscover.commands.move.apply.context import MoveContext
+from couchdiscover.commands.move.internals import MapChange
+from couchdiscover.commands.move.journal import map_digest
+from couchdiscover.commands.move.observe import find_undeleted
+from couchdiscover.commands.run.repair.apply.listeners import (
+    announce_edits,
+    restart_peruser,
+)
+from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
+from couchdiscover.couch.shards import NodeNames, ShardMap
+from couchdiscover.engine.verdicts import Wait
+from couchdiscover.observe.missing_maps import RING_SECONDS
+
+LEARN = "to use the new shard maps"
+
+
+def edit_maps(
+    work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+) -> None:
+    """Changes shard maps, and waits until all members use them. Raises CouchFailure."""
+    work.renew_lease()
+    documents = _changed_documents(work, databases, change)
+    if not documents:
+        return
+    with_peruser = announce_edits(work.readers, filter(partial(_changes_copies, work), documents))
+    # Nodes apply changes in their order. So a node that uses the last map uses all of them.
+    *others, last = documents
+    try:
+        if others:
+            work.first_node.put_maps(others)
+            _wait_until_replicated(work, [document["_id"] for document in others])
+        _put_and_wait_until_used(work, last)
+    finally:  # also if an answer is lost, or if a member does not answer
+        work.journal.maps_changed_at = work.clock.now()
+    for name in with_peruser:  # the next observation can be hours away
+        restart_peruser(work.writer(name))
+
+
+def _changes_copies(work: MoveContext, document: Document) -> bool:
+    """Whether an edit does more than to add or remove placeholders, which serve no user."""
+
+    def copies_in(shard_map: ShardMap) -> dict[str, NodeNames]:
+        by_range = shard_map.by_range.items()
+        return {range_: work.observation.names.intersection(names) for range_, names in by_range}
+
+    before = work.observation.maps.get(document["_id"])
+    return before is None or copies_in(before) != copies_in(shard_map_of(document))
+
+
+def edit_maps_without_waiting(
+    work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+) -> None:
+    """Only for the end of a run: a member with a full volume cannot store the new maps."""
+    work.lease.confirm_if_due()
+    if databases and (documents := _changed_documents(work, databases, change)):
+        work.first_node.put_maps(documents)
+
+
+def _changed_documents(
+    work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
+) -> list[Document]:
+    for shard_map in find_undeleted(work.readers, work.journal):
+        work.first_node.delete_map(shard_map.database, shard_map.revision)
+        raise CouchFailure(f"{shard_map.database} was deleted")
+    documents = list[Document]()
+    for document in work.first_node.map_documents(databases).values():
+        shard_map = shard_map_of(document)
+        work.journal.replaced_maps.add(map_digest(shard_map))
+        changed = change(shard_map)
+        if updated := update_document(document, changed.by_range, changed.moving):
+            documents.append(updated)
+    return documents
+
+
+def _wait_until_replicated(work: MoveContext, databases: Sequence[str]) -> None:
+    def find_behind() -> list[str]:
+        versions = work.readers.ask_nodes(
+            work.observation.names, lambda reader: reader.map_versions(databases)
+        ).complete()
+        written = versions[work.observation.first_node.name]
+        return [name for name in versions if versions[name] != written]
+
+    _wait_for_maps(work, databases, find_behind)
+
+
+def _put_and_wait_until_used(work: MoveContext, document: Document) -> None:
+    wanted = {range_: sorted(names) for range_, names in document["by_range"].items()}
+    behind = [*work.observation.names]
+
+    def used_maps() -> dict[str, dict[str, list[str]]]:
+        return work.readers.ask_nodes(
+            behind, lambda reader: reader.shards(document["_id"])
+        ).complete()
+
+    def find_behind() -> list[str]:
+        behind[:] = [name for name, used in used_maps().items() if used != wanted]
+        return behind
+
+    used_maps()  # so that each node answers from its cache, which follows the order of the changes
+    work.first_node.put_maps([document])
+    _wait_for_maps(work, [document["_id"]], find_behind)
+
+
+def _wait_for_maps(
+    work: MoveContext, databases: Sequence[str], find_behind: Callable[[], Collection[str]]
+) -> None:
+    """Waits until ``find_behind`` returns no node names."""
+    copy_at = work.clock.now() + RING_SECONDS
+
+    def poll() -> Wait | None:
+        nonlocal copy_at
+        behind = find_behind()
+        if behind and work.clock.now() >= copy_at:
+            for name in behind:
+                work.writer(name).copy_maps(work.first_node, databases)
+            copy_at = work.clock.now() + RING_SECONDS
+        return work.pending(behind, LEARN, len(behind))
+
+    work.wait(poll)

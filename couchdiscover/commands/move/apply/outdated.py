@@ -1,0 +1,153 @@
+"""Keeps revisions in a file that no shard map names from coming back.
+
+Such a file gets no writes of clients. So its source can lose a revision that the file still has:
+by a purge, or by more updates than ``_revs_limit`` keeps. CouchDB would take it for a conflict, and
+bring it to all copies. A deleted document would be alive again.
+
+If this source once had all revisions of the file, those that it has lost are purged. The *fill
+marker*, a local document in the file, tells later runs which source had them all. It is deleted
+with the file's other local documents, right before a shard map names the file. Any other file with
+such revisions is kept as it is, and gets no copy.
+
+CouchDB's push brings the purges of clients by itself. A second purge would reach all copies, and
+could remove a document that a client has just created again.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+
+from couchdiscover.commands.move.apply.context import MoveContext
+from couchdiscover.couch.answers import CouchFailure, Revisions
+from couchdiscover.couch.reader import ChangedDocuments, NodeReader, path_of
+from couchdiscover.couch.shards import Copy, Transfer
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.observe.copies.comparison import REVISIONS
+
+FILL_MARKER = "_local/couchdiscover-fill"
+
+LAST_REVISION = f"{2**31 - 1}-{'0' * 32}"
+"""All leaves of a document are possible ancestors of this revision."""
+
+
+def write_fill_markers(work: MoveContext, transfers: Iterable[Transfer]) -> None:
+    """Writes the fill marker into the targets that have a single source. Ignores failures, because
+    the file may not exist yet. A later run then finds no fill marker."""
+    journal = work.journal
+
+    def write_marker(reader: NodeReader, transfer: Transfer) -> bool:
+        with suppress(CouchFailure):
+            document = {"source": journal.sources[transfer.source]}
+            NodeWriter(reader).put_local_document(
+                f"{path_of(transfer.file)}/{FILL_MARKER}", document
+            )
+            return True
+        return False
+
+    unmarked = [transfer for transfer in transfers if journal.single_source.get(transfer) is False]
+    marked = work.readers.ask(unmarked, lambda transfer: transfer.target.node, write_marker).values
+    journal.single_source |= marked
+
+
+def keep_files_with_own_revisions(work: MoveContext, transfers: Iterable[Transfer]) -> None:
+    """Looks at the targets that have a file already. The journal blocks those with revisions that
+    the source lacks, unless these can be purged."""
+    journal, files = work.journal, {node.name: node.files for node in work.observation.nodes}
+    present = [transfer for transfer in transfers if transfer.file in files[transfer.target.node]]
+    own = {transfer for transfer in present if _has_single_source(work, transfer)}
+    old = [transfer for transfer in present if transfer.target not in journal.filled]
+
+    def judge(transfer: Transfer, leaves: Revisions) -> bool:
+        lost = work.readers.of_node(transfer.source.node).file_lacks(transfer.file, leaves)
+        if lost and transfer not in own:
+            journal.kept.add(transfer.target)
+            return False
+        _purge(work, transfer, _without_known_purges(work, transfer, lost))
+        return True
+
+    _for_each_page(work, dict.fromkeys({*own, *old}, 0), lambda transfer: transfer.target, judge)
+    for transfer in (transfer for transfer in old if transfer.target not in journal.kept):
+        journal.single_source.setdefault(transfer, False)
+
+
+def _without_known_purges(work: MoveContext, transfer: Transfer, lost: Revisions) -> Revisions:
+    """Returns the lost revisions, without those of documents that a client has purged, if the
+    source still remembers all purges that the target lacks."""
+    if not lost:
+        return lost
+    source, target = (work.readers.of_node(copy.node) for copy in transfer)
+    purges = source.file_info(transfer.file).purge_seq - target.file_info(transfer.file).purge_seq
+    if purges > source.purge_limit(transfer.file.database):
+        return lost
+    leaves = source.file_ancestors(transfer.file, {name: [LAST_REVISION] for name in lost})
+    return {
+        name: older
+        for name, revisions in lost.items()
+        for newest in [max(map(_position, leaves.get(name, ())), default=0)]
+        if (older := [revision for revision in revisions if _position(revision) < newest])
+    }
+
+
+def _position(revision: str) -> int:
+    return int(revision.partition("-")[0])
+
+
+def purge_outdated(work: MoveContext, seqs: Mapping[Transfer, int]) -> None:
+    """Purges from targets that were filled up to these sequences of their sources what later
+    updates have pushed out of the sources' histories. Call it before the targets get these."""
+
+    def judge(transfer: Transfer, newer: Revisions) -> bool:
+        source, target = (work.readers.of_node(copy.node) for copy in transfer)
+        if leaves := target.file_ancestors(transfer.file, newer):
+            _purge(work, transfer, source.file_lacks(transfer.file, leaves))
+        return True
+
+    own = {transfer: seqs[transfer] for transfer in seqs.keys() & work.journal.single_source}
+    _for_each_page(work, own, lambda transfer: transfer.source, judge)
+
+
+def _has_single_source(work: MoveContext, transfer: Transfer) -> bool:
+    """Reads the fill marker in a target's file, and deletes it if it names another source."""
+    writer, source = work.writer(transfer.target.node), work.readers.of_node(transfer.source.node)
+    work.renew_lease()
+    marker = writer.local_documents(transfer.file).clients.get(FILL_MARKER)
+    if marker is not None and marker.get("source") == source.file_info(transfer.file).uuid:
+        work.journal.single_source[transfer] = True
+        return True
+    if marker is not None:
+        writer.delete_local_document(f"{path_of(transfer.file)}/{FILL_MARKER}")
+    for name in work.observation.names:
+        work.journal.single_source.pop(Transfer.of(transfer.file, name, transfer.target.node), None)
+    return False
+
+
+def _purge(work: MoveContext, transfer: Transfer, revisions: Revisions) -> None:
+    if revisions:
+        work.lease.confirm_if_due()
+        work.writer(transfer.target.node).purge(transfer.file, revisions)
+
+
+def _for_each_page(
+    work: MoveContext,
+    seqs: Mapping[Transfer, int],
+    copy_of: Callable[[Transfer], Copy],
+    judge: Callable[[Transfer, Revisions], bool],
+) -> None:
+    """Reads the leaves of the documents that have changed after these sequences in one copy of each
+    transfer. It stops for a transfer when ``judge`` returns False."""
+
+    def next_page(reader: NodeReader, transfer: Transfer) -> ChangedDocuments:
+        return reader.file_revisions(transfer.file, seqs[transfer], REVISIONS)
+
+    while seqs:
+        work.renew_lease()
+        pages = work.readers.ask(
+            seqs,
+            lambda transfer: copy_of(transfer).node,
+            next_page,
+        ).complete()
+        seqs = {
+            transfer: page.last_seq
+            for transfer, page in pages.items()
+            if page.revisions and judge(transfer, page.revisions)
+            if len(page.revisions) == REVISIONS
+        }

@@ -1,0 +1,173 @@
+"""Brings documents from sources to targets: by CouchDB's internal replication, or one by one."""
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from itertools import cycle
+
+from couchdiscover.cluster.copy_states import Seqs
+from couchdiscover.commands.move.apply.context import MoveContext
+from couchdiscover.commands.move.apply.maps import edit_maps
+from couchdiscover.commands.move.apply.outdated import write_fill_markers
+from couchdiscover.commands.move.apply.redirects import redirect_placeholders
+from couchdiscover.commands.move.internals import fill_placeholder, with_new_copies
+from couchdiscover.commands.move.journal import TransferState
+from couchdiscover.commands.move.phases import without_old_copies
+from couchdiscover.couch.answers import CouchFailure, shard_map_of
+from couchdiscover.couch.shards import NewCopy, Transfer
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.engine.verdicts import Wait
+from couchdiscover.observe.copies.comparison import REVISIONS, Comparison
+
+FIRST_PAUSE = 0.5
+"""Seconds after which a push that does not advance is started again. The pause doubles."""
+
+PLACEHOLDER_SECONDS = 4.0
+"""The longest time for which a shard map names a placeholder, so that CouchDB begins to push."""
+
+Start = Callable[[MoveContext, Collection[Transfer], float], None]
+"""Starts pushes, and may take some seconds for that."""
+
+
+def copy_documents(work: MoveContext, transfer: Transfer, since: int) -> None:
+    """Copies the documents that were changed in the source after a sequence, page by page."""
+    source, target = work.readers.of_node(transfer.source.node), work.writer(transfer.target.node)
+
+    def copy_page() -> Wait | None:
+        nonlocal since
+        changed = source.file_revisions(transfer.file, since, REVISIONS)
+        missing = target.file_lacks(transfer.file, changed.revisions)
+        documents = source.file_documents_at(transfer.file, missing)
+        work.renew_lease()
+        if not target.put_revisions(transfer.file, documents):
+            raise CouchFailure("a validate_doc_update function has refused a document")
+        since = changed.last_seq
+        if len(changed.revisions) < REVISIONS:
+            return None
+        return work.pending([transfer.target.node], "to get the last writes", -since)
+
+    work.wait(copy_page)
+
+
+def push_to_mapped(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
+    """Has sources push what they have now to copies that the shard maps name, until that is
+    verified. ``states`` tell how much this is."""
+    if states:
+        work.wait(_Push(work, states, _sync, last_seqs={}).poll)
+
+
+def begin_checkpoints(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
+    """Has the other copies of large ranges replicate to the new ones, and does not wait. Without
+    these checkpoints, the last verification would have to compare all revisions."""
+    large = [transfer for transfer, state in states.items() if state.source.update_seq > REVISIONS]
+    if large:
+        _sync(work, large, 0)
+
+
+def push_to_unmapped(work: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
+    """Waits for pushes to files that no shard map names. CouchDB never starts these by itself."""
+    if states:
+        work.wait(_Push(work, states, _redirect, last_seqs=dict.fromkeys(states, 0)).poll)
+
+
+class _Push:
+    """Watches pushes. Some are lost, so those that do not advance are started again.
+
+    ``last_seqs`` has the sequence of each push at the last start. A push that is still at this
+    sequence is stuck.
+    """
+
+    def __init__(
+        self,
+        work: MoveContext,
+        states: Mapping[Transfer, TransferState],
+        start: Start,
+        last_seqs: Seqs,
+    ) -> None:
+        self._work = work
+        self._states = states
+        self._start = start
+        self._last_seqs = last_seqs
+        self._seqs = dict.fromkeys(states, 0)
+        self._comparison = Comparison(purges=True)
+        self._pause = FIRST_PAUSE
+        self._start_at = work.clock.now()
+
+    def poll(self) -> Wait | None:
+        """Returns the wait for the pushes that are not complete yet, None if all are complete."""
+        work = self._work
+        self._start_stuck_pushes()
+        self._seqs = self._comparison.compare(work.readers, self._seqs.keys())
+        work.note_filled({transfer: self._share_of(transfer) for transfer in self._states})
+        changes = sum(
+            max(1, self._states[transfer].source.update_seq - seq)
+            for transfer, seq in self._seqs.items()
+        )
+        targets = (transfer.target.node for transfer in self._seqs)
+        return work.pending(targets, "to get all documents by internal replication", changes)
+
+    def _start_stuck_pushes(self) -> None:
+        """Starts the stuck pushes again, if the pause is over and the deadline is not near."""
+        work = self._work
+        seconds = min(self._pause, PLACEHOLDER_SECONDS)
+        can_end_in_time = work.readers.pool.deadline.seconds_left > 2 * seconds
+        if work.clock.now() < self._start_at or not can_end_in_time:
+            return
+        stuck = [
+            transfer for transfer, seq in self._seqs.items() if self._last_seqs.get(transfer) == seq
+        ]
+        if stuck:
+            _refuse_deleted(work, stuck)
+            self._start(work, stuck, seconds)
+        self._last_seqs = self._seqs
+        self._pause *= 2
+        self._start_at = work.clock.now() + self._pause
+
+    def _share_of(self, transfer: Transfer) -> float:
+        """Returns which share of the source's changes the target has."""
+        if transfer not in self._seqs:
+            return 1.0
+        return min(1.0, self._seqs[transfer] / max(1, self._states[transfer].source.update_seq))
+
+
+def _refuse_deleted(work: MoveContext, transfers: Collection[Transfer]) -> None:
+    """Raises CouchFailure if a database was deleted: its pushes would never end."""
+    documents = work.first_node.map_documents([transfer.file.database for transfer in transfers])
+    suffixes = {database: shard_map_of(document).suffix for database, document in documents.items()}
+    for transfer in transfers:
+        if suffixes.get(transfer.file.database) != transfer.file.suffix:
+            raise CouchFailure(f"{transfer.file.database} was deleted")
+
+
+def _sync(work: MoveContext, transfers: Collection[Transfer], _seconds: float) -> None:
+    """Starts internal replication. Any node can do this for all copies, so they share the work."""
+    databases = {transfer.file.database for transfer in transfers}
+    redirect_placeholders(work, sorted(databases))
+    node_for = dict(zip(databases, cycle(work.observation.names), strict=False))
+    work.readers.ask(
+        databases,
+        node_for.__getitem__,
+        lambda reader, database: NodeWriter(reader).sync_shards(database),
+    ).complete()
+
+
+def _redirect(work: MoveContext, transfers: Collection[Transfer], seconds: float) -> None:
+    """Starts pushes to files that no shard map names.
+
+    For some ``seconds`` the map names a placeholder, and ``REDIRECTS`` tells the source to send its
+    data to the target instead. A push that has begun continues by itself.
+    """
+    new_copies = {
+        source.file: NewCopy(source.node, fill_placeholder(source.node, target.node))
+        for source, target in transfers
+    }
+    work.pushed.update(transfers)
+    databases = work.with_placeholders = sorted({file.database for file in new_copies})
+    try:
+        edit_maps(work, databases, partial(with_new_copies, new_copies=new_copies))
+        _sync(work, transfers, seconds)
+        work.clock.sleep(seconds)
+        write_fill_markers(work, transfers)
+    finally:
+        if not work.is_full:  # otherwise ``give_up_copies`` does it, after it has made room
+            edit_maps(work, databases, without_old_copies)
+            work.with_placeholders = ()

@@ -1,0 +1,250 @@
+"""Ties ``rebalance`` and ``drain`` to the loop."""
+
+from collections.abc import Sequence, Sized
+from functools import partial
+
+from couchdiscover.cluster.observation import Observation, describe_cluster
+from couchdiscover.commands.move import observe, phases, plan, results
+from couchdiscover.commands.move.apply import apply_moves
+from couchdiscover.commands.move.goals import CancelDrain, Drain, Goal, Rebalance
+from couchdiscover.commands.move.journal import Journal, map_digest
+from couchdiscover.commands.move.lease import holding_lease
+from couchdiscover.commands.move.placement import Rules, needed_moves
+from couchdiscover.commands.move.plan import DrainScope
+from couchdiscover.commands.move.steps import DeleteAgain, Move, MoveStep
+from couchdiscover.commands.run.repair.plan import copy_stalled_maps, restart_peruser
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shard_maps import ShardMaps
+from couchdiscover.couch.shards import NodeNames
+from couchdiscover.diagnose.problems import FoundProblem, Role, find_problems, warnings_of
+from couchdiscover.engine.loop import converge, inspect
+from couchdiscover.engine.planner import Planner
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.verdicts import Apply, Done, Refuse, Stage, Verdict, next_stage, refusal
+from couchdiscover.errors import Incomplete
+from couchdiscover.observe.copies.search import Depth
+from couchdiscover.observe.readers import Readers
+from couchdiscover.output.listing import counted, describe_size, join_names
+
+
+def rebalance(session: Session) -> str:
+    """Moves shard copies until all nodes have about the same amount of data."""
+    return move_data(session, Rebalance(session.settings.tolerance))
+
+
+def drain(session: Session) -> str:
+    """Moves all shard copies off some pods, or takes an earlier drain back."""
+    settings = session.settings
+    kind = CancelDrain if settings.cancel else Drain
+    return move_data(session, kind(settings.pods, settings.replicas))
+
+
+def move_data(session: Session, goal: Goal) -> str:
+    """Moves shard copies until the goal is reached. Returns the result in a sentence."""
+    journal = Journal(maps_changed_at=session.runtime.clock.now())
+    planner = Mover(session, goal, journal)
+    if session.settings.dry_run:
+        return inspect(session, planner)
+    with holding_lease(session, goal) as lease:
+        return converge(session, planner, partial(apply_moves, session, journal, lease))
+
+
+def _verified_files(old_copies: Sized) -> list[str]:
+    """Returns, for the last line, that other nodes have everything that is in these files."""
+    return [counted(len(old_copies), "old shard file")] if len(old_copies) else []
+
+
+class Mover(Planner[MoveStep]):
+    """Plans in four parts: wait for the cluster, continue moves, begin moves, verify."""
+
+    depth = Depth.SAMPLE_AND_OLD_FILES
+
+    def __init__(self, session: Session, goal: Goal, journal: Journal) -> None:
+        super().__init__(session)
+        self._goal = goal
+        self._journal = journal
+        self._moves_seen_at = session.runtime.clock.now()
+        self._first_maps: ShardMaps | None = None
+        self._subject = ""
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        match self._goal:
+            case Rebalance():
+                return f"Balancing the data on {nodes} of {statefulset}."
+            case Drain():
+                return f"Draining pods of {statefulset}."
+            case CancelDrain():
+                return f"Cancelling the drain of {statefulset}."
+
+    def first_steps(self, observation: Observation) -> Sequence[MoveStep]:
+        """Without the first pod, no run has the lease, and no drain can go on."""
+        has_no_lease = observation.topology.first in observation.unavailable
+        return plan.resume_traffic(observation) if has_no_lease else ()
+
+    def plan(self, observation: Observation) -> Verdict[MoveStep]:
+        if not observation.topology.expected:
+            return Refuse(Incomplete(describe_cluster(observation)))
+        observation = phases.accept_moving_copies(observation)
+        readers = observe.move_readers(self.session, observation)
+        problems = find_problems(observation, Role.WAIT)
+        repairs: list[Stage[MoveStep]] = [
+            Stage(plan.resume_traffic(observation)),
+            Stage(copy_stalled_maps(observation)),
+            Stage() if observation.unavailable else restart_peruser(observation),
+        ]
+        if verdict := (
+            refusal(observation, problems)
+            or self._delete_again(readers)
+            or next_stage(repairs, problems)
+            or plan.wait_until_ready(observation, problems)
+        ):
+            return verdict
+        cordoned, emptied = scope = plan.find_scope(observation, self._goal)
+        moves = self._plan_moves(readers, scope)  # first: nothing is written for too few nodes
+        sources = phases.find_sources(observation) & cordoned
+        to_restart = sources - observe.find_restarted(readers, sources)
+        begun = phases.continue_moves(observation, to_restart, self._age_of_moves(observation))
+        self._show_round(moves, cordoned)
+        cordon = plan.cordon_nodes(observation, cordoned)
+        stages = [*cordon, *begun]
+        if observation.policy.dry_run and any(stages):  # it also shows what would move afterwards
+            stages.append(plan.copy_shards(observation, moves))
+        return (
+            (None if any(cordon) else plan.refuse_other_drain(observation, emptied, sources))
+            or next_stage(stages, problems)
+            or next_stage([self._begin(readers, emptied, moves)], problems)
+            or plan.judge_problems(
+                observation,
+                problems,
+                plan.final_findings(observation, emptied, self.session.history.completed),
+            )
+            or self._verify(readers, scope, problems)
+        )
+
+    def _plan_moves(self, readers: Readers, scope: DrainScope) -> Sequence[Move]:
+        """Returns all moves that have not begun, and warns of what a drain costs."""
+        session, journal, observation = self.session, self._journal, readers.observation
+        observe.read_sizes(readers, journal.sizes, session.watchdog.report)
+        later = self._find_later_databases(observation) if isinstance(self._goal, Rebalance) else ()
+        rules = Rules(scope.emptied, scope.cordoned, blocked=journal.kept, ignored=later)
+        moves = needed_moves(observation, self._goal, journal.sizes, rules, journal.planned)
+        if scope.emptied:
+            session.warn(
+                [
+                    *results.warn_of_drops(moves),
+                    *results.warn_of_narrower_spread(observation, moves),
+                ]
+            )
+            session.warn(
+                observe.warn_of_lost_work(readers, [observation.pods[n] for n in scope.emptied])
+            )
+        return moves
+
+    def _find_later_databases(self, observation: Observation) -> set[str]:
+        """Returns the databases that clients have created since the first plan. A rebalance that
+        followed them would never end."""
+        if self._first_maps is None:
+            self._first_maps = observation.maps
+        first, maps = self._first_maps, observation.maps
+        return {
+            database
+            for database in maps.differences(first)
+            if database in maps
+            if database not in first or first[database].suffix != maps[database].suffix
+        }
+
+    def _delete_again(self, readers: Readers) -> Apply[MoveStep] | None:
+        """Respects deletions before all else: a database that came back could lack copies."""
+        observation = readers.observation
+        if observation.unavailable:
+            return None
+        steps = [
+            DeleteAgain(observation.first_node.pod, shard_map.database, shard_map.revision)
+            for shard_map in observe.find_undeleted(readers, self._journal)
+        ]
+        return Apply(steps) if steps else None
+
+    def _age_of_moves(self, observation: Observation) -> float:
+        """Returns how long the shard maps with moves have certainly been as they are. Another run
+        could have added a new copy to a shard map right before this observation. An edit that
+        failed has changed no revision, so it starts no new wait, and causes no second restart."""
+        now = self.session.runtime.clock.now()
+        journal, maps = self._journal, observation.maps
+        moving = {
+            database: map_digest(maps[database])
+            for database in maps.where(lambda layout: layout.moving is not None)
+        }
+        if not moving.items() <= journal.seen_moves.items():
+            self._moves_seen_at = now
+        if moving != journal.seen_moves:
+            journal.maps_changed_at = now
+        journal.seen_moves = moving
+        return now - self._moves_seen_at
+
+    def _show_round(self, moves: Sequence[Move], cordoned: NodeNames) -> None:
+        """Puts what moves, and the round, before each line of progress."""
+        finished, has_begun = self._journal.finished_rounds, bool(self._journal.seen_moves)
+        rounds = finished + has_begun + len(phases.rounds_of(moves, cordoned))
+        if has_begun and not self._subject:  # by a run that was stopped
+            self._subject = "the remaining shard copies"
+        elif moves and not self._subject:
+            copies = counted(len(moves), "shard copy", "shard copies")
+            self._subject = f"{copies} ({describe_size(sum(move.size for move in moves))})"
+        heading = f"Moving {self._subject}, round {min(finished + 1, rounds)} of {rounds}"
+        self.session.watchdog.display.set_heading(heading if rounds else "")
+
+    def _seconds_since_change(self) -> float:
+        """Returns how long no run has changed any shard map."""
+        changed_at = max(self._journal.maps_changed_at, self.session.lock.taken_at)
+        return self.session.runtime.clock.now() - changed_at
+
+    def _begin(
+        self, readers: Readers, emptied: NodeNames, moves: Sequence[Move]
+    ) -> Stage[MoveStep]:
+        """Deletes unused files, or else begins moves, or else waits for the last old requests."""
+        observation = readers.observation
+        departures = observe.read_departures(
+            readers, {copy.node for copy in plan.old_copies(observation)}
+        )
+        stage = plan.delete_files(observation, self._goal, self._journal, departures)
+        if stage := stage or plan.copy_shards(observation, moves):
+            return stage
+        is_in_use = any(departures[name].is_recent for name in emptied & departures.keys())
+        if is_in_use and not observation.policy.dry_run:
+            if wait := phases.wait_for_requests(self._seconds_since_change()):
+                return Stage(wait=wait)
+            self.session.watchdog.report(phases.countdown(0))
+        return Stage()
+
+    def _verify(
+        self, readers: Readers, scope: DrainScope, problems: Sequence[FoundProblem]
+    ) -> Verdict[MoveStep]:
+        """Verifies that other nodes have everything that is on the emptied ones."""
+        observation, journal, emptied = readers.observation, self._journal, scope.emptied
+        self.session.warn(warnings_of(problems))
+        if isinstance(self._goal, CancelDrain):
+            pods = [node.pod for node in observation.nodes if node.name not in scope.cordoned]
+            return Done(f"These pods get new databases: {join_names(pods)}.")
+        if isinstance(self._goal, Rebalance):
+            return Done(self._describe_balance(observation, scope.cordoned, self._goal))
+        if refused := plan.refuse_immovable(observation, emptied):
+            return refused
+        copies = CopySet(copy for copy in plan.old_copies(observation) if copy.node in emptied)
+        unsaved = observe.find_late_writes(readers, journal, copies, self.session.watchdog.report)
+        return (
+            next_stage([plan.save_late_writes(observation, journal, unsaved)], problems)
+            or plan.refuse_unknown_file(
+                observation, observe.find_unknown_file(readers, journal, emptied)
+            )
+            or Done(results.describe_drain(observation, emptied), verified=_verified_files(copies))
+        )
+
+    def _describe_balance(
+        self, observation: Observation, cordoned: NodeNames, goal: Rebalance
+    ) -> str:
+        sizes = self._journal.sizes
+        copies = (copy for copy in plan.deletable_copies(observation) if copy.node not in cordoned)
+        old = results.measure_old_files(observation, copies, sizes)
+        self.session.warn(results.warn_of_old_files(observation, old))
+        kept = f" Old files still take {describe_size(old.total())}." if old else ""
+        return results.describe_balance(observation, sizes, cordoned, goal.tolerance) + kept

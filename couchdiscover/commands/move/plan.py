@@ -1,0 +1,285 @@
+"""What ``rebalance`` and ``drain`` do next. Pure.
+
+``Mover.plan`` in ``command.py`` has the order of these decisions, because it must read from the
+nodes between them. ``phases.py`` decides how moves continue once they have begun.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
+from typing import NamedTuple, Never
+
+from couchdiscover.cluster.copy_states import Seqs
+from couchdiscover.cluster.nodes import have_equal_maps
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.check.plan import refuse_loss, wait_for_fix, wait_for_run
+from couchdiscover.commands.move import steps as move_steps
+from couchdiscover.commands.move.goals import CancelDrain, Goal, Rebalance, chosen_pods
+from couchdiscover.commands.move.journal import Departure, Journal
+from couchdiscover.commands.move.placement import immovable_databases
+from couchdiscover.commands.move.steps import Move, MoveStep
+from couchdiscover.couch.file_sets import CopySet, FileSet
+from couchdiscover.couch.shards import Copy, NodeNames, ShardFile
+from couchdiscover.diagnose.finders import members_scaled_away, way_back, without_details
+from couchdiscover.diagnose.keys import ProblemKey
+from couchdiscover.diagnose.problems import FoundProblem, sentence
+from couchdiscover.engine.steps import Step
+from couchdiscover.engine.verdicts import (
+    Refuse,
+    Stage,
+    Verdict,
+    Wait,
+    final_check,
+    waiting_for,
+)
+from couchdiscover.errors import Incomplete
+from couchdiscover.output.listing import join_names
+
+REPORTED_LAST = frozenset({ProblemKey.FILES_UNMAPPED, ProblemKey.SHARDS_LOST})
+"""Problems that do not stop the moves, but end the command with an error afterwards."""
+
+
+def resume_traffic(observation: Observation) -> list[MoveStep]:
+    """Takes back what a killed run has prepared for a restart, which then starts over."""
+    return [
+        move_steps.ResumeTraffic(node.pod, node.name)
+        for node in observation.nodes
+        if node.is_leaving
+    ]
+
+
+def wait_until_ready(
+    observation: Observation, problems: Sequence[FoundProblem]
+) -> Verdict[Never] | None:
+    """Returns what must happen before data can be moved, None if the cluster is ready."""
+    if loss := refuse_loss(observation, problems):  # a move would remove the evidence of it
+        return loss
+    has_errors = any(problem.error and problem.key not in REPORTED_LAST for problem in problems)
+    if (observation.unavailable or not has_errors) and (
+        wait := wait_for_run(observation, for_clients=True)
+    ):
+        return wait
+    return judge_problems(observation, problems) if has_errors else None
+
+
+def judge_problems(
+    observation: Observation, problems: Sequence[FoundProblem], findings: Iterable[str] = ()
+) -> Verdict[Never] | None:
+    """Like ``final_check``, but waits for a fix where ``check --wait`` would."""
+    verdict = final_check(observation, problems, findings)
+    if not isinstance(verdict, Refuse) or observation.policy.dry_run:
+        return verdict
+    return verdict if verdict.error.reason in REPORTED_LAST else wait_for_fix(verdict)
+
+
+class DrainScope(NamedTuple):
+    """The nodes that are to get no new copies, and those of them that this run empties."""
+
+    cordoned: NodeNames
+    emptied: NodeNames = frozenset()
+
+
+def find_scope(observation: Observation, goal: Goal) -> DrainScope:
+    """Only ``drain`` empties nodes, and only the chosen ones. Others stay cordoned as they are.
+
+    Raises InvalidConfig, or Incomplete if copies cannot be moved in this cluster.
+    """
+    pods = chosen_pods(observation.topology, goal)
+    chosen = frozenset(node.name for node in observation.nodes if node.pod in pods)
+    _refuse_other_members(observation)
+    first_node = observation.first_node
+    cordoned = frozenset(filter(first_node.knows_as_cordoned, observation.names))
+    if isinstance(goal, CancelDrain):
+        return DrainScope(cordoned - chosen if chosen else frozenset())
+    return DrainScope(cordoned | chosen, emptied=chosen)
+
+
+def has_moves(observation: Observation) -> bool:
+    """Whether a shard map stores a move that has begun."""
+    return bool(observation.maps.where(lambda layout: layout.moving is not None))
+
+
+def _refuse_other_members(observation: Observation) -> None:
+    others = observation.listed - observation.names
+    if others:
+        fix = way_back(observation) if members_scaled_away(observation) else "Start their pods"
+        text = (
+            f"Cannot move data: members have no pod in this StatefulSet: {{}}. {fix}. If you "
+            "drained them, run `couchdiscover run` instead, which removes them."
+        )
+        raise Incomplete(sentence(text, without_details(others)), ProblemKey.MEMBERS_EXTERNAL)
+
+
+def cordon_nodes(observation: Observation, cordoned: NodeNames) -> list[Stage[MoveStep]]:
+    """Keeps new databases away from nodes that are emptied, and from no others.
+
+    One node is told. Then this waits until replication has told all.
+    """
+    first_node = observation.first_node
+    steps = list[MoveStep]()
+    for node in sorted(observation.nodes, key=lambda node: node.name):
+        if node.name in cordoned and not first_node.knows_as_cordoned(node.name):
+            steps.append(move_steps.CordonNode(node.pod, node.name))
+        elif node.name not in cordoned and first_node.knows_as_cordoned(node.name):
+            steps.append(move_steps.UncordonNode(node.pod, node.name))
+    unsettled = [observation.pods[name] for name in cordoned ^ observation.cordoned]
+    return [
+        Stage(steps),
+        waiting_for(dict.fromkeys(unsettled, "to have the same drain status on all nodes")),
+    ]
+
+
+def refuse_other_drain(
+    observation: Observation, emptied: NodeNames, sources: NodeNames
+) -> Refuse | None:
+    """Leaves the moves from these cordoned ``sources`` to a ``drain`` that empties some node:
+    finishing them needs a restart, which no other run does."""
+    if not sources or emptied:
+        return None
+    pods = ",".join(node.pod for node in observation.nodes if node.name in sources)
+    return Refuse(
+        Incomplete(
+            "A drain was interrupted while it moved copies. To finish it, run `couchdiscover "
+            f"drain --pod {pods}`. To stop it, run `couchdiscover drain --cancel`."
+        )
+    )
+
+
+def old_copies(observation: Observation) -> CopySet:
+    """Returns files that no shard map names any more, or that were never filled completely,
+    although their range exists."""
+    mapped = FileSet().union(*observation.mapped.values())
+    return CopySet(
+        Copy(node.name, file)
+        for node in observation.nodes
+        for file in observation.unmapped[node.pod] & mapped
+    )
+
+
+def deletable_copies(observation: Observation) -> CopySet:
+    """Returns the old files, without those of databases that must stay as they are."""
+    immovable = immovable_databases(observation)
+    return CopySet(copy for copy in old_copies(observation) if copy.file.database not in immovable)
+
+
+def delete_files(
+    observation: Observation,
+    goal: Goal,
+    journal: Journal,
+    departures: Mapping[str, Departure],
+) -> Stage[MoveStep]:
+    """Deletes files that no request can use any more.
+
+    These are copies whose database was deleted while this run moved them: CouchDB does not know
+    them, and a push that had begun can create them again. ``rebalance`` also deletes old files on
+    nodes that have restarted, unless ``_global_changes`` would report their database as deleted.
+    """
+    files = {node.name: node.files for node in observation.nodes}
+    unused = sorted(
+        {
+            copy
+            for copy in chain(journal.filled, journal.sources)
+            if is_deleted(observation, copy.file) and copy.file in files.get(copy.node, ())
+        }
+    )
+    if isinstance(goal, Rebalance) and "_global_changes" not in observation.maps:
+        unused += sorted(
+            copy for copy in deletable_copies(observation) if departures[copy.node].has_restarted
+        )
+    return Stage(
+        [
+            move_steps.DeleteFile(
+                observation.pods[copy.node], copy, journal.sizes.get(copy.file, 0)
+            )
+            for copy in unused
+            if copy not in journal.kept
+            and (copy not in journal.prepared or is_deleted(observation, copy.file))
+        ]
+    )
+
+
+def is_deleted(observation: Observation, file: ShardFile) -> bool:
+    """Whether a file's database was deleted, or replaced by a new one with the same name."""
+    shard_map = observation.maps.get(file.database)
+    return shard_map is None or shard_map.suffix != file.suffix
+
+
+def copy_shards(observation: Observation, moves: Iterable[Move]) -> Stage[MoveStep]:
+    """Begins these moves."""
+    pods = observation.pods
+    return Stage(
+        [
+            move_steps.DropCopy(pods[move.source], move)
+            if move.drops
+            else move_steps.CopyShard(pods[move.target], pods[move.source], move)
+            for move in moves
+        ]
+    )
+
+
+def final_findings(
+    observation: Observation, emptied: NodeNames, completed: Iterable[Step]
+) -> list[str]:
+    """Returns what a second observation must confirm.
+
+    A database could just have been created on a node that is emptied. Or it was deleted while its
+    copies moved, and not all nodes know.
+    """
+    if have_equal_maps(observation.nodes):
+        return [*emptied]
+    return [*emptied, *(step.describe().action for step in completed)]
+
+
+def refuse_immovable(observation: Observation, emptied: NodeNames) -> Refuse | None:
+    """Refuses to call a drain complete while a database is stuck on an emptied node."""
+    stuck = {
+        f"{database} ({reason})"
+        for database, reason in immovable_databases(observation).items()
+        if observation.maps[database].names & emptied
+    }
+    if not stuck:
+        return None
+    return Refuse(
+        Incomplete(
+            "Do not remove the drained pods. These databases cannot be moved yet: "
+            f"{join_names(stuck, shown=2)}. Fix this, then drain again."
+        )
+    )
+
+
+def save_late_writes(observation: Observation, journal: Journal, unsaved: Seqs) -> Stage[MoveStep]:
+    """Makes sure that other copies have what is in the old files of emptied nodes.
+
+    Usually CouchDB's own checkpoints prove it. But a write that ended right before its node was
+    restarted could be in the old file only. It is copied. Documents that no checkpoint covers are
+    not: they could have been purged since.
+    """
+    pods = observation.pods
+    steps = [
+        move_steps.CopyLateWrites(
+            pods[transfer.target.node], pods[transfer.source.node], transfer, seq
+        )
+        for transfer, seq in unsaved.items()
+        if seq > 0
+    ]
+    if untried := [step for step in steps if step not in journal.late_writes_copied]:
+        return Stage(untried)
+    for transfer in unsaved:
+        reason = (
+            f"{pods[transfer.source.node]} has documents in {transfer.file.path} that other copies "
+            "could lack."
+        )
+        return Stage(wait=Wait(reason=reason, pause=2.0))
+    return Stage()
+
+
+def refuse_unknown_file(observation: Observation, copy: Copy | None) -> Refuse | None:
+    """Refuses to call a drain complete if an emptied node has a file of an unknown database."""
+    if copy is None:
+        return None
+    return Refuse(
+        Incomplete(
+            f"{observation.pods[copy.node]} has a file that no shard map names: {copy.file.path}. "
+            "Save /_node/_local/FILE/_all_docs?include_docs=true&attachments=true, delete the "
+            "file, and drain again."
+        )
+    )

@@ -1,0 +1,175 @@
+"""What a move costs the cluster, and what it has achieved, in words. Pure."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from itertools import dropwhile
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.move.journal import TransferState
+from couchdiscover.commands.move.phases import without_old_copies
+from couchdiscover.commands.move.placement import EMPTY_COPY
+from couchdiscover.commands.move.steps import Move
+from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, Transfer
+from couchdiscover.diagnose.finders import NOTABLE_BYTES, describe_sizes, how_to_free
+from couchdiscover.diagnose.problems import FILES_LEFT, sentence
+from couchdiscover.diagnose.spread import Swap, domains_of
+from couchdiscover.output.listing import counted, describe_size, join_names
+
+Sizes = Mapping[ShardFile, int]
+
+
+def warn_of_narrower_spread(observation: Observation, moves: Iterable[Move]) -> list[str]:
+    """Warns of the databases that a drain has to put into fewer zones, or on fewer Kubernetes
+    nodes."""
+    domains, before, after = domains_of(observation), {}, dict[ShardFile, NodeNames]()
+    if len({*domains.places.values()}) < 2:
+        return []
+    for move in (move for move in moves if move.removes_source and not move.drops):
+        if move.file not in before:
+            shard_map = without_old_copies(observation.maps[move.file.database])
+            before[move.file] = after[move.file] = frozenset(shard_map.by_range[move.file.range])
+        after[move.file] = Swap(move.source, move.target).applied_to(after[move.file])
+    narrower = {
+        file.database
+        for file in before
+        if domains.spread(after[file])[:3] < domains.spread(before[file])[:3]
+    }
+    if not narrower:
+        return []
+    return [
+        "The pods that stay are in too few zones, or on too few Kubernetes nodes. These databases "
+        f"will be spread over fewer of them than before: {join_names(narrower, shown=3)}."
+    ]
+
+
+def warn_of_drops(moves: Iterable[Move]) -> list[str]:
+    """Warns of the databases that lose copies, because too few nodes remain for them."""
+    if not (databases := {move.file.database for move in moves if move.drops}):
+        return []
+    names = join_names(databases, shown=3)
+    return [f"Surplus copies are dropped, because too few pods stay for these databases: {names}."]
+
+
+def warn_of_purges(
+    new_copies: Mapping[Transfer, NewCopy], states: Mapping[Transfer, TransferState]
+) -> list[str]:
+    """Warns of the databases whose sources have had purges since their new copies were filled.
+
+    CouchDB's internal replication can bring back a document that is purged while it is pushed
+    (``findings/couchdb-brings-purged-documents-back.sh``), and a new copy pushes all of its
+    documents. The run does not purge it again, because a client could have recreated it.
+    """
+    databases = {
+        transfer.file.database
+        for transfer, state in states.items()
+        if not new_copies[transfer].drops
+        and state.source.counts.purges != new_copies[transfer].purge_seq
+    }
+    return [
+        f"Documents were purged while these databases moved: {names}. CouchDB can bring such "
+        "documents back. Read them after the move, and purge again those that exist."
+        for names in _name_all(databases)
+    ]
+
+
+def warn_of_unequal_copies(databases: Iterable[str]) -> list[str]:
+    """Warns of databases that lose a copy, although it is unknown which copy has missed a write."""
+    return [
+        f"Copies of these databases differ in local documents or `_revs_limit`: {names}. The "
+        "copies that stay could keep an outdated or deleted value. Check the values after the move."
+        for names in _name_all(databases)
+    ]
+
+
+def warn_of_cached_validation(databases: Iterable[str]) -> list[str]:
+    """Warns of databases whose new copies could have loaded their validation functions earlier."""
+    return [
+        f"New copies could still use an earlier `validate_doc_update`: {names}. If you have "
+        "changed one since their files were created, save its design document again."
+        for names in _name_all(databases)
+    ]
+
+
+def _name_all(databases: Iterable[str]) -> list[str]:
+    """Returns three names for each warning. None is left out, since no later run can find them."""
+    names = sorted(databases)
+    return [join_names(names[first : first + 3]) for first in range(0, len(names), 3)]
+
+
+def describe_balance(
+    observation: Observation, sizes: Sizes, cordoned: NodeNames, tolerance: float
+) -> str:
+    """Names the smallest and the largest pod, and says why if they are not within the tolerance."""
+    loads = {
+        node.pod: sum(sizes.get(file, 0) + EMPTY_COPY for file in observation.mapped_on(node.name))
+        for node in observation.nodes
+        if node.name not in cordoned
+    }
+    drained = join_names([node.pod for node in observation.nodes if node.name in cordoned])
+    left_out = f" These pods are being drained: {drained}." if drained else ""
+    if len(loads) < 2:
+        return f"There is nothing to balance.{left_out}"
+    least, most = min(loads, key=loads.__getitem__), max(reversed(loads), key=loads.__getitem__)
+    span = (
+        f"from {describe_size(loads[least])} on {least} to {describe_size(loads[most])} on {most}"
+    )
+    mean = sum(loads.values()) / len(loads)
+    if mean * (1 - tolerance) <= loads[least] and loads[most] <= mean * (1 + tolerance):
+        return f"The data is balanced, {span}.{left_out}"
+    if _holds_for_spread(observation, most, sizes, cordoned):
+        reason = "so that ranges stay spread over zones and Kubernetes nodes"
+        return f"The data is uneven, {span}, {reason}.{left_out}"
+    largest = max(observation.maps.files, key=lambda file: sizes.get(file, 0))
+    if sizes.get(largest, 0) > max(EMPTY_COPY, 2 * tolerance * mean):
+        return (
+            f"The data is uneven, {span}. The ranges of {largest.database} are too large to "
+            f"balance: split them as in docs/how-to/moving-data.md.{left_out}"
+        )
+    return f"The data is balanced as far as moves help, {span}.{left_out}"
+
+
+def _holds_for_spread(
+    observation: Observation, pod: str, sizes: Sizes, cordoned: NodeNames
+) -> bool:
+    """Whether other nodes could take the largest copy of a pod, but only with a narrower spread."""
+    name = next(node.name for node in observation.nodes if node.pod == pod)
+    file = max(observation.mapped_on(name), key=lambda file: sizes.get(file, 0))
+    owners = frozenset(observation.maps[file.database].by_range[file.range])
+    spread, free = domains_of(observation).spread, observation.names - cordoned - owners
+    others = [spread(Swap(name, target).applied_to(owners)) for target in free]
+    return bool(others) and max(others) < spread(owners)
+
+
+def measure_old_files(
+    observation: Observation, copies: Iterable[Copy], sizes: Sizes
+) -> Counter[str]:
+    """Returns the bytes of these old files by pod, if they are notable together."""
+    by_pod = Counter[str]()
+    for copy in copies:
+        by_pod[observation.pods[copy.node]] += sizes.get(copy.file, 0)
+    return by_pod if by_pod.total() >= NOTABLE_BYTES else Counter()
+
+
+def warn_of_old_files(observation: Observation, by_pod: Mapping[str, int]) -> list[str]:
+    """Says the same as ``check``: how much space old files take, and how to free it."""
+    text = FILES_LEFT.text.replace("{fix}", how_to_free(observation))
+    return [sentence(text, describe_sizes(by_pod))] if by_pod else []
+
+
+def describe_drain(observation: Observation, emptied: NodeNames) -> str:
+    """Describes the result of a drain, and says only what a scale-down can do with it."""
+    topology = observation.topology
+    statefulset, all_pods = f"StatefulSet {topology.statefulset}", topology.pod_names
+    pods = [node.pod for node in observation.nodes if node.name in emptied]
+    if not pods:
+        return f"Nothing to drain: {statefulset} has only {counted(len(all_pods), 'pod')}."
+    result = f"All data of {join_names(pods)} is on other pods."
+    if observation.policy.dry_run:
+        return f"{result} Run the command without --dry-run before you scale down."
+    staying = [*dropwhile(pods.__contains__, reversed(all_pods))]
+    if len(staying) == len(all_pods):
+        return (
+            f"{result} Do not scale down: that removes {all_pods[-1]}. For a scale-down, run "
+            "`couchdiscover drain --cancel`, then drain with `--replicas`."
+        )
+    return f"{result} It is safe to scale {statefulset} to {len(staying)}."

@@ -1,0 +1,181 @@
+"""Ties ``run`` and ``plan`` to the loop."""
+
+import contextlib
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run import steps as run_steps
+from couchdiscover.commands.run.apply import apply_steps
+from couchdiscover.commands.run.plan import plan_statefulset
+from couchdiscover.commands.run.repair.apply import create_checksum_marker
+from couchdiscover.commands.run.repair.plan import (
+    begin_refill_maintenance,
+    create_checksum_markers,
+    write_catch_up_records,
+)
+from couchdiscover.commands.run.start import OwnNode, forbids_writes, may_start
+from couchdiscover.commands.run.steps import RunStep
+from couchdiscover.couch.answers import CouchFailure, SetupState
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.wire import Server
+from couchdiscover.engine.loop import converge, inspect
+from couchdiscover.engine.planner import Planner, Waiter
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome, Step
+from couchdiscover.engine.verdicts import Done, Refuse, Verdict, Wait
+from couchdiscover.errors import CouchdiscoverError
+from couchdiscover.kube.topology import Topology
+from couchdiscover.net.deadline import Deadline
+from couchdiscover.observe.copies.search import Depth
+from couchdiscover.observe.observer import finds_rollback
+from couchdiscover.output.listing import counted
+from couchdiscover.output.log import LOGGER, introduce
+from couchdiscover.settings import Settings
+
+OWN_NODE_SECONDS = 10.0
+"""Seconds for asking this pod's node if the Kubernetes API did not answer until the deadline."""
+
+
+def run(session: Session) -> str:
+    """Adds all nodes to the cluster, or only the node of this pod, and finishes the cluster.
+
+    ``converge`` repeats three things until nothing is left to do: it reads Kubernetes and the
+    nodes, asks ``RunPlanner.plan`` for the next steps, and has ``RunPlanner.apply`` send them.
+    """
+    if session.settings.dry_run:
+        return inspect(session, RunPlanner(session))
+    planner = RunPlanner(session)
+    try:
+        return converge(session, planner, planner.apply)
+    finally:
+        if planner.own_reader is not None:
+            session.warn(create_checksum_marker(planner.own_reader))
+
+
+class RunPlanner(Planner[RunStep]):
+    """Plans for the whole StatefulSet, or for this pod."""
+
+    depth = Depth.COPIES_BEHIND
+
+    own_reader: NodeReader | None = None
+    """The reader of this pod's node, if only this node was asked, and can read its volume."""
+
+    _has_observed = False
+    _has_said_forming = False
+    _has_enabled = False
+    _awaits_new_nodes = False
+    """Whether the run began without a finished cluster, and not all nodes have answered yet."""
+
+    def announce(self, nodes: str, statefulset: str) -> str:
+        pod = self.session.discovery.own_pod
+        if self.session.settings.dry_run:
+            return f"Planning the steps for {pod or nodes} of {statefulset}."
+        if pod is not None:
+            return f"Checking {pod} of {statefulset}."
+        return f"Checking {statefulset} ({nodes})."
+
+    def describe_pods(self, topology: Topology) -> str:
+        """Says how many of the expected pods have an address, if the Endpoints can tell."""
+        if any(pod.may_be_unlisted for pod in topology.expected):
+            return ""
+        found = sum(bool(pod.addresses) for pod in topology.expected)
+        expected = len(topology.expected)
+        pods = f"{'' if found == expected else f'{found} of '}{counted(expected, 'pod')}"
+        statefulset = f"StatefulSet {topology.namespace}/{topology.statefulset}"
+        return f"Found {pods} in {statefulset} and its Endpoints."
+
+    def plan(self, observation: Observation) -> Verdict[RunStep]:
+        if not self._has_observed:  # later, the cluster could be the work of this run
+            self._has_observed = True
+            _log_clusters(observation)
+            self._awaits_new_nodes = not any(node.finished for node in observation.nodes)
+        if self._awaits_new_nodes and observation.nodes and not observation.unavailable:
+            self._awaits_new_nodes = False
+            _log_new_nodes(observation, has_enabled=self._has_enabled)
+        if observation.own_pod is None:
+            return plan_statefulset(observation)
+        return may_start(observation)
+
+    def apply(
+        self, steps: Sequence[RunStep], observation: Observation, waiter: Waiter
+    ) -> Iterable[Outcome]:
+        """Applies steps, and first says if they form a new cluster."""
+        self._has_enabled |= any(isinstance(step, run_steps.EnableCluster) for step in steps)
+        if not self._has_said_forming and _forms_cluster(steps, observation):
+            self._has_said_forming = True
+            nodes = counted(len(observation.topology.expected), "node")
+            LOGGER.info(f"Forming a new cluster of {nodes}.")
+        return apply_steps(self.session, steps, observation, waiter)
+
+    def first_steps(self, observation: Observation) -> Sequence[RunStep]:
+        return begin_refill_maintenance(observation)
+
+    def urgent_steps(self, observation: Observation) -> Sequence[RunStep]:
+        steps: list[RunStep] = [
+            *create_checksum_markers(observation),
+            *write_catch_up_records(observation),
+        ]
+        return steps if steps and not forbids_writes(observation) else ()
+
+    def at_timeout(self, wait: Wait) -> Done[RunStep] | Refuse | None:
+        if self.session.discovery.own_pod is None:
+            return None
+        seen = self.session.history.observation or self._ask_own_node()
+        verdict = may_start(seen, timed_out=wait) if seen else None
+        return verdict if isinstance(verdict, Done | Refuse) else None
+
+    def settings_without(self, step: Step) -> Settings | None:
+        """A pod may become Ready without the shared settings."""
+        is_in_pod = self.session.discovery.own_pod is not None
+        if is_in_pod and isinstance(
+            step, run_steps.SyncSettings | run_steps.SetSessionSecret | run_steps.RestoreUuid
+        ):
+            return replace(self.session.settings, sync_settings=False)
+        return None
+
+    def _ask_own_node(self) -> OwnNode | None:
+        """Asks this pod's node without the Kubernetes API. None if that is not possible, for
+        example without credentials in couchdiscover's own environment."""
+        session, pod = self.session, self.session.discovery.locate_own_pod()
+        if pod is None or not session.deadline.allows_waiting:
+            return None
+        with contextlib.suppress(CouchdiscoverError):
+            deadline = Deadline(OWN_NODE_SECONDS, session.runtime.clock)
+            pool = session.observer.pool.with_deadline(deadline)
+            for address in pod.addresses:
+                with contextlib.suppress(CouchFailure):
+                    reader = pool.reader(Server(pod.name, pod.host_name, address))
+                    reader.greet()
+                    if finds_rollback(reader):
+                        return OwnNode(pod.name, is_member=False, is_rolled_back=True)
+                    self.own_reader = reader
+                    has_peers = len(reader.membership().members) > 1
+                    is_known = (
+                        reader.volume_history().volume_marker is not None
+                    )  # or else it is empty
+                    is_member = has_peers and is_known and reader.setup_state().finished
+                    return OwnNode(pod.name, is_member)
+        return None
+
+
+def _log_clusters(observation: Observation) -> None:
+    for cluster in observation.existing_clusters:
+        kind = "a cluster" if cluster.finished else "an unfinished cluster"
+        introduce(f"Found {kind} with {counted(len(cluster.names), 'member')}.")
+
+
+def _log_new_nodes(observation: Observation, *, has_enabled: bool) -> None:
+    """Logs that all nodes answer, and whether they need to be enabled."""
+    count = len(observation.nodes)
+    answer, are = ("The node answers", "is") if count == 1 else (f"All {count} nodes answer", "are")
+    if not has_enabled and all(node.state is SetupState.ENABLED for node in observation.nodes):
+        answer += f", and {are} enabled for clustering already"
+    introduce(f"{answer}.")
+
+
+def _forms_cluster(steps: Sequence[RunStep], observation: Observation) -> bool:
+    """Earlier steps do not count: they also run while an unavailable pod could have a cluster."""
+    joins = any(isinstance(step, run_steps.AddNode | run_steps.FinishCluster) for step in steps)
+    return joins and not observation.existing_clusters

@@ -1,0 +1,329 @@
+"""What a node needs before clients may use it: all shard maps, and complete copies. Pure.
+
+A node with a lost volume is in maintenance mode meanwhile. Otherwise CouchDB would let its empty
+copies answer, also for requests to the other nodes: views then return 200 with too few rows.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import MaintenanceOwner, Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run.repair import steps as repair_steps
+from couchdiscover.commands.run.repair.steps import RepairStep
+from couchdiscover.couch.answers import CatchUpRecord
+from couchdiscover.couch.file_sets import CopySet, FileSet, FrozenFileSet
+from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.diagnose.checksums import needs_checksum_marker
+from couchdiscover.diagnose.identity import (
+    uuid_to_keep,
+)
+from couchdiscover.diagnose.volumes import former_names_of, lost_volumes
+from couchdiscover.engine.verdicts import (
+    TRY_AGAIN,
+    Stage,
+    Wait,
+    waiting_for,
+)
+from couchdiscover.output.listing import join_names
+from couchdiscover.output.progress import Progress, Work
+
+KEPT_UUIDS = 8
+"""The number of former uuids of a member's ``_dbs`` that a volume marker keeps."""
+
+MANY_MAPS = 500
+"""So many shard maps need over a second to arrive."""
+
+LONG_PAUSE = 2.0
+"""Seconds between two observations while CouchDB has much to do. Each takes time from it."""
+
+COUCHDB_PAUSE = 1.0
+"""Seconds between two observations while CouchDB synchronizes a node, or builds its indexes."""
+
+RECORDED_DATABASES = 1000
+"""The most databases in a node's catch-up record. With such a record, the next run goes beyond its
+sample anyway."""
+
+BUSY_DATABASES = 200
+"""The most databases that are synchronized right before a node's maintenance mode ends."""
+
+
+def begin_refill_maintenance(observation: Observation) -> list[repair_steps.BeginMaintenance]:
+    """Puts the node of this pod into maintenance mode if its volume was lost. This decision needs
+    no files or shard maps.
+
+    Only a run in the pod begins this mode, because Kubernetes repeats that run until it succeeds.
+    """
+    node = observation.node(observation.own_pod)
+    if node is None or node.name not in lost_volumes(observation):
+        return []
+    if not observation.policy.wait_for_copies or observation.topology.restarts_in_maintenance:
+        return []
+    has_maintenance = node.config.maintenance in ("true", "nolb")
+    is_refilled = node.config.maintenance_owner is MaintenanceOwner.ENDED_REFILL
+    return [] if has_maintenance or is_refilled else [repair_steps.BeginMaintenance(node.pod)]
+
+
+def wait_for_shard_maps(observation: Observation) -> Stage[RepairStep]:
+    """Waits until the nodes of this run have the shard maps of the other members."""
+    missing = observation.missing_maps
+    nodes = [node for node in observation.target_nodes if node.pod in missing]
+    pause = LONG_PAUSE if sum(missing.values()) > MANY_MAPS else None
+    stage = _wait_for(observation, nodes, "all shard maps", pause)
+    return Stage(steps) if (steps := copy_stalled_maps(observation)) else stage
+
+
+def copy_stalled_maps(observation: Observation) -> list[repair_steps.CopyShardMaps]:
+    """Copies the shard maps that CouchDB's replication has stopped bringing to a member."""
+    steps = []
+    for node in observation.target_nodes:
+        members = observation.cluster_of(node).nodes
+        sources = tuple(other.pod for other in members if node.name in other.members - {other.name})
+        if sources and node.name in observation.stalled_maps:
+            steps.append(
+                repair_steps.CopyShardMaps(node.pod, sources, observation.stalled_maps[node.name])
+            )
+    return steps
+
+
+def complete_copies(observation: Observation, coordinator: Node) -> Iterator[Stage[RepairStep]]:
+    """Completes the copies of nodes that were away or have lost their volumes, and waits until that
+    is verified. CouchDB serves clients from incomplete copies."""
+    copies, policy = observation.copies, observation.policy
+    nodes = [node for node in observation.target_nodes if copies.incomplete.on(node.name)]
+    yield wait_for_shard_maps(observation)
+    if nodes and (databases := _databases_to_refill(observation)):
+        yield Stage([repair_steps.RefillCopies(coordinator.pod, databases, copies.stalls)])
+    if policy.wait_for_copies or not observation.memory.has_copied_settings:
+        for node in nodes:  # one after the other, because each step reads from all nodes
+            lacking = [copy.file for copy in copies.lack_settings if copy.node == node.name]
+            yield Stage(
+                [repair_steps.CopyFileSettings(node.pod, FrozenFileSet(lacking))] if lacking else []
+            )
+    if copies.is_searching:
+        unread = copies.tally.unread
+        reason = f"Not all shard copies are read yet ({unread:,} left)."
+        yield Stage(wait=Wait(reason=reason, progress=Progress(Work.SEARCHING, unread)))
+    if behind := [node for node in observation.nodes if copies.left_to_couchdb.on(node.name)]:
+        yield _wait_for(observation, behind, "the writes that it has missed", COUCHDB_PAUSE)
+    if policy.wait_for_copies:
+        pause = LONG_PAUSE if copies.awaits_couchdb else None
+        yield _wait_for(observation, nodes, "complete shard copies", pause)
+
+
+def _databases_to_refill(observation: Observation) -> tuple[str, ...]:
+    """Returns the databases for which CouchDB needs a reminder: once, and again after a stall."""
+    copies, memory = observation.copies, observation.memory
+    if copies.is_recent and observation.policy.wait_for_copies:
+        return ()
+    behind = copies.incomplete if copies.to_refill is None else CopySet(copies.to_refill)
+    behind = behind - copies.left_to_couchdb
+    files = FileSet().union(
+        *(
+            behind.on(node.name) & copies.incomplete.on(node.name)
+            for node in observation.target_nodes
+        )
+    )
+    synced = memory.synced if memory.synced_after_stalls == copies.stalls else ()
+    return tuple(database for database in files.databases if database not in synced)
+
+
+def _wait_for(
+    observation: Observation, nodes: list[Node], what: str, pause: float | None
+) -> Stage[RepairStep]:
+    def task(node: Node) -> str:
+        """Without a connection, a node gets nothing."""
+        for name in sorted(node.connection_errors.keys() & observation.names):
+            peer, error = observation.pods[name], node.connection_errors[name]
+            return f"to connect to {peer} and get {what}: {error}"
+        return f"to have {what}"
+
+    is_refilling = any(node.is_refilling for node in nodes)
+    advice = f"The node stays in maintenance mode. {TRY_AGAIN}" if is_refilling else TRY_AGAIN
+    wait = Wait({node.pod: task(node) for node in nodes}, pause=pause, advice=advice)
+    return Stage(wait=wait if nodes else None)
+
+
+def end_refill_maintenance(observation: Observation) -> Stage[RepairStep]:
+    """Ends a maintenance mode that a run has started, once the node's copies are complete and
+    indexed. Then the copies are compared again, because they have missed what clients wrote
+    meanwhile."""
+    steps = list[RepairStep]()
+    for node in observation.target_nodes:
+        is_incomplete = observation.copies.incomplete.on(node.name)
+        if node.config.maintenance_owner is not MaintenanceOwner.REFILL or is_incomplete:
+            continue
+        if node.name in observation.indexing.awaited:
+            return _wait_for(observation, [node], "its indexes built", COUCHDB_PAUSE)
+        if not (absent := _absent_sources(observation, node)):
+            busy = observation.copies.busy.on(node.name) | observation.new_files
+            files = busy & observation.mapped_on(node.name)
+            databases = tuple(files.databases[:BUSY_DATABASES])
+            warning = observation.indexing.warnings.get(node.name, "")
+            steps.append(repair_steps.EndMaintenance(node.pod, databases, warning))
+        elif observation.policy.wait_for_copies:
+            reason = (
+                f"{node.pod} stays in maintenance mode, because the other copies of some ranges "
+                f"are on unavailable nodes: {join_names(absent, shown=2)}."
+            )
+            return Stage(wait=Wait(reason=reason, advice=_how_to_start(observation, absent)))
+    return Stage(steps)
+
+
+def _absent_sources(observation: Observation, node: Node) -> list[str]:
+    """Returns the pods and members without which it is unknown what a node's copies lack. A copy
+    that exists nowhere else is not worth waiting for: nothing can refill it."""
+    if observation.unavailable and observation.cluster_of(node).nodes == (node,):
+        return [*observation.unavailable]  # it could lack all shard maps
+    unchecked = observation.copies.files_on(node.name, CopyState.NOT_CHECKED)
+    return _absent_owners(observation, node, unchecked)
+
+
+def _absent_owners(observation: Observation, node: Node, files: FileSet) -> list[str]:
+    """Returns the unavailable pods and members that have any of a node's files."""
+    absent = node.members - observation.names - observation.others.keys()
+    return [
+        observation.pods.get(name, name) for name in absent if files & observation.mapped_on(name)
+    ]
+
+
+def _how_to_start(observation: Observation, absent: list[str]) -> str:
+    if observation.unavailable.keys().isdisjoint(absent):
+        return "Start these nodes. If they are gone for good, delete their documents in _nodes."
+    if observation.own_pod is None or observation.topology.starts_together:
+        return "Start these nodes."
+    return "Start these nodes. With OrderedReady, create the StatefulSet again with Parallel."
+
+
+def refill_warnings(observation: Observation) -> Iterator[str]:
+    """Says what a refill had to skip. No later run makes up for it: clients use the copies then."""
+    for node in observation.target_nodes:
+        if databases := observation.copies.lack_purge_limit.on(node.name).databases:
+            yield (
+                f"`_purged_infos_limit` was not copied to {node.pod}, because a node was down or "
+                f"in maintenance mode: {join_names(databases, shown=2)}. When all nodes are back, "
+                "send the limit to `PUT /DATABASE/_purged_infos_limit`."
+            )
+        absent = _absent_owners(observation, node, observation.mapped_on(node.name))
+        if absent and node.name in lost_volumes(observation):
+            yield (
+                f"{node.pod} was refilled without unavailable nodes: {join_names(absent, shown=2)}."
+                " It lacks local documents and database settings that only these nodes have. Start "
+                "them before you stop another node."
+            )
+
+
+def write_catch_up_records(observation: Observation) -> list[repair_steps.WriteCatchUpRecord]:
+    """Writes catch-up records, so that the next run knows which copies are incomplete. A lost
+    volume needs no catch-up record: each run verifies all its copies."""
+    copies, steps = observation.copies, []
+    for node in observation.target_nodes:
+        if copies.incomplete.on(node.name) and node.name not in lost_volumes(observation):
+            files = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
+            databases = tuple(files.databases[:RECORDED_DATABASES])
+            before = node.behind
+            record = CatchUpRecord(databases, before.asks_for_pushes or copies.reads_all)
+            if {*databases} - {
+                *before.databases
+            } or record.asks_for_pushes > before.asks_for_pushes:
+                steps.append(repair_steps.WriteCatchUpRecord(node.pod, record))
+    return steps
+
+
+def delete_catch_up_records(observation: Observation) -> list[repair_steps.WriteCatchUpRecord]:
+    """Deletes the catch-up records of the nodes whose copies have caught up."""
+    unverified = CopyState.INCOMPLETE, CopyState.NOT_CHECKED
+    return [
+        repair_steps.WriteCatchUpRecord(node.pod)
+        for node in observation.target_nodes
+        if node.behind.databases and not observation.copies.files_on(node.name, *unverified)
+    ]
+
+
+def spread_system_databases(observation: Observation, coordinator: Node) -> Stage[RepairStep]:
+    """Adds copies to each empty system database that is on only one node, as after a scale-up from
+    one node."""
+    steps = list[RepairStep]()
+    nodes = observation.joined_nodes
+    members = sorted(node.name for node in nodes)
+    copies = min(coordinator.config.copies, len(members))
+    if copies < 2 or coordinator.config.placement:
+        return Stage(steps)
+    blank = frozenset().union(*(node.blank for node in nodes))
+    for name in sorted(observation.maps.keys() & blank):
+        shard_map = observation.maps[name]
+        has_single = any(len(names) < 2 for names in shard_map.by_range.values())
+        if has_single and not shard_map.conflicting:
+            chosen = list(dict.fromkeys([*shard_map.names, *members]))[:copies]
+            steps.append(repair_steps.AddCopies(coordinator.pod, name, tuple(sorted(chosen))))
+    return Stage(steps)
+
+
+def restart_peruser(observation: Observation) -> Stage[repair_steps.RestartPeruser]:
+    """Restarts ``couch_peruser`` where a run has announced an edit of the users' shard map, and the
+    edit has arrived. Otherwise some new users would never get their databases."""
+    steps, waits = list[repair_steps.RestartPeruser](), dict[str, str]()
+    for node in (node for node in observation.nodes if node.config.peruser_map):
+        latest, own = observation.maps.get(node.config.users), node.maps.get(node.config.users)
+        if own is not None and own.revision != node.config.peruser_map:
+            steps.append(repair_steps.RestartPeruser(node.pod))
+        elif latest and latest.revision != node.config.peruser_map and not observation.own_pod:
+            waits[node.pod] = f"to have the new shard map of {node.config.users}"
+    return Stage(steps) if steps else waiting_for(waits)
+
+
+def create_checksum_markers(observation: Observation) -> list[repair_steps.CreateChecksumMarker]:
+    """Creates the checksum marker on volumes that CouchDB 3.3 cannot read. A run for the whole
+    StatefulSet does so once a node is in use. A run in a pod does so at once, because it may end
+    before that."""
+    return [
+        repair_steps.CreateChecksumMarker(node.pod, node.uuid)
+        for node in observation.target_nodes
+        if needs_checksum_marker(node)
+        and (observation.own_pod or node.finished or node.has_databases)
+    ]
+
+
+def write_volume_markers(
+    observation: Observation, nodes: Iterable[Node]
+) -> list[repair_steps.WriteVolumeMarker]:
+    """Writes the volume markers of these nodes, unless they are up to date.
+
+    A lost volume is reported until its successor gets a volume marker. So none is written while
+    copies are not verified, or while a loss of data is not accepted. A volume that is not known to
+    be lost gets none while a member is absent, which could remember a former volume.
+    """
+    uuids = {**observation.others, **{node.name: node.uuid for node in observation.nodes}}
+    copies = observation.copies
+    is_unaccepted = copies.lost and not observation.policy.accept_data_loss
+    steps = []
+    for node in nodes:
+        is_lost = node.name in lost_volumes(observation)
+        if is_unaccepted and is_lost:
+            continue
+        unverified = copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.NOT_CHECKED)
+        is_verified = node.finished and (is_lost or node.members <= uuids.keys()) and not unverified
+        if node.volume_marker is None and not is_verified:
+            continue
+        marker = replace(_new_marker(node, uuids), server_uuid=uuid_to_keep(observation))
+        if (
+            node.volume_marker is None
+            or node.adopting
+            or marker != replace(node.volume_marker, at="")
+        ):
+            steps.append(repair_steps.WriteVolumeMarker(node.pod, marker))
+    return steps
+
+
+def _new_marker(node: Node, uuids: Mapping[str, str]) -> VolumeMarker:
+    """Returns a node's volume marker without a time. ``uuids`` identify the members' present
+    volumes."""
+    old, seen = node.volume_marker.seen if node.volume_marker else {}, {}
+    for name in sorted(node.members):
+        known = filter(None, (uuids.get(name), *old.get(name, ())))
+        if newest_first := tuple(dict.fromkeys(known)):
+            seen[name] = newest_first[:KEPT_UUIDS]
+    was = former_names_of(node) if node.volume_marker is not None else ()
+    return VolumeMarker(node.name, node.uuid, seen, was=was)

@@ -1,0 +1,274 @@
+"""May this pod become Ready? Kubernetes sends clients to the pod when ``run`` exits with 0. Pure.
+
+In a pod, each exit code 0 comes from ``may_start``. tests/commands/run/test_start.py has its table.
+"""
+
+from collections.abc import Sequence
+from typing import Never
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run.plan import remaining_stages, success
+from couchdiscover.commands.run.steps import RunStep
+from couchdiscover.commands.run.stops import find_pod_problems, judge_stops
+from couchdiscover.diagnose.coverage import verified_copies
+from couchdiscover.diagnose.keys import ProblemKey
+from couchdiscover.diagnose.problems import (
+    RELEASE_ROLLED_BACK,
+    FoundProblem,
+    Role,
+    find_problems,
+    sentence,
+    warnings_of,
+)
+from couchdiscover.diagnose.volumes import incomplete_databases, unmapped_databases
+from couchdiscover.engine.verdicts import (
+    Apply,
+    Done,
+    Refuse,
+    Verdict,
+    Wait,
+    final_check,
+    next_stage,
+)
+from couchdiscover.errors import Denied, Unsafe
+from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER
+from couchdiscover.output.listing import counted, join_names
+from couchdiscover.settings import ClusterState
+
+START_OTHERS = (
+    "This pod is empty, and pods that have not started could have a cluster. Start them. With "
+    "OrderedReady, create the StatefulSet again with podManagementPolicy: Parallel and "
+    "--cluster-state existing."
+)
+
+TOO_FEW_COPIES = (
+    "Databases that clients create now could get too few copies. When all pods have joined, run "
+    "`couchdiscover rebalance`."
+)
+
+UNFINISHED = "whether it has all settings and connections"
+"""What is not checked if a member becomes Ready at the timeout."""
+
+
+class OwnNode(Struct, frozen=True):
+    """All that is known if the Kubernetes API has never answered: whether the node of this pod is a
+    member of a finished cluster with a volume that was verified before, and whether its release
+    cannot read its volume."""
+
+    pod: str
+    is_member: bool
+    is_rolled_back: bool = False
+
+
+def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Verdict[RunStep]:
+    """Returns ``Done`` if the pod may become Ready, ``Refuse`` if it must not, and else what to do
+    first.
+
+    ``timed_out`` is what the run was waiting for when its deadline passed, None before that.
+    """
+    if isinstance(seen, OwnNode):
+        return _without_kubernetes(seen, timed_out)
+    problems = find_pod_problems(seen)
+
+    # 1. A problem forbids all writes. The pod stays out, or becomes Ready with its node unchanged.
+    if verdict := judge_stops(seen, problems):
+        return verdict
+
+    # 2. The time is over. Some pods become Ready anyway.
+    earlier_cluster = _wait_for_earlier_cluster(seen)
+    unread_copy = _describe_unread_copy(seen)
+    if timed_out is not None:
+        if unread_copy:
+            return Refuse(Denied(unread_copy, ProblemKey.CREDENTIALS_REFUSED))
+        return earlier_cluster or _after_timeout(seen, timed_out, problems)
+
+    # 3. The pod is Ready when nothing is left to do for its node. A node that was in the cluster
+    # before this run waits for no connection: it was told to connect to all members.
+    was_member = seen.is_in_main_cluster and seen.own_pod not in seen.memory.added
+    left = next_stage(remaining_stages(seen, await_connections=not was_member), problems)
+    if isinstance(left, Apply):
+        return left
+    return (
+        earlier_cluster
+        or (Wait(reason=unread_copy) if unread_copy else None)
+        or left
+        or _wait_for_joins(seen)
+        or final_check(seen, problems, [*_silent_peers(seen), *_torn_databases(seen)])
+        or _start(seen, problems)
+    )
+
+
+def forbids_writes(observation: Observation) -> bool:
+    """Whether a problem forbids all writes of this run, in a pod or not."""
+    if observation.own_pod is None:
+        return any(problem.effect.stops for problem in find_problems(observation, Role.RUN))
+    return any(problem.effect.stops for problem in find_pod_problems(observation))
+
+
+def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[RunStep]:
+    """Lets the pod become Ready. Its node is called verified only if nothing is wrong with it."""
+    done = success(observation, _describe_own_node(observation), problems)
+    has_problem = any(observation.own_pod in problem.subjects for problem in problems)
+    if has_problem or not observation.is_in_main_cluster:
+        return replace(done, verified=verified_copies(observation))
+    return done
+
+
+def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
+    """Keeps an empty node from becoming Ready while unavailable pods could have a cluster.
+
+    Applications would create their databases again, and CouchDB would later hide the documents of
+    one side. A pod without an address counts as empty only if the StatefulSet is new.
+    """
+    policy, topology = observation.policy, observation.topology
+    node = observation.node(observation.own_pod)
+    is_empty = _are_all_empty(observation)
+    if policy.start_alone or node is None or not is_empty:
+        return None
+    option = "If there is no cluster, use --start-alone." if node.pod == topology.first else ""
+    if unseen := observation.unseen_pods:  # their reasons tell how to get them up
+        if topology.rollout:  # Kubernetes replaces them only after this pod is Ready
+            option = f"If they cannot start with their old template, delete them. {option}"
+        return Wait(unseen, advice=f"This pod is empty, and they could have a cluster. {option}")
+    unlisted = observation.connected - observation.listed - observation.pods.keys()
+    if running := join_names({*topology.departing_pods, *unlisted}, shown=1):
+        return Wait(reason=f"This pod is empty, and {running} could have a cluster.", advice=option)
+    keeps_data = topology.volume(node.config.folder).persistent is not False
+    is_old = observation.volumes_may_be_lost and keeps_data
+    if observation.unavailable and (is_old or policy.cluster_state is ClusterState.EXISTING):
+        return Wait(reason=START_OTHERS, advice=option)
+    return None
+
+
+def _wait_for_joins(observation: Observation) -> Wait | None:
+    """Keeps the pods of a first installation from becoming Ready before all have joined. Databases
+    that clients create earlier would get too few copies."""
+    node = observation.node(observation.own_pod)
+    is_empty = _are_all_empty(observation)
+    may_wait = observation.topology.starts_together and not observation.policy.start_alone
+    missing = _unjoined_pods(observation, node) if node and is_empty and may_wait else ()
+    return Wait(dict.fromkeys(missing, "to join the cluster")) if missing else None
+
+
+def _are_all_empty(observation: Observation) -> bool:
+    """Whether no node can serve a database. Files without any shard map do not count: a member
+    can have created them on a lost volume."""
+    return not any(
+        node.finished or (node.has_databases and node.maps) for node in observation.nodes
+    )
+
+
+def _unjoined_pods(observation: Observation, node: Node | None) -> list[str]:
+    joined = {observation.pods.get(name) for name in node.members} if node else set()
+    return [pod for pod in observation.topology.pod_names if pod not in joined]
+
+
+def _describe_unread_copy(observation: Observation) -> str:
+    """Returns why the pod must not become Ready, if a node that refuses the credentials has the
+    only other copy of a range. A rollout would stop that node next, and leave an outdated copy
+    alone."""
+    node = observation.node(observation.own_pod)
+    if node is None or not observation.policy.wait_for_copies:
+        return ""
+    refusing = {pod for pod, unavailable in observation.unavailable.items() if unavailable.refusal}
+    pods = {
+        pod
+        for name, pod in observation.pods.items()
+        if pod in refusing and _are_a_pair(observation, {node.name, name})
+    }
+    if not pods:
+        return ""
+    return (
+        "This pod could lack documents. The only other copy of some is on "
+        f"{join_names(pods, shown=2)}, which refuses the credentials. If they were changed, set "
+        f"{FORMER_PASSWORD} or {FORMER_USER} to the old value. Or use --no-wait-for-copies."
+    )
+
+
+def _are_a_pair(observation: Observation, names: set[str]) -> bool:
+    """Whether exactly these nodes have the copies of some range."""
+    return bool(observation.maps.files_where(lambda owners: {*owners} == names))
+
+
+def _silent_peers(observation: Observation) -> list[str]:
+    """Returns the pods whose nodes run but have not answered, if copies were not compared because
+    of this. They get a second chance: a busy node misses single requests."""
+    if not observation.copies.tally.unmatched:
+        return []
+    running = {observation.pods.get(name) for name in observation.connected}
+    return [pod for pod in observation.unseen_pods if pod in running]
+
+
+def _torn_databases(observation: Observation) -> list[str]:
+    """Returns the databases whose shard maps and files do not match. They get a second look before
+    the warning: a client could just be creating or deleting them."""
+    return [*incomplete_databases(observation), *unmapped_databases(observation)]
+
+
+def _after_timeout(
+    observation: Observation, wait: Wait, problems: Sequence[FoundProblem]
+) -> Done[Never] | Wait:
+    """Lets these pods become Ready: a member, a pod that has only waited for other pods to join,
+    and the first pod if no node that answers has members or data. Otherwise it returns ``wait``,
+    and the run times out."""
+    node = observation.node(observation.own_pod)
+    if node is None:
+        return wait
+    is_incomplete = observation.copies.files_on(node.name, CopyState.INCOMPLETE)
+    is_incomplete = is_incomplete or observation.copies.left_to_couchdb.on(node.name)
+    lacks_data = is_incomplete or node.is_refilling or node.pod in observation.missing_maps
+    if lacks_data and observation.policy.wait_for_copies:
+        return wait
+    warnings = [*warnings_of(problems), _timeout_warning(wait)]
+    if _wait_for_joins(observation) and not any(remaining_stages(observation)):
+        return Done(_describe_own_node(observation), [*warnings, TOO_FEW_COPIES])
+    # A node that lists the members, but has never reached one, knows no database.
+    is_member = observation.is_in_main_cluster and node.finished
+    if is_member and not (node.is_standalone and observation.expects_several):
+        return Done(
+            f"{node.pod} becomes Ready after the timeout.", warnings, not_checked=[UNFINISHED]
+        )
+    if (
+        node.pod == observation.topology.first
+        and node.is_standalone
+        and not observation.existing_clusters
+    ):
+        return Done(
+            f"{node.pod} becomes Ready alone after the timeout, although other pods could have a "
+            "cluster. Run `couchdiscover check` later.",
+            warnings,
+        )
+    return wait
+
+
+def _without_kubernetes(node: OwnNode, wait: Wait | None) -> Done[Never] | Wait | Refuse:
+    """Lets a member become Ready, so that an outage of the Kubernetes API does not stop CouchDB."""
+    if node.is_rolled_back:
+        problem = RELEASE_ROLLED_BACK
+        return Refuse(Unsafe(sentence(problem.text, {node.pod: ""}), problem.key))
+    if wait is None or not node.is_member:
+        return wait or Wait(reason="The Kubernetes API has not answered.")
+    message = f"{node.pod} becomes Ready after the timeout, because its node is a member."
+    unread = ["the other nodes", "whether its shard copies have caught up"]
+    return Done(message, [_timeout_warning(wait)], not_checked=unread)
+
+
+def _timeout_warning(wait: Wait) -> str:
+    return f"{wait.describe('Timed out waiting for', 'Timed out:')}."
+
+
+def _describe_own_node(observation: Observation) -> str:
+    node = observation.node(observation.own_pod)
+    if node is None or not observation.cluster_of(node).finished:
+        missing = join_names(_unjoined_pods(observation, node))
+        return f"{observation.own_pod} can become Ready, but the cluster is not finished" + (
+            f". These pods have not joined yet: {missing}." if missing else "."
+        )
+    if node.is_standalone and observation.expects_several:
+        return f"{node.pod} can become Ready. No other node has joined."
+    return f"{node.pod} is a member of the cluster ({counted(len(node.members), 'member')})."

@@ -1,0 +1,370 @@
+"""Runs the parts of ``scale`` one after the other. Each begins like a run of its own."""
+
+import contextlib
+from collections.abc import Iterable, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.move.apply import apply_moves
+from couchdiscover.commands.move.command import Mover, move_data
+from couchdiscover.commands.move.goals import CancelDrain, Drain, Rebalance
+from couchdiscover.commands.move.journal import Journal
+from couchdiscover.commands.move.lease import holding_lease
+from couchdiscover.commands.run.apply import apply_steps
+from couchdiscover.commands.run.steps import RemoveOldName
+from couchdiscover.commands.scale import plan, planners
+from couchdiscover.commands.scale.apply import set_replicas, try_permission
+from couchdiscover.commands.scale.managers import (
+    find_manager,
+    manifest_warnings,
+    refusal_for,
+    scale_through,
+)
+from couchdiscover.commands.scale.preview import summarize
+from couchdiscover.commands.scale.steps import Change, ScaleStep, SetReplicas
+from couchdiscover.diagnose.finders import former_ordinals
+from couchdiscover.engine.loop import ask_kubernetes, converge, inspect
+from couchdiscover.engine.planner import Waiter
+from couchdiscover.engine.session import Session
+from couchdiscover.engine.steps import Outcome
+from couchdiscover.errors import CouchdiscoverError, Incomplete, InvalidConfig, Unsafe
+from couchdiscover.kube.client import Forbidden, Missing
+from couchdiscover.kube.discovery import SIZE_VARIABLE
+from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.output.listing import counted, join_names
+from couchdiscover.output.log import LOGGER, introduce
+from couchdiscover.settings import RELEASE_VARIABLE, ScalePhase
+
+IF_HELM_GIVES_UP = (
+    "If you use Helm's command line and it stops waiting, {state}. To continue, repeat the command "
+    "with a longer --timeout."
+)
+"""Helm's own message names only the Job. But Helm then prints the Job's log."""
+
+STILL_DRAINED = (
+    "These pods get no new databases because of a drain: {pods}. If they are to stay, run "
+    "`couchdiscover drain --cancel`."
+)
+
+CANCEL_SECONDS = 45.0
+"""Seconds without progress after which the first hook goes on without cancelling a drain. The
+upgrade could be what the cluster lacks, and Helm waits for only five minutes by default."""
+
+
+def scale(session: Session) -> str:
+    """Changes the number of nodes, or does the part of this that ``--phase`` chooses."""
+    scaler, settings = Scaler(session), session.settings
+    try:
+        if settings.replicas is None:
+            return scaler.run_after()
+        if settings.phase is ScalePhase.BEFORE:
+            return scaler.run_before(settings.replicas)
+        return scaler.run_all(settings.replicas)
+    except Incomplete:
+        if session.history.planned:
+            raise Incomplete(summarize(session.history.planned, scaler.after_dry_run)) from None
+        raise
+
+
+class Scaler:
+    """The parts of ``scale``. Its methods raise the errors in ``errors``."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._settings = session.settings
+        self._for_moves = replace(session.settings, sync_settings=False, extra_databases=())
+        self._release = session.settings.environment.get(RELEASE_VARIABLE) or None
+        self._unused_pvcs: Sequence[str] = ()
+        self._balance = ""
+        self.after_dry_run = "Run the command without --dry-run."
+        """What the user does to apply the plan of a dry run."""
+
+    def run_all(self, replicas: int) -> str:
+        """If the StatefulSet has these replicas already, it does what a stopped run has left."""
+        session = self._session
+        change = ask_kubernetes(session, partial(self._prepare, replicas))
+        if change.new > change.old:
+            self._grow(change)
+        elif change.new < change.old:
+            self._try_to_cancel_drains(change)
+            self._shrink(change)
+        self._settle(rebalance=self._settings.rebalance and change.new >= change.old)
+        topology = session.history.topology
+        if topology is None or not plan.has_replicas(topology, change, replicas):
+            raise plan.changed_meanwhile(change)
+        return self._describe()
+
+    def run_before(self, replicas: int) -> str:
+        """Makes the coming upgrade safe. Nodes that are down stop it only if pods go, if pods
+        return with old PVCs, or if CouchDB's release goes back: it could be their repair."""
+        session = self._session
+        statefulset = ask_kubernetes(session, self._find_statefulset)
+        if statefulset is None:
+            return ask_kubernetes(session, partial(self._allow_creation, replicas))
+        version = self._settings.couchdb_version
+        stated = statefulset.metadata.annotations.get(plan.VERSION_ANNOTATION, "")
+        session.warn(plan.warn_of_unready_pods(statefulset))
+        if version and plan.is_rollback(self._image_of(statefulset), version, stated):
+            part = session.next_part(self._settings)
+            text = f"Checking whether {{}} can go back to {version}."
+            introduce(
+                inspect(
+                    part,
+                    planners.Inspection(part, text, partial(plan.judge_rollback, version=version)),
+                )
+            )
+        change = Change.of(statefulset, replicas)
+        if change.old == 0:
+            ask_kubernetes(session, partial(self._warn_of_smaller_start, change))
+            return f"No drain is needed: StatefulSet {change.statefulset} has no pods."
+        if replicas == 0:
+            raise Unsafe(
+                "Cannot drain all pods: no node would keep the data. To stop the cluster, make "
+                "sure that its PVCs stay (`whenScaled: Retain`), and skip the hooks (Helm: "
+                "--no-hooks, Argo CD: --strategy apply)."
+            )
+        if replicas != change.old:
+            self._require_volumes(statefulset)
+        if replicas > change.old == 1:
+            self._refuse_single_node()
+        if replicas > change.old:
+            self._refuse_old_pvcs(change)
+        self._try_to_cancel_drains(change)
+        if replicas >= change.old:
+            session.history.observation = None  # the result claims nothing about the nodes
+            return f"No drain is needed: StatefulSet {change.statefulset} keeps all of its pods."
+        ask_kubernetes(session, self._refuse_fixed_size)
+        self._explain_timeout("no pod is removed")
+        result = self._shrink(change)
+        if self._settings.dry_run:
+            return "No data has to move. Run the command without --dry-run before you scale down."
+        return result + self._describe_pvcs("Then you can")
+
+    def run_after(self) -> str:
+        """Makes a cluster of the pods that the StatefulSet has now. It cancels no drain: its Job
+        can outlive the upgrade, and the drain could be that of the next one."""
+        self._explain_timeout("this Job goes on")
+        self._settle(rebalance=self._settings.rebalance)
+        return self._describe()
+
+    def _explain_timeout(self, state: str) -> None:
+        if self._release:
+            introduce(IF_HELM_GIVES_UP.format(state=state))
+
+    # --- Kubernetes ---
+
+    def _find_statefulset(self) -> StatefulSet | None:
+        """Returns None before the first installation. Raises InvalidConfig for a wrong name."""
+        discovery = self._session.discovery
+        statefulset, release = None, self._release
+        with contextlib.suppress(Missing):
+            statefulset = discovery.read_statefulset()
+        if statefulset is None or release is not None:
+            present = discovery.kube.statefulsets(discovery.target.namespace)
+            if error := plan.refuse_other_name(discovery.target.statefulset, release, present):
+                raise error
+        return statefulset
+
+    def _allow_creation(self, replicas: int) -> str:
+        discovery = self._session.discovery
+        name = discovery.target.statefulset
+        pvcs = discovery.kube.pvcs(discovery.target.namespace)
+        others = discovery.kube.statefulsets(discovery.target.namespace)
+        if error := plan.refuse_orphans(name, self._release, replicas, pvcs, others):
+            raise error
+        return f"No drain is needed: StatefulSet {name} does not exist yet."
+
+    def _image_of(self, statefulset: StatefulSet) -> str:
+        """Returns "" if the template is so wrong that it has no CouchDB. The upgrade can fix it."""
+        try:
+            return statefulset.container(self._settings.container).image
+        except InvalidConfig:
+            return ""
+
+    def _prepare(self, replicas: int) -> Change:
+        """Returns the change, if this run may make it."""
+        session, discovery = self._session, self._session.discovery
+        statefulset = discovery.read_statefulset()
+        change = Change.of(statefulset, replicas)
+        if change.new == change.old:
+            return change
+        self._refuse_fixed_size()
+        autoscalers = None
+        with contextlib.suppress(Forbidden, Missing):  # no command needs this permission
+            autoscalers = discovery.kube.autoscalers(discovery.target.namespace)
+        manager = find_manager(statefulset.metadata, autoscalers)
+        if change.old == 0:
+            self._warn_of_smaller_start(change)
+        if manager is not None and self._settings.dry_run:
+            self._require_volumes(statefulset)
+            self.after_dry_run = scale_through(manager, replicas)
+            return change
+        if manager is not None and not self._settings.force_replicas:
+            raise refusal_for(manager, replicas)
+        if not self._settings.dry_run:
+            try_permission(session, statefulset, change)
+        session.warn(manifest_warnings(statefulset.metadata, manager, replicas))
+        return change
+
+    def _require_volumes(self, statefulset: StatefulSet) -> None:
+        volumes = statefulset.volumes(statefulset.container(self._settings.container))
+        if error := plan.refuse_without_volumes(statefulset.metadata.name, volumes):
+            raise error
+
+    def _warn_of_smaller_start(self, change: Change) -> None:
+        discovery = self._session.discovery
+        with contextlib.suppress(Forbidden):  # a start needs no permission for PVCs
+            pvcs = discovery.kube.pvcs(discovery.target.namespace)
+            self._session.warn(plan.start_warnings(change, discovery.read_statefulset(), pvcs))
+
+    def _refuse_fixed_size(self) -> None:
+        if self._session.discovery.fixed_size() is not None:
+            raise InvalidConfig(
+                f"Cannot scale: --size or {SIZE_VARIABLE} sets the number of nodes. Remove it, so "
+                "that the StatefulSet's replicas count."
+            )
+
+    # --- until the replicas are set ---
+
+    def _refuse_old_pvcs(self, change: Change) -> None:
+        """Asks the nodes only if there are old PVCs: the pods of these could still be members."""
+        read = partial(planners.read_old_pvcs, self._session, change)
+        if ask_kubernetes(self._session, read):
+            part = self._session.next_part(self._settings)
+            text = "Checking whether new pods of {} may use their old PVCs."
+            inspection = planners.Inspection(
+                part,
+                text,
+                lambda seen: plan.wait_for_a_node(seen) or plan.judge_old_pvcs(seen, read()),
+            )
+            converge(part, inspection, lambda *_: ())
+
+    def _refuse_single_node(self) -> None:
+        """If the only node is down, the upgrade could be its repair."""
+        part = self._session.next_part(self._settings)
+        try:
+            inspect(
+                part,
+                planners.Inspection(
+                    part, "Checking whether {} can get more nodes.", plan.refuse_single_node
+                ),
+            )
+        except Unsafe:
+            raise
+        except CouchdiscoverError as error:
+            part.warn([f"Cannot tell whether the node is configured to run alone. {error}"])
+
+    def _try_to_cancel_drains(self, change: Change) -> None:
+        """Takes back a scale-down that has failed halfway, for the pods that stay now."""
+        if self._settings.keep_drains or self._settings.dry_run:
+            return
+        session = self._session.next_part(self._for_moves)
+        cordoned = list[str]()
+
+        def read(observation: Observation) -> None:
+            cordoned[:] = planners.read_cordoned(session, observation)
+
+        try:
+            inspect(
+                session, planners.Inspection(session, "Looking for earlier drains in {}.", read)
+            )
+            if staying := tuple(pod for pod in cordoned if pod not in change.pods):
+                self._cancel_drains(staying, min(self._settings.timeout, CANCEL_SECONDS))
+        except CouchdiscoverError as error:
+            session.warn([f"Earlier drains, if any, were not cancelled. {error}"])
+
+    def _cancel_drains(self, pods: tuple[str, ...], timeout: float) -> None:
+        session = self._session.next_part(replace(self._for_moves, timeout=timeout))
+        LOGGER.info(move_data(session, CancelDrain(pods, None)))
+        names = join_names(pods)
+        session.warn([f"Cancelled the drain of {names}. Drain again before you remove pods."])
+
+    def _grow(self, change: Change) -> None:
+        session = self._session.next_part(self._settings)
+        if self._settings.dry_run:
+            inspect(session, planners.Grow(session, change))
+            return
+        step = SetReplicas.of(change)
+        converge(session, planners.Grow(session, change), lambda *_: [set_replicas(session, step)])
+
+    def _shrink(self, change: Change) -> str:
+        session, goal = self._session.next_part(self._for_moves), Drain((), change.new)
+        journal = Journal(maps_changed_at=session.runtime.clock.now())
+        planner = planners.Shrink(session, change, Mover(session, goal, journal))
+        if self._settings.dry_run:
+            return inspect(session, planner)
+
+        def apply(
+            steps: Sequence[ScaleStep], observation: Observation, waiter: Waiter
+        ) -> Iterable[Outcome]:
+            if isinstance(steps[0], SetReplicas):
+                return [set_replicas(session, steps[0])]
+            moves = [step for step in steps if not isinstance(step, SetReplicas)]
+            return apply_moves(
+                session, journal, lease, moves, planner.for_moves(observation), waiter
+            )
+
+        try:
+            with holding_lease(session, goal) as lease:
+                result = converge(session, planner, apply)
+        except InvalidConfig:  # the lease knows the goal, and finds too few pods for it
+            topology = session.history.topology
+            if topology is not None and not plan.has_replicas(topology, change, change.old):
+                raise plan.changed_meanwhile(change) from None
+            raise
+        self._unused_pvcs = planner.unused_pvcs
+        return result
+
+    # --- afterwards ---
+
+    def _settle(self, *, rebalance: bool) -> None:
+        """Joins and removes nodes. All pods that stay get data, also after an earlier drain."""
+        session = self._session
+        join = self._join(before_rebalance=rebalance)
+        observation = session.history.observation
+        if observation is None or not observation.nodes:
+            return
+        keeps_drains = self._settings.keep_drains or self._settings.phase is not None
+        cordoned = () if keeps_drains else join.cordoned
+        if cordoned:
+            self._cancel_drains(cordoned, self._settings.timeout)
+        elif join.cordoned:
+            session.warn([STILL_DRAINED.format(pods=join_names(join.cordoned))])
+        is_scale_down = self._has_removed_pods(observation) and not cordoned
+        if rebalance and (plan.lacks_copies(observation) or not is_scale_down):
+            goal = Rebalance(self._settings.tolerance, self._settings.extra_databases)
+            self._balance = f" {move_data(session.next_part(self._for_moves), goal)}"
+        if cordoned or rebalance:  # also for the warnings that the first one has left out
+            self._join(before_rebalance=False)
+
+    def _has_removed_pods(self, observation: Observation) -> bool:
+        """Whether this run has removed the members of a scale-down."""
+        steps = self._session.history.completed
+        names = [step.name for step in steps if isinstance(step, RemoveOldName)]
+        return bool(former_ordinals(observation, names))
+
+    def _join(self, *, before_rebalance: bool) -> planners.Join:
+        session = self._session.next_part(self._settings)
+        planner = planners.Join(session, before_rebalance=before_rebalance)
+        if self._settings.dry_run:
+            inspect(session, planner)
+        else:
+            converge(session, planner, partial(apply_steps, session))
+        return planner
+
+    def _describe(self) -> str:
+        observation = self._session.history.observation
+        if observation is None or not observation.nodes:
+            return f"StatefulSet {self._session.history.statefulset} is scaled to 0."
+        result = f"The cluster is ready with {counted(len(observation.nodes), 'node')}."
+        return result + (self._describe_pvcs("You can") or self._balance)
+
+    def _describe_pvcs(self, start: str) -> str:
+        """Returns a sentence on the PVCs that this run has seen to be unused, unless Kubernetes
+        deletes them. Other PVCs are never named: they could have the only copies of some data."""
+        session, pvcs = self._session, self._unused_pvcs
+        if not pvcs or ask_kubernetes(session, session.discovery.read_statefulset).deletes_pvcs:
+            return ""
+        return f" {start} delete these unused PVCs: {join_names(pvcs)}."

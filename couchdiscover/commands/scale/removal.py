@@ -1,0 +1,230 @@
+"""May this pod go? The one rule of a scale-down, for ``scale`` and for the first hook. Pure.
+
+A pod goes only for one of the reasons in ``Reason``. Nothing else counts: a pod that has not
+answered is unknown, and never empty.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Node, host_of
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.move.plan import has_moves
+from couchdiscover.commands.move.steps import CordonNode, MoveStep
+from couchdiscover.couch.shards import ShardMap, count_copies
+from couchdiscover.engine.verdicts import Apply, Done, Refuse, Verdict, Wait, unconfirmed
+from couchdiscover.errors import Unsafe
+from couchdiscover.kube.objects import Pvc
+from couchdiscover.output.listing import join_names
+
+
+class Reason(Enum):
+    """Why a pod may go."""
+
+    DRAINED = auto()
+    """This run has drained it, and has verified that."""
+    EMPTY = auto()
+    """It has answered in the last observation, has no data, and no shard map names it."""
+    NO_VOLUME = auto()
+    """It does not run, and the PVC for its data has no volume."""
+    UNREAD = auto()
+    """``--remove-unread`` names it."""
+
+
+class RemovalFacts(Struct, frozen=True):
+    """What a run knows besides the observation."""
+
+    drained: frozenset[str] = frozenset()
+    """The UUIDs of the volumes whose drain it has verified."""
+    pvcs: Sequence[Pvc] | None = None
+    """The PVCs in the namespace, None if they were not read."""
+    unread: frozenset[str] = frozenset()
+    """The pods that were not asked because of ``--remove-unread``."""
+
+
+def may_go(observation: Observation, pod: str, facts: RemovalFacts) -> Reason | None:
+    """Returns why a pod may go once it is cordoned, None if it must stay."""
+    node = observation.node(pod)
+    if node is None:
+        if pod in connected_members(observation, [pod]):
+            return None
+        if pod in facts.unread:
+            return Reason.UNREAD
+        return Reason.NO_VOLUME if _has_no_volume(observation, pod, facts.pvcs) else None
+    if _is_in_use(observation, node):
+        return None
+    if node.uuid in facts.drained and node.name in observation.cordoned:
+        return Reason.DRAINED
+    has_data = any(file.database not in node.blank for file in node.files)
+    return None if has_data else Reason.EMPTY
+
+
+def plan_removal(
+    observation: Observation, reasons: Mapping[str, Reason | None]
+) -> Verdict[MoveStep] | None:
+    """Returns Done if all pods in ``reasons`` may go now, and None if a drain must come first.
+
+    A pod whose reason is None may not go yet. The pods that stay must answer, too: their shard maps
+    could name the pods that go.
+    """
+    silent = {
+        pod: node.message for pod, node in observation.unavailable.items() if not reasons.get(pod)
+    }
+    if silent:
+        return with_advice(observation, Wait(silent), reasons)
+    members = _members_among(observation, reasons)
+    absent = unavailable_members(observation, reasons)
+    if None in reasons.values() or _with_unread_copies(observation, reasons):
+        # The drain cordons the other members, after it has checked that enough nodes remain.
+        return None if observation.policy.dry_run else _cordon(observation, absent)
+    # A database could just have been created on one of them, and a pod could just be starting.
+    findings = [pod for pod, reason in reasons.items() if reason is not Reason.DRAINED]
+    return (
+        _cordon(observation, members)
+        or (unconfirmed(observation, findings) if findings else None)
+        or Done(f"It is safe to remove these pods: {join_names(reasons)}.")
+    )
+
+
+def refuse_loss(
+    observation: Observation, reasons: Mapping[str, Reason | None], *, deletes_pvcs: bool
+) -> Refuse | None:
+    """Refuses to remove unread pods if Kubernetes would delete their PVCs, or if a range would keep
+    only one copy."""
+    unread = [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]
+    if unread and deletes_pvcs:
+        text = (
+            f"Kubernetes would delete the PVCs of these unread pods: {join_names(unread)}. Set "
+            "`whenScaled: Retain` in the StatefulSet's persistentVolumeClaimRetentionPolicy first."
+        )
+        return Refuse(Unsafe(text))
+    going = _with_unread_copies(observation, reasons)
+    gone = observation.dead_names.union(going)
+
+    def is_reduced_to_one(layout: ShardMap) -> bool:
+        copies = [(range_, name) for range_, names in layout.by_range.items() for name in names]
+        left = tuple(range_ for range_, name in copies if name not in gone)
+        return any(count_copies(left, range_) == 1 for range_, name in copies if name in going)
+
+    single = observation.maps.where(is_reduced_to_one)
+    if single and not observation.policy.allow_one_copy:
+        text = (
+            f"Without {join_names(going.values(), shown=2)}, these databases would have a range "
+            f"with one copy: {join_names(single, shown=2)}. Start the pods, or use "
+            "--allow-one-copy."
+        )
+        return Refuse(Unsafe(text))
+    return None
+
+
+def _with_unread_copies(
+    observation: Observation, reasons: Mapping[str, Reason | None]
+) -> dict[str, str]:
+    """Returns, by node name, the pods that may go without having answered although shard maps name
+    them. They need not be members any more."""
+    absent = sorted(observation.mapped.keys() - observation.names - observation.others.keys())
+    pods = {name: observation.pods.get(name, host_of(name).partition(".")[0]) for name in absent}
+    return {name: pod for name, pod in pods.items() if reasons.get(pod)}
+
+
+def removal_warnings(observation: Observation, reasons: Mapping[str, Reason | None]) -> list[str]:
+    """Returns what the user must know about pods that go without a drain."""
+    warnings = []
+    if unread := [pod for pod, reason in reasons.items() if reason is Reason.UNREAD]:
+        warnings.append(
+            f"These pods are removed unread: {join_names(unread)}. They could have documents that "
+            "no other pod has. Keep their PVCs."
+        )
+    if mapped := [*_with_unread_copies(observation, reasons).values()]:
+        warnings.append(
+            f"Databases lose their copies on these pods: {join_names(mapped)}. Run `couchdiscover "
+            "rebalance` afterwards to create new copies."
+        )
+    return warnings
+
+
+def with_advice(
+    observation: Observation, verdict: Verdict[MoveStep], pods: Collection[str]
+) -> Verdict[MoveStep]:
+    """Says why pods that are about to go must run first. Repeating the command does not help."""
+    down = set(pods) - connected_members(observation, pods)
+    if isinstance(verdict, Wait) and verdict.pods and verdict.pods.keys() <= down:
+        advice = (
+            "Start these pods, because they could have data. To remove a pod without its data, use "
+            "--remove-unread POD."
+        )
+        return replace(verdict, advice=advice)
+    return verdict
+
+
+def connected_members(observation: Observation, going: Collection[str]) -> set[str]:
+    """Returns the pods that are listed by, and connected to, a node that is not ``going``."""
+    staying = (node for node in observation.nodes if node.pod not in going)
+    names = {name for node in staying for name in node.members & node.connected}
+    return {pod for name, pod in observation.pods.items() if name in names}
+
+
+def unavailable_members(observation: Observation, pods: Collection[str]) -> dict[str, str]:
+    """Returns those of these pods that are members and have not answered, by node name. A seed
+    list makes members even of pods that never start."""
+    members = _members_among(observation, pods)
+    return {name: pod for name, pod in members.items() if name not in observation.names}
+
+
+def outside_of_drain(observation: Observation, reasons: Mapping[str, Reason | None]) -> set[str]:
+    """Returns the pods that may go, and that a drain would wait for in vain: they do not answer,
+    or they are not members."""
+    members = _members_among(observation, reasons)
+    answering = {pod for name, pod in members.items() if name in observation.names}
+    return {pod for pod, reason in reasons.items() if reason and pod not in answering}
+
+
+def without_members(observation: Observation, names: Collection[str]) -> Observation:
+    """Returns the observation as if these members were removed. A drain then takes them out of the
+    shard maps, like any dead node whose ranges other nodes have."""
+    if not names:
+        return observation
+    nodes = tuple(replace(node, members=node.members - {*names}) for node in observation.nodes)
+    return replace(observation, nodes=nodes)
+
+
+def data_pvc(observation: Observation, pod: str) -> str | None:
+    """Returns the name of the PVC with a pod's data, None if the data is not certainly on a
+    volumeClaimTemplate."""
+    volumes = {observation.topology.volume(node.config.folder) for node in observation.nodes}
+    template = volumes.pop().pvc_template if len(volumes) == 1 else ""
+    return f"{template}-{pod}" if template else None
+
+
+def _has_no_volume(observation: Observation, pod: str, pvcs: Sequence[Pvc] | None) -> bool:
+    """A pod with an address has mounted its volumes, whatever has happened to their PVCs."""
+    expected, name = observation.topology.pod(pod), data_pvc(observation, pod)
+    if expected is None or expected.addresses or name is None or pvcs is None:
+        return False
+    return all(pvc.is_empty for pvc in pvcs if pvc.metadata.name == name)
+
+
+def _is_in_use(observation: Observation, node: Node) -> bool:
+    """Whether another node's shard maps name this node, or a move could be filling a copy there."""
+    others = [other for other in observation.nodes if other is not node]
+    is_mapped = any(node.name in other.maps.files_by_node for other in others)
+    return is_mapped or (has_moves(observation) and not node.is_standalone)
+
+
+def _members_among(observation: Observation, pods: Collection[str]) -> dict[str, str]:
+    """Returns those of these pods that another node lists as members, by node name."""
+    listed = {name for node in observation.nodes for name in node.members - {node.name}}
+    return {name: pod for name, pod in observation.pods.items() if pod in pods and name in listed}
+
+
+def _cordon(observation: Observation, pods: Mapping[str, str]) -> Verdict[MoveStep] | None:
+    """Keeps new databases off these members, which need not run. ``pods`` is by node name."""
+    first_node = observation.first_node
+    if names := sorted(name for name in pods if not first_node.knows_as_cordoned(name)):
+        return Apply([CordonNode(pods[name], name) for name in names])
+    if unsettled := [pod for name, pod in pods.items() if name not in observation.cordoned]:
+        return Wait(dict.fromkeys(unsettled, "to have the same drain status on all nodes"))
+    return None

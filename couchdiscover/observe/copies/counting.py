@@ -1,0 +1,76 @@
+"""Counts the verified copies, for the progress and for the last line of the log."""
+
+from msgspec import Struct
+
+from couchdiscover.cluster.copy_states import (
+    Copies,
+    CopyState,
+    CopyStates,
+    Tally,
+)
+from couchdiscover.cluster.nodes import MaintenanceOwner
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.observe.copies.checklist import Checklist
+from couchdiscover.observe.copies.evidence import Evidence
+from couchdiscover.observe.copies.search import (
+    Search,
+    SearchScope,
+)
+from couchdiscover.observe.copies.states import judge_caught_up
+from couchdiscover.output.progress import Progress, Work
+
+
+class CopyCounter(Struct):
+    """It only reads the checklist and the search."""
+
+    checklist: Checklist
+    search: Search
+    has_work: bool = False
+    """Whether the last progress had copies left."""
+
+    def progress(
+        self, observation: Observation, copies: Copies, *, is_searching: bool
+    ) -> list[Progress]:
+        """Returns how many copies of this run's nodes are verified, and how many are left. It is
+        empty if there is nothing to report."""
+        nodes, tally = observation.target_nodes, copies.tally
+        if observation.unavailable and {*self.checklist.compared.nodes} - observation.names:
+            return []  # that node could have more incomplete copies
+        left = sum(len(copies.incomplete.on(node.name)) for node in nodes)
+        left += tally.unread if is_searching and self.search.reads_all else 0
+        had_work, self.has_work = self.has_work, left > 0
+        if not (had_work or left):
+            return []
+        is_refill = any(
+            self.checklist.refilled.on(node.name)
+            and node.config.maintenance_owner is not MaintenanceOwner.ENDED_REFILL
+            for node in nodes
+        )
+        work = Work.REFILLING if is_refill else Work.VERIFYING
+        return [Progress(work, left, tally.verified + left, "shard copies")]
+
+    def tally(self, observation: Observation, evidence: Evidence, states: CopyStates) -> Tally:
+        """Counts the copies on the nodes that the search concerns."""
+        compared = self.checklist.compared
+        names, read, unread = self.search.names & observation.names, CopySet(), dict[str, int]()
+        for name in names:
+            unwatched = observation.mapped_on(name) - observation.new_files - compared.on(name)
+            found_equal = self.search.files_read | self.checklist.released.on(name)
+            read.add_files(name, unwatched & found_equal)
+            unread[name] = len(unwatched) - len(read.on(name))
+        others = evidence.judge_all(read, judge_caught_up)
+
+        def count(state: CopyState) -> int:
+            watched = sum(len(states.copies[state].on(name)) for name in names)
+            return watched + len(others.copies[state])
+
+        caught_up = (
+            self.search.lagging & names if self.search.scope is SearchScope.CAUGHT_UP else ()
+        )
+        return Tally(
+            verified=count(CopyState.COMPLETE),
+            unread=sum(unread.values()),
+            unmatched=count(CopyState.NOT_CHECKED),
+            synchronized=sum(unread[name] for name in caught_up),
+        )

@@ -1,0 +1,299 @@
+"""What a complete copy has besides its documents, and where a refilled copy gets it.
+
+A copy is complete if it has the documents of the other copies (``comparison.py``), their
+``FileSettings``, and their limit of purges. CouchDB's internal replication brings only documents.
+It repairs ``_security`` only if most copies agree, and counts the new copy's default as a vote
+(src/mem3/src/mem3_sync_security.erl). A refilled copy takes the rest from its *sources*: the copies
+that were not refilled themselves.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import chain
+
+from msgspec import Struct, json
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import Reading, Readings
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import Document, local_revision
+from couchdiscover.couch.reader import FileSettings, NodeReader
+from couchdiscover.couch.shards import Copy, count_copies
+from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.observe.copies.local_documents import LocalDocuments, choose_local_documents
+from couchdiscover.observe.readers import Readers
+
+ADMINS_ONLY = {"members": {"roles": ["_admin"]}, "admins": {"roles": ["_admin"]}}
+"""The security object with the least access: CouchDB's default since 3.0."""
+
+DEFAULT_PURGE_LIMIT = 1000
+"""The limit of purges of a new file (src/couch/src/couch_bt_engine_header.erl)."""
+
+BATCH = 50
+"""Copies whose settings are in memory at once. Each can have many local documents."""
+
+
+class Refill(Struct, frozen=True):
+    """The settings that a refilled copy has, and those that it must have."""
+
+    present: FileSettings
+    wanted: FileSettings
+    readings: Readings
+    """The readings of the copy and its sources. The comparison of the documents reuses them."""
+    by_source: Mapping[Copy, LocalDocuments] = {}
+    """The local documents of the sources."""
+    is_disputed: bool = False
+    """Whether the sources have different security objects."""
+    purge_limit: int | None = None
+    """The limit of purges to set, None if it is right."""
+    hides_purge_limit: bool = False
+    """Whether that limit could be wrong, but cannot be read during the node's maintenance mode."""
+    skips_purge_limit: bool = False
+    """Whether that limit is wrong, but cannot be set while another node is away."""
+    has_indexes: bool = False
+    """Whether a source has documents, and an index of them."""
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the copy lacks nothing."""
+        return self.present == self.wanted and self.purge_limit is None
+
+
+class _Read(Struct, frozen=True):
+    """What was read of a copy. ``purge_limit`` is None if it was not read."""
+
+    reading: Reading
+    settings: FileSettings
+    purge_limit: int | None
+    has_indexes: bool
+
+
+def read_refills(
+    readers: Readers, copies: Iterable[Copy], not_sources: Collection[Copy], seen: set[int]
+) -> dict[Copy, Refill]:
+    """Returns what these copies lack. A copy is left out if it or an available source was not read.
+
+    All ranges of a database decide on its permissions: with two copies, a range has only one
+    source. ``seen`` collects hashes of the local documents that the sources of copies in
+    maintenance mode have had.
+    """
+    observation = readers.observation
+
+    def sources(others: Iterable[Copy]) -> list[Copy]:
+        return [
+            other for other in others if other.node in readers.names and other not in not_sources
+        ]
+
+    of_database = {copy: sources(_copies_of(observation, copy.file.database)) for copy in copies}
+    # A copy without a source in its own range takes its settings from the other ranges.
+    near = {
+        copy: sources(observation.copies_near(copy.file)) or of_database[copy]
+        for copy in of_database
+    }
+    in_maintenance = {node.name for node in observation.nodes if node.is_in_maintenance}
+
+    def read(copies: Iterable[Copy]) -> dict[Copy, _Read]:
+        return readers.ask(copies, lambda copy: copy.node, partial(_read, in_maintenance)).values
+
+    def all_serve(database: str) -> bool:
+        return observation.maps[database].names <= observation.names - in_maintenance
+
+    # The sources come first. Then a client's write in between makes the copy newer, not older.
+    by_source = read(chain(*near.values()))
+    farther = (source for source in chain(*of_database.values()) if source not in by_source)
+    permissions = readers.ask_copies(farther, NodeReader.file_security).values
+    permissions |= {source: found.settings.security for source, found in by_source.items()}
+    refills = dict[Copy, Refill]()
+    for copy, own in read(of_database).items():
+        has_permissions = all(source in permissions for source in of_database[copy])
+        has_settings = all(source in by_source for source in near[copy])
+        if has_permissions and has_settings:
+            refills[copy] = _refill(
+                observation,
+                copy,
+                own,
+                {source: by_source[source] for source in near[copy]},
+                [permissions[source] for source in of_database[copy]],
+                can_set_purge_limit=all_serve(copy.file.database),
+            )
+    confirmed = _confirm_local_documents(readers, refills, near, seen)
+    for copy, refill in confirmed.items():
+        if copy.node in in_maintenance:
+            for documents in refill.by_source.values():
+                seen.update(_hash(copy, document) for document in documents.values())
+    return confirmed
+
+
+def _hash(copy: Copy, document: Document) -> int:
+    return hash((copy, json.encode(document, order="sorted")))
+
+
+def _copies_of(observation: Observation, database: str) -> list[Copy]:
+    shard_map = observation.maps[database]
+    return [
+        Copy(name, shard_map.file(range_))
+        for range_, names in shard_map.by_range.items()
+        for name in names
+    ]
+
+
+def _read(in_maintenance: Collection[str], reader: NodeReader, copy: Copy) -> _Read:
+    """Reads a copy. A node answers a request for the limit of purges from one of its own copies,
+    but not in maintenance mode (src/fabric/src/fabric_util.erl). Then the limit is not read."""
+    file = copy.file
+    info, local = reader.file_info(file), reader.local_documents(file)
+    return _Read(
+        Reading(info, local.checkpoints),
+        FileSettings(reader.file_security(file), reader.revs_limit(file), local.clients),
+        None if copy.node in in_maintenance else reader.purge_limit(file.database),
+        has_indexes=bool(local.indexes and info.documents),
+    )
+
+
+def _refill(
+    observation: Observation,
+    copy: Copy,
+    own: _Read,
+    by_source: Mapping[Copy, _Read],
+    permissions: Sequence[object],
+    *,
+    can_set_purge_limit: bool,
+) -> Refill:
+    """Decides which settings a copy must have.
+
+    If the sources disagree, the copy gets the least access and the highest limits. CouchDB can set
+    the limit of purges only for all copies together.
+    """
+    readings = {copy: own.reading} | {source: found.reading for source, found in by_source.items()}
+    if not by_source:
+        return Refill(own.settings, own.settings, readings)
+    is_disputed = any(security != permissions[0] for security in permissions)
+    local = {source: found.settings.local_documents for source, found in by_source.items()}
+    wanted = FileSettings(
+        ADMINS_ONLY if is_disputed else permissions[0],
+        max(found.settings.revs_limit for found in by_source.values()),
+        choose_local_documents(observation, copy.file, local),
+    )
+    limit = max(found.purge_limit or 0 for found in by_source.values())
+    is_limit_known = limit > 0 and own.purge_limit is not None
+    is_limit_wrong = is_limit_known and own.purge_limit != limit
+    return Refill(
+        own.settings,
+        wanted,
+        readings,
+        local,
+        is_disputed,
+        purge_limit=limit if can_set_purge_limit and limit != own.purge_limit else None,
+        hides_purge_limit=own.purge_limit is None and limit != DEFAULT_PURGE_LIMIT,
+        skips_purge_limit=is_limit_wrong and not can_set_purge_limit,
+        has_indexes=any(found.has_indexes for found in by_source.values()),
+    )
+
+
+def _confirm_local_documents(
+    readers: Readers,
+    refills: Mapping[Copy, Refill],
+    sources: Mapping[Copy, Sequence[Copy]],
+    seen: Collection[int],
+) -> dict[Copy, Refill]:
+    """Reads the sources again if a copy has other local documents than they have.
+
+    Clients change some local documents all the time, so only a difference that lasts counts. A copy
+    is left out if one of its sources is not read.
+    """
+    differing = [
+        copy
+        for copy, refill in refills.items()
+        if refill.wanted.local_documents != refill.present.local_documents
+    ]
+    again = readers.ask_copies(
+        (source for copy in differing for source in sources[copy]),
+        lambda reader, file: reader.local_documents(file).clients,
+    ).values
+    once_in_maintenance = {
+        node.name for node in readers.observation.nodes if node.config.maintenance_owner.is_refill
+    }
+    once_in_maintenance &= lost_volumes(readers.observation).keys()
+    confirmed = {**refills}
+    for copy in differing:
+        refill = confirmed.pop(copy)
+        if any(source not in again for source in sources[copy]):
+            continue
+        own = refill.present.local_documents
+        by_source = {source: again[source] for source in sources[copy]}
+        outdated = set[str]()
+        if copy.node in once_in_maintenance:
+            outdated = _find_outdated(copy, own, sources[copy], by_source, seen)
+        before = refill.wanted.local_documents
+        after = choose_local_documents(readers.observation, copy.file, by_source)
+        documents = _wanted_local_documents(own, outdated, before, after)
+        wanted = replace(refill.wanted, local_documents=documents)
+        confirmed[copy] = replace(refill, wanted=wanted)
+    return confirmed
+
+
+def _find_outdated(
+    copy: Copy,
+    own: LocalDocuments,
+    sources: Sequence[Copy],
+    by_source: Mapping[Copy, LocalDocuments],
+    seen: Collection[int],
+) -> set[str]:
+    """Returns the ids of the outdated local documents of a copy that was in maintenance mode.
+
+    Such a copy misses deletions, and writes that keep the revision. Its document is outdated if no
+    source has the same document, and one of these is true: two sources outvote the copy, or the
+    document came from a source.
+    """
+    votes = count_copies(tuple(source.file.range for source in sources), copy.file.range)
+    if votes == 0:
+        return set()
+    outdated = set()
+    for name, document in own.items():
+        if any(documents.get(name) == document for documents in by_source.values()):
+            continue
+        is_outvoted = votes > 1
+        if is_outvoted or _hash(copy, document) in seen:
+            outdated.add(name)
+    return outdated
+
+
+def _wanted_local_documents(
+    own: LocalDocuments, outdated: Collection[str], before: LocalDocuments, after: LocalDocuments
+) -> LocalDocuments:
+    """Returns what a copy must have, given what its sources had before and after it was read.
+    Clients also write to the copy, so it keeps what is newer, unless that is ``outdated``."""
+    wanted = {**own}
+    for name in own.keys() | after.keys():
+        document = after.get(name)
+        if document != before.get(name):
+            continue  # a client has just written it, to all copies not in maintenance mode
+        if document is None:
+            if name in outdated:
+                del wanted[name]
+        elif (
+            name in outdated
+            or name not in own
+            or local_revision(document) > local_revision(own[name])
+        ):
+            wanted[name] = document
+    return wanted
+
+
+def find_unequal_security(
+    readers: Readers, databases: Iterable[str], ignored: Collection[Copy]
+) -> set[str]:
+    """Returns those of these databases whose copies answer with different security objects."""
+    observation = readers.observation
+    copies = [
+        copy
+        for database in observation.maps.keys() & databases
+        for copy in _copies_of(observation, database)
+        if copy not in ignored
+    ]
+    first_answers, unequal = dict[str, object](), set[str]()
+    for copy, security in readers.ask_copies(copies, NodeReader.file_security).values.items():
+        first_answer = first_answers.setdefault(copy.file.database, security)
+        if security != first_answer:
+            unequal.add(copy.file.database)
+    return unequal

@@ -1,0 +1,181 @@
+"""Follows the synchronization that CouchDB itself begins when a node returns.
+
+Each other node then pushes all shards that it shares with this node, in the order of the databases'
+names (src/mem3/src/mem3_sync.erl, ``initial_sync``). So when a source has pushed a copy in this
+order, it has begun to push all databases with earlier names. A push that needs several batches goes
+back into the queue, and counts in ``internal_replication_jobs`` from then on.
+
+CouchDB documents none of this, and only this module relies on it. It was tested with 3.3.1 and
+3.5.2 (tests/observe/copies/test_catch_up.py).
+
+A write also causes a push, out of order. So a push is evidence only if all of this is true:
+
+* The target lacked the source's *last* change. So no client has written since the node returned.
+* The source has not changed since.
+* The push was still missing after ``PUSH_DELAY``. So no write just before the return has caused it.
+* No run has asked for the push.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from couchdiscover.cluster.copy_states import Readings, Seqs, replicated_seq, spread_sample
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import ShardFile, Transfer
+from couchdiscover.observe.copies.comparison import find_lacking, read_copy
+from couchdiscover.observe.readers import Readers
+
+PUSH_DELAY = 6.5
+"""CouchDB pushes a file within so many seconds of a write (the defaults of ``[mem3] sync_delay``
+and ``sync_frequency``, src/mem3/src/mem3_sync_event_listener.erl)."""
+
+POLLED = 4
+"""The expected pushes of each source that one observation reads, besides the last two."""
+
+
+class _Route(NamedTuple):
+    """Two node names. Each source synchronizes at its own speed."""
+
+    source: str
+    target: str
+
+    def files(self, observation: Observation) -> FileSet:
+        """Returns the files that the source pushes to the target."""
+        return observation.mapped_on(self.source) & observation.mapped_on(self.target)
+
+
+class _Position(Struct):
+    """How far a source has come."""
+
+    reached: str = ""
+    """The last database that it has pushed in the order of the names."""
+    expected: Seqs = field(default_factory=dict)
+    """Later pushes that could become evidence, each with the source's update sequence."""
+    overdue: set[Transfer] = field(default_factory=set)
+    """Those that were still missing after ``PUSH_DELAY``."""
+
+    @property
+    def goal(self) -> str:
+        """The last database that the source is expected to push."""
+        return max((push.file.database for push in self.expected), default=self.reached)
+
+    def choose_polled(self) -> list[Transfer]:
+        """Returns some expected pushes that show progress, and the last ones."""
+        pushes = sorted(self.expected, key=lambda push: push.file)
+        return [*dict.fromkeys([*spread_sample(pushes, len(pushes), POLLED), *pushes[-2:]])]
+
+    def note(self, push: Transfer, readings: Readings, *, is_late: bool) -> None:
+        """Notes what readings show of an expected push."""
+        source, target = readings.get(push.source), readings.get(push.target)
+        if source is None or target is None or push not in self.expected:
+            return
+        if source.info is None or source.info.update_seq != self.expected[push]:
+            del self.expected[push]
+        elif replicated_seq(source, target) < self.expected[push]:
+            self.overdue.update([push] if is_late else [])
+        elif push in self.overdue:
+            self.reached = push.file.database
+            self.forget([other for other in self.expected if other.file.database <= self.reached])
+        else:
+            del self.expected[push]
+
+    def forget(self, pushes: Iterable[Transfer]) -> None:
+        """Expects these pushes no longer."""
+        for push in pushes:
+            del self.expected[push]
+
+
+class InitialSync:
+    """What a run knows of the synchronization. ``targets`` are the names of nodes that are behind.
+    Times are on the program's clock."""
+
+    def __init__(self, began_at: float) -> None:
+        """The nodes must have been connected at ``began_at``."""
+        self.advanced_at = self._began_at = began_at
+        self._has_polled = False
+        self._positions = dict[_Route, _Position]()
+        self._backlogs = dict[str, int]()
+        """By source, the fewest changes that its queue has had since the last expected push."""
+
+    def expect(self, readers: Readers, behind: Iterable[Transfer], readings: Readings) -> None:
+        """Notes those transfers that are behind whose pushes could become evidence."""
+        is_late = self._is_late(readers)
+        last_changes = {
+            push: range(info.update_seq - 1, info.update_seq)
+            for push in behind
+            if push.source.file == push.target.file and (info := readings[push.source].info)
+        }
+        for push, lacks in find_lacking(readers, last_changes).items():
+            position = self._position(_Route(push.source.node, push.target.node))
+            if lacks and push.file.database > position.reached:
+                position.expected[push] = last_changes[push].stop
+                position.note(push, readings, is_late=is_late)
+
+    def files_beyond(
+        self, readers: Readers, targets: Collection[str], unread: FileSet
+    ) -> Iterator[ShardFile]:
+        """Yields the unread files that the expected pushes do not cover, the last name
+        first. Each call of ``expect`` in between can shorten the rest."""
+        shared = {route: route.files(readers.observation) for route in _routes(readers, targets)}
+        yield from unread.difference(*shared.values())
+        for database in reversed(unread.databases):
+            routes = [route for route in shared if self._position(route).goal <= database]
+            if not routes:
+                return
+            for file in unread.of_database(database):
+                if any(file in shared[route] for route in routes):
+                    yield file
+
+    def poll(self, readers: Readers, targets: Collection[str]) -> bool:
+        """Reads how far the sources have come. Returns whether each has made its expected pushes,
+        and has had an empty queue since."""
+        if not self._has_polled:  # the time for a slow sample must not count as a stall
+            self._has_polled, self.advanced_at = True, readers.now()
+        routes = _routes(readers, targets)
+        positions = [*map(self._position, routes)]
+        self._poll_pushes(readers, positions)
+        if any(position.expected for position in positions):
+            self._backlogs.clear()
+            return False
+        busy = {route.source for route in routes if self._backlogs.get(route.source) != 0}
+        for name, backlog in readers.ask_nodes(busy, NodeReader.sync_backlog).values.items():
+            if name not in self._backlogs or backlog < self._backlogs[name]:
+                self._backlogs[name], self.advanced_at = backlog, readers.now()
+        return all(self._backlogs.get(name) == 0 for name in busy)
+
+    def forget_backlogs(self) -> None:
+        """Has ``poll`` read the queues again. They do not count a push during its first batch."""
+        self._backlogs.clear()
+
+    def has_stalled(self, readers: Readers) -> bool:
+        """Whether nothing has advanced for a third of ``--timeout``. The rest remains for reading
+        everything. A push of an equal copy leaves no trace, so a shorter silence proves nothing."""
+        return readers.now() - self.advanced_at >= readers.observation.policy.timeout / 3
+
+    def _poll_pushes(self, readers: Readers, positions: Collection[_Position]) -> None:
+        is_late, requested = self._is_late(readers), readers.observation.memory.synced
+        for position in positions:
+            position.forget([push for push in position.expected if push.file.database in requested])
+        polled = [(position, push) for position in positions for push in position.choose_polled()]
+        readings = readers.ask_copies(chain(*(push for _, push in polled)), read_copy).values
+        for position, push in polled:
+            before = position.reached
+            position.note(push, readings, is_late=is_late)
+            if position.reached != before:
+                self.advanced_at = readers.now()
+
+    def _is_late(self, readers: Readers) -> bool:
+        return readers.now() >= self._began_at + PUSH_DELAY
+
+    def _position(self, route: _Route) -> _Position:
+        return self._positions.setdefault(route, _Position())
+
+
+def _routes(readers: Readers, targets: Collection[str]) -> list[_Route]:
+    routes = (_Route(source, target) for target in targets for source in readers.names - {target})
+    return sorted(route for route in routes if route.files(readers.observation))

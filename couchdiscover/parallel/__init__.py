@@ -1,1 +1,0 @@
-"""Sends requests to all nodes of an observation in parallel."""

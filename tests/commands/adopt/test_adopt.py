@@ -1,0 +1,434 @@
+"""``adopt`` makes the databases readable again after nodes got new names."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from couchdiscover.commands.adopt import verification
+from couchdiscover.observe.copies.search import SAMPLE
+from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.couchdb.volume import File
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.nodes import (
+    QUICK,
+    Make,
+    ask,
+    create_database_on,
+    has_equal_copies,
+    put,
+    send_request,
+)
+from tests.support.runs import call_after_requests, form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.shard_files import start_on_volumes
+
+pytestmark = pytest.mark.slow
+
+DATABASES = {"three": 3, "two": 2, "one": 1}
+"""Databases with their numbers of copies."""
+DOCUMENTS = 12
+
+
+def make_cluster(
+    make: Make, nodes: int, databases: Sequence[str] = (*DATABASES,), **options: Any
+) -> Sandbox:
+    """Returns a cluster in namespace ``prod`` with documents in all copies of these databases."""
+    sandbox = form_cluster(make(nodes, namespace="prod", **options))
+    for name in databases:
+        put(sandbox, "couchdb-0", f"/{name}?n={DATABASES[name]}")
+        for number in range(DOCUMENTS):
+            put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
+    sandbox.network.skip(60)
+    return sandbox
+
+
+def assert_readable(sandbox: Sandbox, databases: Sequence[str] = (*DATABASES,)) -> None:
+    """Asserts that every node can read every document."""
+    for pod in sandbox.pods:
+        for name in databases:
+            assert ask(sandbox, pod, f"/{name}")["doc_count"] == DOCUMENTS, (pod, name)
+
+
+def assert_adopted(sandbox: Sandbox, *databases: str) -> None:
+    """Asserts that ``adopt`` succeeds, and that ``run`` and ``check`` succeed afterwards."""
+    planned = run(sandbox, "adopt", "--dry-run")
+    assert planned.written == set(), planned.err
+    ended = run(sandbox, "adopt")
+    ended.expect(0)
+    assert planned.code == (3 if planned.steps else 0)  # swapped volumes can be harmless
+    assert bool(planned.steps) is ("update_shard_maps" in ended.step_kinds)
+    assert_readable(sandbox, databases or (*DATABASES,))
+    again = run(sandbox, "adopt")
+    again.expect(0, written=set())
+    assert run(sandbox).code == run(sandbox, "check").code == 0
+
+
+RESTORED: dict[str, tuple[list[int | None], dict[str, str]]] = {
+    "another namespace, in another order": ([2, 0, 1], {}),
+    "another StatefulSet": ([0, 1, 2], {"statefulset": "renamed"}),
+    "another Service": ([1, 2, 0], {"service": "another"}),
+    "another domain": ([0, 1, 2], {"domain": "corp.example"}),
+    "swapped under the same names": ([1, 0, 2], {"namespace": "prod"}),
+    "more pods": ([None, 2, 0, None, 1], {}),
+}
+
+
+@pytest.mark.parametrize("case", RESTORED)
+def test_restored_volumes(make_sandbox: Make, case: str) -> None:
+    order, options = RESTORED[case]
+    sandbox = make_cluster(make_sandbox, 3)
+    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
+    sandbox.close()
+    assert_adopted(start_on_volumes(make_sandbox, volumes, order, **options))
+
+
+def test_one_node_is_asked_for_each_former_member(make_sandbox: Make) -> None:
+    """If a NetworkPolicy blocks the old nodes, each answer takes 7 s."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    planned = run(
+        start_on_volumes(make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]),
+        "adopt",
+        "--dry-run",
+    )
+    requests = {(r.pod, r.path) for r in planned.requests if ".prod." in r.path}
+    pods, paths = map(set, zip(*requests, strict=True))
+    assert len(requests) == len(pods) == len(paths) == 3
+
+
+def test_nodes_that_were_named_by_their_addresses(make_sandbox: Make) -> None:
+    names = {f"couchdb-{n}": {"name": f"couchdb@10.0.0.{n}"} for n in range(3)}
+    sandbox = make_cluster(make_sandbox, 3, pod_options=names)
+    assert_adopted(
+        start_on_volumes(
+            make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2], namespace="prod"
+        )
+    )
+
+
+def test_members_keep_their_documents(make_sandbox: Make) -> None:
+    """Their zones, and all other keys in their documents."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    for pod in sandbox.pods:
+        path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
+        put(sandbox, pod, path, {**ask(sandbox, pod, path), "zone": f"of {pod}", "decom": True})
+    sandbox.network.skip(60)
+    sandbox = start_on_volumes(
+        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [2, 0, 1]
+    )
+    assert run(sandbox, "adopt").code == 0
+    documents = [
+        ask(sandbox, pod, f"/_node/_local/_nodes/{sandbox.nodes[pod].name}") for pod in sandbox.pods
+    ]
+    assert [document["zone"][-1] for document in documents] == ["2", "0", "1"]
+    assert all(document["decom"] for document in documents)
+
+
+def test_one_docker_node_becomes_one_of_three(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 1)
+    assert_adopted(start_on_volumes(make_sandbox, [sandbox.volume("couchdb-0")], [0, None, None]))
+
+
+def test_two_of_three_volumes(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    copy = start_on_volumes(
+        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods[:2]], [0, 1, None]
+    )
+    planned = run(copy, "adopt", "--dry-run")
+    assert any("couchdb-2" in warning for warning in planned.json["warnings"])
+    assert_adopted(copy, "three")
+
+
+def test_snapshots_of_different_moments(make_sandbox: Make) -> None:
+    """Deleted and purged documents stay deleted, and new documents are on all nodes."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    older = sandbox.volume("couchdb-0")
+    revisions = {name: ask(sandbox, "couchdb-0", f"/three/{name}")["_rev"] for name in ("d1", "d2")}
+    ask(sandbox, "couchdb-0", f"/three/d1?rev={revisions['d1']}", "DELETE")
+    ask(sandbox, "couchdb-0", "/three/_purge", "POST", {"d2": [revisions["d2"]]})
+    put(sandbox, "couchdb-0", "/three/new", {})
+    sandbox.network.skip(60)
+    volumes = [older, *(sandbox.volume(pod) for pod in sandbox.pods[1:])]
+    sandbox = start_on_volumes(make_sandbox, volumes, [0, 1, 2])
+    assert run(sandbox, "adopt").code == 0
+    for pod in sandbox.pods:
+        found = [
+            send_request(sandbox, pod, f"/three/{name}").status_code for name in ("d1", "d2", "new")
+        ]
+        assert found == [404, 404, 200], pod
+
+
+def test_reads_during_the_adoption(make_sandbox: Make) -> None:
+    """Reads fail until the database is adopted. No read returns only some of the documents."""
+    sandbox = make_cluster(make_sandbox, 3)
+    sandbox.rename(namespace="restored")
+    sandbox.network.skip(60)
+    adopting, seen = start(sandbox, "adopt"), set()
+    while adopting.poll() is None:
+        for pod in sandbox.pods:
+            answer = send_request(sandbox, pod, "/two/_all_docs")
+            seen.add(answer.json().get("total_rows", answer.status_code))
+    assert adopting.wait().code == 0
+    assert seen <= {500, DOCUMENTS}
+    assert_readable(sandbox)
+
+
+def test_a_network_policy_removed_after_the_adoption(make_sandbox: Make) -> None:
+    """A restored backup next to the running original. The two clusters stay separate."""
+    sandbox = make_cluster(make_sandbox, 3)
+    copy = sandbox.clone_into("stage", separate=True)
+    copy.network.skip(60)
+    assert_adopted(copy)
+    sandbox.reconnect(copy)
+    for cluster in (sandbox, copy):
+        for pod in cluster.pods:
+            cluster.restart(pod)
+    for cluster in (sandbox, copy):
+        assert run(cluster).code == run(cluster, "check").code == 0
+        for pod in cluster.pods:
+            names = ask(cluster, pod, "/_membership")["all_nodes"]
+            assert set(names) == {node.name for node in cluster.nodes.values()}
+
+
+def test_an_original_that_does_not_answer_at_first(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The original runs, but is not connected to the copy yet. A missing answer does not mean that
+    the original is gone."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    copy = sandbox.clone_into("stage", separate=True)
+    monkeypatch.setattr(sandbox.network, "reconnect", lambda *_: None)  # no automatic connections
+    sandbox.reconnect(copy)
+    lost = 0
+
+    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        nonlocal lost
+        if ".prod." in request.path and lost < 12:
+            lost += 1
+            return Wire(reset=True)
+        return proceed()
+
+    copy.intercept = intercept
+    ended = run(copy, "adopt")
+    ended.expect(6, reason="volume_duplicated", written=set())
+    assert lost == 12
+
+
+@pytest.mark.parametrize("method", ["DELETE", "PUT"])
+def test_an_unreadable_database_that_users_deleted(make_sandbox: Make, method: str) -> None:
+    """A deleted database stays deleted, but its files remain. If it was recreated, joining this
+    node would hide the documents."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    sandbox.rename(namespace="restored")
+    sandbox.network.skip(60)
+    send_request(sandbox, "couchdb-2", "/three", "DELETE")
+    if method == "PUT":
+        sandbox.network.skip(60)  # a database's files are named by the second
+        send_request(sandbox, "couchdb-2", "/three", method)
+    ended = run(sandbox, "adopt", *QUICK)
+    if method == "PUT":
+        ended.expect(6, written=set())
+        return
+    ended.expect(0)
+    assert send_request(sandbox, "couchdb-0", "/three").status_code == 404
+    assert run(sandbox, "adopt", "--undelete=three").code == 0
+    assert_readable(sandbox, ["three"])
+
+
+def test_a_database_that_was_deleted_while_a_node_was_away(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It stays deleted, although the node through which ``adopt`` writes learns it last."""
+    sandbox = make_cluster(make_sandbox, 3)
+    sandbox.stop("couchdb-0")
+    ask(sandbox, "couchdb-1", "/three", "DELETE")
+    sandbox.network.skip(60)
+    sandbox = start_on_volumes(
+        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]
+    )
+    writer, merge, learns = sandbox.node("couchdb-0"), File.merge, False
+
+    def merge_late(file: File, document: Document) -> bool:
+        is_late = file is writer.dbs and document.id == "three" and not learns
+        return not is_late and merge(file, document)
+
+    def learn() -> None:
+        nonlocal learns
+        learns = True
+        sandbox.network.exchange([(writer, sandbox.node("couchdb-1"))])
+
+    monkeypatch.setattr(File, "merge", merge_late)
+    call_after_requests(sandbox, "_dbs", learn, times=100)
+    assert run(sandbox, "adopt").code == 0
+    assert learns
+    for pod in sandbox.pods:
+        assert send_request(sandbox, pod, "/three").status_code == 404
+    assert_readable(sandbox, ["one", "two"])
+
+
+def test_swapped_volumes_of_a_cluster_that_had_lost_one(make_sandbox: Make) -> None:
+    """Copies without documents stay, too."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    names = [create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})]
+    sandbox.network.skip(60)
+    sandbox.lose_volume("couchdb-2")
+    form_cluster(sandbox)
+    names += [f"one{number}" for number in range(3)]  # at least one of them is on a swapped volume
+    for name in names:
+        send_request(sandbox, "couchdb-0", f"/{name}?q=1&n=1", "PUT")
+        for number in range(DOCUMENTS):
+            put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
+    sandbox.network.skip(60)
+    for namespace in ("prod", "restored"):
+        volumes = [sandbox.volume(pod) for pod in sandbox.pods]
+        swapped = start_on_volumes(make_sandbox, volumes, [2, 0, 1], namespace=namespace)
+        assert run(swapped, "adopt").code == 0
+        assert_readable(swapped, ["three", *names])
+        shard_map = ask(swapped, "couchdb-0", "/_node/_local/_dbs/_users")
+        assert [len(owners) for owners in shard_map["by_range"].values()] == [3, 3]
+
+
+def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox: Make) -> None:
+    """``adopt`` makes the other databases readable, and names this one."""
+    sandbox = make_cluster(make_sandbox, 3, ["three", "two"])
+    conflict = Document.of("three", "1-0", {"by_range": {}, "by_node": {}})
+    sandbox.node("couchdb-2").dbs.merge(conflict)
+    sandbox = start_on_volumes(
+        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]
+    )
+    ended = run(sandbox, "adopt")
+    ended.expect(3, reason="shard_maps_conflicting")
+    assert_readable(sandbox, ["two"])
+
+
+# --- situations in which adopt writes nothing ---------------------------------------------------
+
+
+def unavailable_pod(make: Make, sandbox: Sandbox) -> Sandbox:
+    copy = start_on_volumes(make, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1])
+    copy.stop("couchdb-1")
+    return copy
+
+
+def two_clusters(make: Make, sandbox: Sandbox) -> Sandbox:
+    other = make_cluster(make, 1, ["one"])
+    return start_on_volumes(make, [sandbox.volume("couchdb-0"), other.volume("couchdb-0")], [0, 1])
+
+
+def old_name_in_seedlist(make: Make, sandbox: Sandbox) -> Sandbox:
+    seeds = {"cluster": {"seedlist": sandbox.nodes["couchdb-0"].name}}
+    return start_on_volumes(make, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1], ini=seeds)
+
+
+def one_volume_for_two_pods(make: Make, sandbox: Sandbox) -> Sandbox:
+    return start_on_volumes(make, [sandbox.volume("couchdb-0")], [0, 0])
+
+
+@pytest.mark.parametrize(
+    "situation", [unavailable_pod, two_clusters, old_name_in_seedlist, one_volume_for_two_pods]
+)
+def test_blocked_adoptions(make_sandbox: Make, situation: Any) -> None:
+    sandbox = situation(make_sandbox, make_cluster(make_sandbox, 2, ["three"]))
+    ended = run(sandbox, "adopt", *QUICK)
+    ended.expect(6, written=set())
+
+
+def test_a_volume_named_by_the_user(make_sandbox: Make) -> None:
+    """A second run with the same options succeeds, too."""
+    sandbox = make_cluster(make_sandbox, 1, ["three"])
+    option = f"--former-name={sandbox.nodes['couchdb-0'].name}=couchdb-1"
+    sandbox = start_on_volumes(make_sandbox, [sandbox.volume("couchdb-0")], [None, 0])
+    assert run(sandbox, "adopt", option).code == 0
+    assert_readable(sandbox, ["three"])
+    again = run(sandbox, "adopt", option)
+    again.expect(0, written=set())
+
+
+@pytest.mark.parametrize("words", ["nonsense", "couchdb@nobody.example=couchdb-0", "{}=couchdb-9"])
+def test_invalid_former_names(make_sandbox: Make, words: str) -> None:
+    sandbox = make_cluster(make_sandbox, 2, ["three"])
+    former = sandbox.nodes["couchdb-0"].name
+    sandbox.rename(namespace="restored")
+    ended = run(sandbox, "adopt", f"--former-name={words.format(former)}")
+    ended.expect(2, written=set())
+
+
+def test_one_older_volume_with_many_databases(make_sandbox: Make) -> None:
+    """Purged documents stay away from all of them. ``check`` reads only some."""
+    sandbox = form_cluster(make_sandbox(3))
+    names = [f"db{number}" for number in range(SAMPLE)]
+    revisions = {}
+    for name in names:
+        put(sandbox, "couchdb-0", f"/{name}?q=1")
+        revisions[name] = ask(sandbox, "couchdb-0", f"/{name}/purged", "PUT", {})["rev"]
+        put(sandbox, "couchdb-0", f"/{name}/kept", {})
+    sandbox.network.skip(60)
+    volume = sandbox.volume("couchdb-1")
+    for name in names:
+        ask(sandbox, "couchdb-0", f"/{name}/_purge", "POST", {"purged": [revisions[name]]})
+    sandbox.network.skip(60)
+    sandbox.restore("couchdb-1", volume)
+    sandbox.network.skip(60)
+    assert "copies_outdated" in run(sandbox, "check").problems
+    assert run(sandbox, "adopt").code == 0
+    sandbox.network.skip(60)
+    for name in names:
+        assert ask(sandbox, "couchdb-0", f"/{name}")["doc_count"] == 1
+
+
+BEHIND = [f"db{number}" for number in range(8)]
+
+
+def start_with_an_older_volume(make: Make) -> Sandbox:
+    """Restores volumes. The first volume lacks one document of each database in ``BEHIND``."""
+    sandbox = form_cluster(make(3, namespace="prod"))
+    for name in BEHIND:
+        put(sandbox, "couchdb-0", f"/{name}?q=1")
+        put(sandbox, "couchdb-0", f"/{name}/old", {})
+    sandbox.network.skip(60)
+    older = sandbox.volume("couchdb-0")
+    for name in BEHIND:
+        put(sandbox, "couchdb-0", f"/{name}/new", {})
+    sandbox.network.skip(60)
+    volumes = [older, *(sandbox.volume(pod) for pod in sandbox.pods[1:])]
+    return start_on_volumes(make, volumes, [0, 1, 2])
+
+
+def test_more_unequal_copies_than_fit_in_memory(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All databases are readable at once. Their copies are verified in batches."""
+    monkeypatch.setattr(verification, "ADOPTED_AT_ONCE", 2)
+    sandbox = start_with_an_older_volume(make_sandbox)
+    sandbox.pause_replication("couchdb-0")
+    stuck = run(sandbox, "adopt", *QUICK)
+    assert stuck.code == 4
+    assert "Verifying: 2 of 10 databases done, 8 left" in stuck.err
+    assert all(send_request(sandbox, "couchdb-1", f"/{name}/new").ok for name in BEHIND)
+
+    sandbox = start_with_an_older_volume(make_sandbox)
+    ended = run(sandbox, "adopt")
+    ended.expect(0)
+    assert "Verified: 36 shard copies" in ended.last_line
+    assert all(has_equal_copies(sandbox, name) for name in BEHIND)
+
+
+def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> None:
+    """The node could have missed a write, although the details of its copies are forgotten."""
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
+    sandbox = start_on_volumes(make_sandbox, [*map(sandbox.volume, sandbox.pods)], [0, 1, 2])
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        if request.path.endswith("/_dbs/_bulk_docs"):
+            sandbox.intercept = None
+            sandbox.pause_replication("couchdb-2")
+            sandbox.node("couchdb-2").stop()
+            sandbox.ask("couchdb-0", "PUT", "/three/missed", {})
+            sandbox.node("couchdb-2").start()
+        return answer
+
+    sandbox.intercept = intercept
+    ended = run(sandbox, "adopt", *QUICK)
+    assert "couchdb-2 to have complete shard copies" in ended.last_line

@@ -1,0 +1,586 @@
+"""Shard maps that do not name the files on the volumes, and databases that only some nodes have
+split.
+
+The files decide which data exists.
+"""
+
+import pytest
+
+from couchdiscover.observe.copies import comparison
+from couchdiscover_sandbox.couchdb.volume import File, Volume, has_hash
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.nodes import (
+    DEAD,
+    DOCUMENTS,
+    Make,
+    ask,
+    create_database_on,
+    create_documents,
+    intercept,
+    put,
+    send_request,
+)
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.shard_files import (
+    HIGH,
+    LOW,
+    WHOLE,
+    count,
+    edit_map,
+    files_of,
+    make_cluster,
+    name_owners,
+    name_wrong_node,
+    restore_files_of_deleted,
+    split,
+    split_on_one_node,
+    start_on_volumes,
+    without_maps,
+)
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def uneven(make_sandbox: Make) -> Sandbox:
+    return split_on_one_node(make_sandbox)
+
+
+# --- split shards ---
+
+
+def test_a_database_that_one_node_has_split(uneven: Sandbox) -> None:
+    for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
+        ended = run(uneven, *words)
+        ended.expect(0)
+        assert ended.json["warnings"] == [], ended.err
+
+
+def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven: Sandbox) -> None:
+    uneven.lose_volume("couchdb-2")
+    assert run(uneven).code == 0
+    files = files_of(uneven, "couchdb-2", "big")
+    assert sum(len(file.live) for file in files.values()) == DOCUMENTS
+    assert run(uneven, "check").problems == {}
+
+
+def test_whole_copies_are_refilled_from_a_split_one(uneven: Sandbox) -> None:
+    for pod in ("couchdb-0", "couchdb-1"):
+        uneven.stop(pod)
+        uneven.wipe(pod)
+    for pod in ("couchdb-0", "couchdb-1"):
+        uneven.start(pod)
+    assert run(uneven).code == 0
+    for pod in ("couchdb-0", "couchdb-1"):
+        assert [len(file.live) for file in files_of(uneven, pod, "big").values()] == [DOCUMENTS]
+
+
+def test_an_empty_half_of_a_copy_with_many_updates(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/counters?q=1")
+    for pod in sandbox.pods:
+        for file in files_of(sandbox, pod, "counters").values():
+            file.update_seq += 1100
+    put(sandbox, "couchdb-0", "/counters/one", {})
+    sandbox.network.skip(60)
+    split(sandbox, "counters", "couchdb-2")
+    ask(sandbox, "couchdb-0", "/counters/_sync_shards", "POST")
+    sandbox.network.skip(60)
+    assert run(sandbox, "check").problems == {}
+    sandbox.lose_volume("couchdb-2")
+    assert run(sandbox).code == 0
+
+
+def test_an_empty_half_next_to_more_documents_than_are_compared(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without ``--wait``, ``check`` needs the checkpoint of a synchronization."""
+    monkeypatch.setattr(comparison, "REVISIONS", 3)
+    monkeypatch.setattr(comparison, "PAGES", 2)
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/big?q=1")
+    names = [f"d{number}" for number in range(60)]
+    for name in [name for name in names if has_hash(LOW, name)][:20]:
+        put(sandbox, "couchdb-0", f"/big/{name}", {})
+    sandbox.network.skip(60)
+    split(sandbox, "big", "couchdb-2")
+    run(sandbox).expect(0)
+    run(sandbox, "check", "--wait").expect(0)
+    ask(sandbox, "couchdb-0", "/big/_sync_shards", "POST")  # as docs/reference/problems.md advises
+    sandbox.network.skip(120)
+    assert run(sandbox, "check").problems == {}
+
+
+def test_drain_moves_all_databases_that_can_be_moved(uneven: Sandbox) -> None:
+    uneven.scale(4)
+    form_cluster(uneven)
+
+    def restart(pod: str, request: Request) -> Response | None:
+        if not request.path.endswith("/_restart"):
+            return None
+        uneven.node(pod).started_at = uneven.network.now()
+        return Response(200, {"ok": True})
+
+    intercept(uneven, restart)
+    ended = run(uneven, "drain", "--pod=couchdb-2")
+    assert ended.code == 3
+    assert "big" in ended.json["message"]
+    assert files_of(uneven, "couchdb-3", "orders")
+    assert not any("orders" in path for path in _named_files(uneven, "couchdb-2"))
+
+
+def _named_files(sandbox: Sandbox, pod: str) -> list[str]:
+    name = sandbox.nodes[pod].name
+    return [
+        shard_map.path(range_)
+        for shard_map in sandbox.node(pod).volume.maps()
+        for range_, names in shard_map.by_range.items()
+        if name in names
+    ]
+
+
+@pytest.mark.parametrize("state", ["running", "stopped", "failed"])
+def test_shards_are_being_split(make_sandbox: Make, state: str) -> None:
+    """The database stays where it is. All other databases can be moved."""
+    sandbox = make_cluster(make_sandbox)
+    put(sandbox, "couchdb-0", "/big?q=1")
+    (path,) = {path for pod in sandbox.pods for path in files_of(sandbox, pod, "big")}
+    jobs = {"jobs": [{"id": "001-a", "source": path, "job_state": state}]}
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    intercept(sandbox, lambda _, r: Response(200, jobs) if r.path == "/_reshard/jobs" else None)
+    for words in (["check"], ["check", "--wait"], ["rebalance"]):
+        ended = run(sandbox, *words)
+        ended.expect(0)
+        assert len(ended.json["warnings"]) == 1, ended.err
+        assert f"{state}, job 001-a" in ended.json["warnings"][0]
+    assert files_of(sandbox, "couchdb-3", "orders")
+    assert not files_of(sandbox, "couchdb-3", "big")
+
+
+def purge(sandbox: Sandbox, path: str) -> None:
+    """Purges a document."""
+    database, document = path.rsplit("/", 1)
+    revision = ask(sandbox, "couchdb-0", path)["_rev"]
+    ask(sandbox, "couchdb-0", f"{database}/_purge", "POST", {document: [revision]})
+    sandbox.network.skip(60)
+
+
+@pytest.mark.parametrize(("documents", "purged"), [(0, False), (1, False), (1, True)])
+def test_a_split_half_has_lost_its_documents(
+    make_sandbox: Make, documents: int, purged: bool
+) -> None:
+    """They are still in a whole file that the split has left."""
+    sandbox = make_cluster(make_sandbox)
+    put(sandbox, "couchdb-0", "/big?q=1")
+    for number in range(DOCUMENTS):
+        put(sandbox, "couchdb-0", f"/big/d{number}", {})
+    sandbox.network.skip(60)
+    for number in range(4 if purged else 0):
+        purge(sandbox, f"/big/d{number}")
+    for pod in sandbox.pods:
+        split(sandbox, "big", pod, keep=pod == "couchdb-1")
+    for pod in sandbox.pods:
+        (path, former), *_ = (
+            item for item in files_of(sandbox, pod, "big").items() if HIGH in item[0]
+        )
+        file = sandbox.node(pod).volume.shards[path] = File()
+        file.purges = former.purges
+        for document in [*former.docs.values()][:documents]:
+            file.merge(document)
+    assert run(sandbox, "check").problems["files_obsolete"] == "warning"
+
+
+def test_whole_files_that_a_split_has_left(make_sandbox: Make) -> None:
+    """They are not used again, also if the shard maps are lost. Purged documents stay away."""
+    sandbox = make_cluster(make_sandbox)
+    put(sandbox, "couchdb-0", "/big?q=1")
+    revisions = {
+        name: ask(sandbox, "couchdb-0", f"/big/{name}", "PUT", {})["rev"]
+        for name in (f"d{number}" for number in range(DOCUMENTS))
+    }
+    sandbox.network.skip(60)
+    for pod in sandbox.pods:
+        split(sandbox, "big", pod, keep=True)
+    ask(sandbox, "couchdb-0", f"/big/d0?rev={revisions['d0']}", "DELETE")
+    ask(sandbox, "couchdb-0", "/big/_purge", "POST", {"d1": [revisions["d1"]]})
+    sandbox.network.skip(60)
+    assert run(sandbox, "check").problems == {}
+    assert run(sandbox, "adopt").written == set()
+    restored = without_maps(make_sandbox, sandbox)
+    assert run(restored, "adopt").code == 0
+    restored.network.skip(60)
+    assert count(restored, "big") == {DOCUMENTS - 2}
+
+
+# --- files without a shard map ---
+
+
+def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
+    sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
+    for command in ("run", "check"):
+        ended = run(sandbox, command)
+        ended.expect(3, reason="files_unmapped")
+        assert "finish_cluster" not in ended.step_kinds
+    ended = run(sandbox, "adopt")
+    ended.expect(0)
+    assert count(sandbox) == {DOCUMENTS}
+    for command in ("run", "check"):
+        ended = run(sandbox, command)
+        ended.expect(0)
+        assert ended.json["warnings"] == [], ended.err
+
+
+def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
+    """They are not used, also if the shard maps are lost. Purged documents stay away."""
+    sandbox = make_cluster(make_sandbox)
+    old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
+    for owners in ([old], [old, new], [new]):
+        name_owners(sandbox, "orders", owners)
+    revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
+    ask(sandbox, "couchdb-0", "/orders/_purge", "POST", {"d0": [revision]})
+    revision = ask(sandbox, "couchdb-0", "/orders/d1")["_rev"]
+    ask(sandbox, "couchdb-0", f"/orders/d1?rev={revision}", "DELETE")
+    sandbox.network.skip(60)
+    assert run(sandbox, "adopt").written == set()
+    restored = without_maps(make_sandbox, sandbox)
+    assert run(restored, "adopt").code == 0
+    restored.network.skip(60)
+    assert count(restored) == {DOCUMENTS - 2}
+    for name in ("d0", "d1"):
+        assert send_request(restored, "couchdb-0", f"/orders/{name}").status_code == 404
+
+
+def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox: Make) -> None:
+    sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
+    for pod in sandbox.pods:
+        for path in [path for path in files_of(sandbox, pod, "orders") if LOW in path]:
+            del sandbox.node(pod).volume.shards[path]
+    assert run(sandbox, "adopt").code == 0
+    assert count(sandbox) == {404}
+    assert any("orders" in warning for warning in run(sandbox, "adopt").json["warnings"])
+    run(sandbox).expect(0)
+    assert run(sandbox, "check").problems == {"files_obsolete": "info"}
+
+
+def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    restore_files_of_deleted(sandbox)
+    ended = run(sandbox, "check")
+    ended.expect(0)
+    assert "files_obsolete" in ended.problems, ended.err
+    ended = run(sandbox, "adopt")
+    ended.expect(0, written=set())
+    assert count(sandbox) == {404}
+    ended = run(sandbox, "adopt", "--undelete=orders")
+    ended.expect(0)
+    assert count(sandbox) == {DOCUMENTS}, ended.err
+    assert run(sandbox, "adopt", "--undelete=orders").written == set()
+    assert run(sandbox, "check").problems == {}
+
+
+def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Make) -> None:
+    """CouchDB has no change to push after a purge, but the update sequence is higher."""
+    sandbox = make_cluster(make_sandbox)
+    revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
+    ask(sandbox, "couchdb-0", "/orders/_purge", "POST", {"d0": [revision]})
+    sandbox.network.skip(60)
+    sandbox.stop("couchdb-2")
+    ask(sandbox, "couchdb-0", "/orders", "DELETE")
+    sandbox.network.skip(60)
+    sandbox.start("couchdb-2")
+    sandbox.network.skip(60)
+    assert run(sandbox, "check").problems == {"files_obsolete": "info"}
+
+
+@pytest.mark.parametrize("recreated", [False, True])
+def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: bool) -> None:
+    """A node that was away still has the files, and a client has written a document there. If the
+    database was not created again, `check` reports the files without a warning."""
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop("couchdb-2")
+    ask(sandbox, "couchdb-0", "/orders", "DELETE")
+    sandbox.network.skip(60)
+    if recreated:
+        create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.start("couchdb-2")
+    sandbox.network.skip(60)
+    ended = run(sandbox)
+    ended.expect(0)
+    assert ended.json["warnings"] == []
+    assert run(sandbox, "check").problems == {"files_obsolete": "info"}
+    for path, file in files_of(sandbox, "couchdb-2", "orders").items():
+        if path not in _named_files(sandbox, "couchdb-2"):
+            file.put(next(iter(file.docs.values())))
+    ended = run(sandbox)
+    assert ended.code == 0
+    assert any("orders" in warning for warning in ended.json["warnings"]) == recreated
+    level = "warning" if recreated else "info"
+    assert run(sandbox, "check").problems == {"files_obsolete": level}
+    assert count(sandbox) == {DOCUMENTS if recreated else 404}
+    assert run(sandbox, "adopt").written == set()
+
+
+def test_shard_maps_are_older_than_the_files(make_sandbox: Make) -> None:
+    """The database was deleted and created again between the two backups."""
+    sandbox = make_cluster(make_sandbox)
+    volumes = {pod: sandbox.volume(pod) for pod in sandbox.pods}
+    ask(sandbox, "couchdb-0", "/orders", "DELETE")
+    sandbox.network.skip(60)
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    for pod, volume in volumes.items():
+        assert isinstance(volume, Volume)
+        volume.shards.update(sandbox.node(pod).volume.shards)
+    restored = form_cluster(make_sandbox(3, volumes=volumes))
+    assert run(restored, "check").problems == {"files_obsolete": "warning"}
+    assert run(restored, "adopt").written == set()
+
+
+# --- shard maps that name the wrong nodes ---
+
+
+def test_a_script_removed_a_running_node_from_the_maps(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox)
+    ended = run(sandbox, "check")
+    ended.expect(3, reason="files_unmapped")
+    assert run(sandbox, "adopt").code == 0
+    assert count(sandbox, name) == {DOCUMENTS}
+    assert run(sandbox, "check").code == 0
+
+
+@pytest.mark.parametrize("had_loss", [False, True])
+def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: bool) -> None:
+    """Somebody has moved a shard by hand, and has edited the map before copying the file.
+
+    The node could have lost its volume before the database was created.
+    """
+    sandbox = make_cluster(make_sandbox)
+    if had_loss:
+        sandbox.lose_volume("couchdb-2")
+        form_cluster(sandbox)
+        sandbox.network.skip(60)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    assert count(sandbox, name) == {0}
+    for command in ("check", "run"):
+        ended = run(sandbox, command)
+        ended.expect(3, reason="files_unmapped")
+    assert run(sandbox, "adopt").code == 0
+    assert count(sandbox, name) == {DOCUMENTS}
+    assert run(sandbox, "check").code == 0
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+def test_documents_are_written_to_a_copy_that_was_never_filled(
+    make_sandbox: Make, copies: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Which documents are right is not known then. A person must save those in the other files."""
+    sandbox = make_cluster(make_sandbox, 4)
+    pods = sandbox.pods[:copies]
+    name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in pods})
+    for number in range(DOCUMENTS):
+        put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
+    sandbox.network.skip(60)
+    name_owners(sandbox, name, [sandbox.nodes["couchdb-3"].name])
+    put(sandbox, "couchdb-0", f"/{name}/new", {})
+    for command in ("run", "adopt"):
+        ended = run(sandbox, command)
+        ended.expect(0)
+        assert any("no other copy" in warning for warning in ended.json["warnings"])
+    assert run(sandbox, "check").problems["files_obsolete"] == "warning"
+    assert count(sandbox, name) == {1}
+    monkeypatch.setattr(comparison, "REVISIONS", 1)  # it compares the documents in many parts
+    documents = [
+        (path, document)
+        for path, file in files_of(sandbox, "couchdb-0", name).items()
+        for document in file.docs.values()
+    ]
+    for path, document in documents:
+        assert run(sandbox, "check").problems["files_obsolete"] == "warning"
+        sandbox.node("couchdb-3").volume.shards[path].merge(document)
+    assert count(sandbox, name) == {DOCUMENTS + 1}
+    assert "files_obsolete" not in run(sandbox, "check").problems
+
+
+def test_documents_were_purged_from_a_copy_that_was_never_filled(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    revision = ask(sandbox, "couchdb-0", f"/{name}/purged", "PUT", {})["rev"]
+    ask(sandbox, "couchdb-0", f"/{name}/_purge", "POST", {"purged": [revision]})
+    assert run(sandbox, "check").problems["files_obsolete"] == "warning"
+
+
+@pytest.mark.parametrize("command", ["run", "check --wait", "adopt"])
+def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: str) -> None:
+    """While it is away, its copy could have the documents."""
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox.stop("couchdb-2")
+    call_after_requests(sandbox, "_membership", lambda: sandbox.start("couchdb-2"), times=8)
+    ended = run(sandbox, *command.split(), "--timeout=20s")
+    if command == "adopt":
+        ended.expect(0)
+        assert count(sandbox, name) == {DOCUMENTS}, ended.err
+    else:
+        assert "Shard maps do not name the files" in ended.json["message"], ended.err
+
+
+def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> None:
+    """The former file is not used: documents that were deleted since would come back.
+
+    That stays so if the nodes that remember the lost volume lose theirs. The first node has only
+    seen it before the database was created.
+    """
+    sandbox = form_cluster(make_sandbox(4))
+    sandbox.stop("couchdb-1")
+    put(sandbox, "couchdb-0", "/older")
+    sandbox.network.skip(60)
+    sandbox.start("couchdb-1")
+    sandbox.network.skip(3600)
+    put(sandbox, "couchdb-0", "/orders?n=4")
+    for number in range(DOCUMENTS):
+        put(sandbox, "couchdb-0", f"/orders/d{number}", {})
+    sandbox.network.skip(60)
+    old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-2"))
+    for owners in ([old], [old, new], [new]):
+        name_owners(sandbox, "orders", owners)
+    revision = ask(sandbox, "couchdb-0", "/orders/d1")["_rev"]
+    ask(sandbox, "couchdb-0", f"/orders/d1?rev={revision}", "DELETE")
+    for pod in ("couchdb-2", "couchdb-1", "couchdb-3"):
+        sandbox.network.skip(60)
+        sandbox.lose_volume(pod)
+        for words in (["run"], ["adopt"], ["run", "--accept-data-loss"], ["adopt"]):
+            ended = run(sandbox, *words)
+            is_unaccepted = (pod, words) == ("couchdb-2", ["run"])
+            assert ended.code == (3 if is_unaccepted else 0), ended.err
+            assert any("no other copy" in warning for warning in ended.json["warnings"])
+            assert count(sandbox) == {0}
+    assert run(sandbox, "check").problems["files_obsolete"] == "warning"
+
+
+def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox: Make) -> None:
+    """The former file of a database that had moved there is not used then either."""
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(60)
+    assert run(sandbox, "run", "--accept-data-loss").code == 0
+    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
+    renamed = start_on_volumes(make_sandbox, volumes, range(3))
+    assert run(renamed, "adopt").code == 0
+    assert count(renamed, name) == {0}
+    assert run(renamed, "check").problems["files_obsolete"] == "warning"
+
+
+def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> None:
+    """It had the last copy of a moved database. Only a person can choose to use the former file."""
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
+    renamed = start_on_volumes(make_sandbox, volumes, [0, 1, None])
+    refused = run(renamed, "adopt")
+    refused.expect(3, reason="shards_lost", written=set())
+    assert run(renamed, "adopt", f"--undelete={name}").code == 0
+    assert count(renamed, name) == {DOCUMENTS}
+
+
+def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
+    """The split copies explain what the whole file has more, though they only have their own
+    purges."""
+    sandbox = make_cluster(make_sandbox)
+    put(sandbox, "couchdb-0", "/big?q=1")
+    names = [f"d{number}" for number in range(DOCUMENTS)]
+    for name in names:
+        put(sandbox, "couchdb-0", f"/big/{name}", {})
+    low, high = ([name for name in names if has_hash(half, name)] for half in (LOW, HIGH))
+    for name in high[:2]:
+        purge(sandbox, f"/big/{name}")
+    for pod in sandbox.pods:
+        split(sandbox, "big", pod, keep=pod == "couchdb-1")
+    purge(sandbox, f"/big/{low[0]}")
+    assert run(sandbox, "check").problems == {}
+
+
+@pytest.mark.release
+def test_thousands_of_old_files(make_sandbox: Make) -> None:
+    """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    for number in range(3000):
+        path = f"shards/{WHOLE}/orders.{number:010}"
+        sandbox.node(sandbox.pods[number % 3]).volume.shards[path] = File()
+    assert len(run(sandbox).requests) < 2000
+    ended = run(sandbox, "check")
+    ended.expect(3, reason="files_unmapped")
+    assert run(sandbox, "adopt").code == 0
+    assert count(sandbox, name) == {DOCUMENTS}
+
+
+def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    deleted = False
+
+    def delete(_: str, request: Request) -> None:
+        nonlocal deleted
+        if not deleted and request.method == "POST" and "include_docs" in request.target:
+            deleted = True
+            ask(sandbox, "couchdb-0", f"/{name}", "DELETE")
+
+    intercept(sandbox, delete)
+    run(sandbox, "adopt")
+    assert (deleted, count(sandbox, name)) == (True, {404})
+
+
+def test_a_name_that_no_node_has(make_sandbox: Make) -> None:
+    """Only ``rebalance`` and ``drain`` remove it. A database without another copy blocks only
+    itself."""
+    sandbox = make_cluster(make_sandbox)
+    edit_map(sandbox, "orders", lambda by_range: {r: [*n, DEAD] for r, n in by_range.items()})
+    name = create_database_on(sandbox, {sandbox.nodes["couchdb-1"].name})
+    for path in files_of(sandbox, "couchdb-1", name):
+        del sandbox.node("couchdb-1").volume.shards[path]
+    name_owners(sandbox, name, [DEAD])
+    for command in ("run", "check"):
+        assert any("not members" in warning for warning in run(sandbox, command).json["warnings"])
+        assert DEAD in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
+    ended = run(sandbox, "rebalance")
+    ended.expect(3, reason="shards_lost")
+    assert DEAD not in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
+    assert DEAD in ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{name}")["by_node"]
+
+
+def test_volumes_whose_pods_are_numbered_from_1(make_sandbox: Make) -> None:
+    old = make_cluster(make_sandbox)
+    alone = create_database_on(old, {old.nodes["couchdb-1"].name})
+    put(old, "couchdb-0", f"/{alone}/a", {})
+    old.network.skip(60)
+    volumes = [old.volume(pod) for pod in old.pods]
+    old.close()
+    sandbox = make_sandbox(3, ordinals_start=1)
+    for pod, volume in zip(sandbox.pods, volumes, strict=True):
+        sandbox.restore(pod, volume)
+    sandbox.network.skip(60)
+    ended = run(sandbox, "adopt")
+    ended.expect(0)
+    assert (count(sandbox), count(sandbox, alone)) == ({DOCUMENTS}, {1})
+    assert run(sandbox).code == run(sandbox, "check").code == 0
+
+
+def test_a_lost_answer_does_not_mean_that_databases_were_deleted(make_sandbox: Make) -> None:
+    sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
+    path, error = "/_node/_local/_dbs/_all_docs", {"error": "timeout", "reason": "test"}
+    lost = list[str]()
+
+    def lose_first_answer(pod: str, request: Request) -> Response | None:
+        if lost or pod != "couchdb-1" or (request.method, request.path) != ("POST", path):
+            return None
+        lost.append(pod)
+        return Response(500, error)
+
+    put(sandbox, "couchdb-1", "/new")  # a node without any shard map has deleted none
+    intercept(sandbox, lose_first_answer)
+    assert run(sandbox, "adopt").code == 0
+    assert (lost, count(sandbox)) == (["couchdb-1"], {DOCUMENTS})

@@ -1,0 +1,140 @@
+"""What an updated shard map names, whatever volumes came back, and where."""
+
+from collections.abc import Mapping
+from zlib import crc32
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from couchdiscover.commands.adopt.shard_maps import MapCase, decide_on_map, new_ranges
+from couchdiscover.couch.answers import update_document
+from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
+
+HERE = ("a@now", "b@now", "c@now")
+GONE = ("a@then", "b@then", "c@then")
+ELSEWHERE = "z@elsewhere"
+RANGES = ("00000000-7fffffff", "80000000-ffffffff")
+
+documents = st.integers(0, 2)
+infos = st.builds(FileInfo, st.just("0" * 32), documents, documents, documents, documents)
+holders = st.lists(st.sampled_from([*HERE, *GONE, ELSEWHERE]), min_size=1, max_size=4, unique=True)
+maps = st.builds(
+    ShardMap,
+    st.just("db"),
+    st.fixed_dictionaries(dict.fromkeys(RANGES, holders.map(tuple))),
+    suffix=st.just(".1"),
+)
+places = st.dictionaries(st.sampled_from([*HERE, *GONE]), st.sampled_from(HERE))
+
+
+@st.composite
+def copies(draw: st.DrawFn) -> dict[Copy, FileInfo]:
+    """Files of the database on some of the nodes."""
+    shard_map = ShardMap("db", {}, suffix=".1")
+    every = [Copy(name, shard_map.file(range_)) for name in HERE for range_ in RANGES]
+    return {copy: draw(infos) for copy in every if draw(st.booleans())}
+
+
+@pytest.mark.parametrize(
+    ("ranges", "count"),
+    [
+        ("00000000-ffffffff", 1),
+        ("00000000-7fffffff 80000000-ffffffff 00000000-ffffffff", 2),
+        ("00000000-7fffffff 00000000-7fffffff 80000000-ffffffff", 1),
+        ("00000000-7fffffff 80000001-ffffffff", 0),
+        ("", 0),
+    ],
+)
+def test_copies_are_counted_by_hash(ranges: str, count: int) -> None:
+    """Ranges overlap if only some nodes have split their copies."""
+    assert count_copies(tuple(ranges.split())) == count
+
+
+def test_a_partition_decides_where_its_documents_are() -> None:
+    halves = [has_hash("00000000-7fffffff", "p0:a", partitioned=value) for value in (True, False)]
+    whole = [crc32(text) < 1 << 31 for text in (b"p0", b"p0:a")]
+    assert halves == whole
+
+
+@pytest.mark.parametrize(
+    ("owner", "has_file", "is_read", "case", "written"),
+    [
+        pytest.param("a@then", True, False, MapCase.UNREADABLE, None, id="a copy is unreadable"),
+        pytest.param("a@then", False, False, MapCase.UNREADABLE, None, id="unread is not lost"),
+        pytest.param("a@then", False, True, MapCase.RANGE_LOST, None, id="no node has the file"),
+        pytest.param("a@now", True, True, MapCase.CORRECT, None, id="the map has the new name"),
+        pytest.param("a@then", True, True, MapCase.OUTDATED, ["a@now"], id="it has the old name"),
+    ],
+)
+def test_what_happens_to_a_map(
+    owner: str, has_file: bool, is_read: bool, case: MapCase, written: list[str] | None
+) -> None:
+    whole = "00000000-ffffffff"
+    shard_map = ShardMap("db", {whole: (owner,)}, suffix=".1")
+    copy = Copy("a@now", shard_map.file(whole))
+    files = {copy: FileInfo("0" * 32, 1, 0, 1, 0)} if has_file else {}
+    ranges = new_ranges(shard_map, {"a@then": "a@now"}, GONE, HERE, files)
+    document = {"_id": "db", "by_range": {whole: [owner]}}
+
+    decision = decide_on_map(shard_map, document, ranges, is_read=is_read)
+
+    assert decision.case is case
+    if written is None:
+        assert (decision.shard_map, decision.document) == (shard_map, None)
+    else:
+        assert decision.shard_map.by_range == {whole: tuple(written)}
+        assert decision.document is not None
+        assert decision.document["by_range"] == {whole: written}
+
+
+@given(maps, places, copies())
+def test_a_map_names_what_is_there(
+    shard_map: ShardMap, now: Mapping[str, str], there: Mapping[Copy, FileInfo]
+) -> None:
+    """Only files that are there, never an empty one beside a filled one, and no range is lost."""
+    found = new_ranges(shard_map, now, GONE, HERE, there)
+    lost = [
+        range_
+        for range_, names in shard_map.by_range.items()
+        if ELSEWHERE not in names and not any(file.range == range_ for _, file in there)
+    ]
+    assert (found is None) == bool(lost)
+    if found is None:
+        return
+    assert found.keys() == shard_map.by_range.keys()
+    for range_, names in found.items():
+        assert names
+        assert len(set(names)) == len(names)
+        assert set(names) <= {*HERE, ELSEWHERE}
+        assert (ELSEWHERE in names) <= (ELSEWHERE in shard_map.by_range[range_])
+        file = shard_map.file(range_)
+        named = [
+            there[Copy(name, file)] for name in names if name != ELSEWHERE
+        ]  # each one is there
+        filled = [info for (_, its), info in there.items() if its == file and not info.blank]
+        assert all(not info.blank for info in named) or not filled
+
+
+@given(maps, places, copies())
+def test_a_map_that_was_rewritten_is_right(
+    shard_map: ShardMap, now: Mapping[str, str], there: Mapping[Copy, FileInfo]
+) -> None:
+    """Of former names: the same again changes nothing, so that a run can be repeated."""
+    moved = {name: place for name, place in now.items() if name in GONE}
+    found = new_ranges(shard_map, moved, GONE, HERE, there)
+    if found is not None:
+        again = ShardMap("db", found, suffix=".1")
+        assert new_ranges(again, moved, GONE, HERE, there) == found
+
+
+@given(maps)
+def test_a_document_keeps_what_is_not_known(shard_map: ShardMap) -> None:
+    """And says the same by node as by range, or CouchDB would refuse it."""
+    before = {"_id": "db", "_rev": "1-a", "_conflicts": [], "props": {"partitioned": True}}
+    after = update_document(before, shard_map.by_range)
+    assert after is not None
+    assert (after["_id"], after["_rev"], after["props"]) == ("db", "1-a", {"partitioned": True})
+    pairs = {(name, range_) for range_, names in after["by_range"].items() for name in names}
+    assert pairs == {(name, r) for name, ranges in after["by_node"].items() for r in ranges}
+    assert update_document(after, shard_map.by_range) is None

@@ -1,0 +1,142 @@
+"""``check --write-test``: it finds nodes that cannot write, and leaves nothing behind."""
+
+from couchdiscover.commands.check.write_test import CLUSTER, TEST_ID_PREFIX, VOLUME
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.nodes import Make, ask, intercept, put
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+
+def contents(sandbox: Sandbox) -> list[object]:
+    """Returns what a test could leave: databases, also deleted ones, changes and documents."""
+    documents = ask(sandbox, "couchdb-0", f"{CLUSTER}/_all_docs")["rows"]
+    # CouchDB itself creates this design document soon after the database.
+    found: list[object] = [row["id"] for row in documents if row["id"] != "_design/_auth"]
+    for pod in sandbox.pods:
+        found.append(ask(sandbox, pod, "/_node/_local/_dbs/_changes")["results"])
+        for database in (VOLUME, CLUSTER):
+            rows = ask(sandbox, pod, f"{database}/_local_docs")["rows"]
+            found += [row["id"] for row in rows if row["id"].startswith(TEST_ID_PREFIX)]
+    return found
+
+
+def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
+    sandbox = form_cluster(any_sandbox(3))
+    before = contents(sandbox)
+    for database in (VOLUME, CLUSTER):
+        put(sandbox, "couchdb-1", f"{database}/{TEST_ID_PREFIX}1700000000-killed", {})
+    ended = run(sandbox, "check", "--write-test")
+    ended.expect(0, "write test passed on 3 nodes")
+    assert contents(sandbox) == before
+
+
+def test_each_node_is_written_through_and_read_through_another(make_sandbox: Make) -> None:
+    ended = run(form_cluster(make_sandbox(3)), "check", "--wait", "--write-test")
+    requests = [
+        request
+        for request in ended.requests
+        if request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}")
+    ]
+    pods = {
+        method: [request.pod[-1] for request in requests if request.method == method]
+        for method in ("PUT", "GET")
+    }
+    assert pods == {"PUT": ["0", "1", "2"], "GET": ["1", "2", "0"]}
+
+
+def test_a_full_volume(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    full = Response(500, {"error": "badmatch", "reason": "{error,enospc}"})
+
+    def refuse(pod: str, request: Request) -> Response | Wire | None:
+        if pod == "couchdb-1" and request.is_write and request.path.startswith(VOLUME):
+            return Wire((60.0,)) if "/_local/couchdiscover" in request.path else full
+        return None
+
+    intercept(sandbox, refuse)
+    assert run(sandbox, "check").code == 0
+    ended = run(sandbox, "check", "--write-test")
+    assert ended.code == 3
+    assert "volume of couchdb-1" in ended.last_line
+    assert "enospc" in ended.last_line
+
+
+def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    before = contents(sandbox)
+
+    def lose_answer(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        is_test_write = request.method == "PUT" and request.path.startswith(CLUSTER)
+        return Wire(reset=True) if is_test_write else answer
+
+    sandbox.intercept = lose_answer
+    assert run(sandbox, "check", "--write-test").code == 3
+    assert contents(sandbox) == before
+
+
+def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    missing = Response(404, {"error": "not_found", "reason": "missing"})
+
+    def hide_document(pod: str, request: Request) -> Response | None:
+        is_test_document = request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}")
+        return missing if pod == "couchdb-1" and is_test_document else None
+
+    intercept(sandbox, hide_document)
+    ended = run(sandbox, "check", "--write-test")
+    ended.expect(3, "read through couchdb-1")
+
+
+def test_nothing_is_written_to_a_cluster_that_is_not_ready(make_sandbox: Make) -> None:
+    for nodes in (0, 2):
+        ended = run(make_sandbox(nodes), "check", "--write-test")
+        ended.expect(3, written=set())
+
+
+def test_a_node_dies_after_its_write(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before, written = contents(sandbox), list[str]()
+
+    def die(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if pod in written:
+            return Wire(reset=True)
+        if request.method == "PUT" and request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}"):
+            written.append(pod)
+        return proceed()
+
+    sandbox.intercept = die
+    assert run(sandbox, "check", "--write-test").code == 3
+    sandbox.intercept = None
+    assert contents(sandbox) == before
+
+
+def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    deleted = list[str]()
+
+    def list_once_more(_: str, request: Request) -> Response | None:
+        if request.method == "DELETE":
+            deleted.append(request.path[request.path.index(TEST_ID_PREFIX) :])
+        elif deleted and "_local_docs" in request.path:
+            return Response(200, {"rows": [{"key": deleted.pop()}]})
+        return None
+
+    intercept(sandbox, list_once_more)
+    run(sandbox, "check", "--write-test").expect(0)
+    assert deleted == []
+
+
+def test_a_write_that_stalls_once(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    before, stalls = contents(sandbox), [Wire(reset=True)]
+
+    def stall(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        return stalls.pop() if request.method == "PUT" and stalls else answer
+
+    sandbox.intercept = stall
+    run(sandbox, "check", "--write-test").expect(0)
+    assert stalls == []
+    assert contents(sandbox) == before

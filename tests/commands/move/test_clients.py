@@ -1,0 +1,534 @@
+"""What clients do during a move, on simulated nodes. ``tests/support/moved.py`` checks after each
+exit code 0 that they still read what was acknowledged."""
+
+import itertools
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from couchdiscover.commands.move.apply import file_settings, fills, outdated
+from couchdiscover.commands.move.copied_values import ValuePair
+from couchdiscover_sandbox.couchdb.documents import Document, Revision
+from couchdiscover_sandbox.http import Request, Response, Wire
+from tests.support.guard import Guard
+from tests.support.nodes import Make, ask, create_database_on, intercept, put
+from tests.support.places import place
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.situations import configure, make_cluster, pass_time
+
+pytestmark = pytest.mark.slow
+
+OLD, FIRST = "couchdb-3", "couchdb-0"
+DRAIN = "drain", f"--pod={OLD}"
+VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
+READY = {"httpGet": {"path": "/_up", "port": 5984}, "periodSeconds": 5}
+
+
+class Database:
+    """A database of one range with a copy on ``OLD``. With four copies, a drain drops that one."""
+
+    def __init__(self, make: Make, copies: int, documents: int = 5) -> None:
+        self.sandbox = sandbox = form_cluster(make(4))
+        names = {sandbox.nodes[pod].name for pod in sandbox.pods[-copies:]}
+        configure(sandbox, sandbox.pods, "cluster/n", "4")
+        self.name = create_database_on(sandbox, names)
+        configure(sandbox, sandbox.pods, "cluster/n", "3")
+        for name in ("_local/edited", "_local/counted", "_local/deleted"):
+            self.send("PUT", name, {})
+        for number in range(documents):
+            self.send("PUT", f"d{number}", {})
+        self.send("PUT", "_design/app", VIEW)
+        pass_time(sandbox)
+
+    def send(self, method: str, path: str, body: object = None) -> Any:
+        return self.sandbox.ask(FIRST, method, f"/{self.name}/{path}", body)
+
+    def revision(self, name: str) -> str:
+        return str(self.send("GET", name)["_rev"])
+
+    def change_everything(self) -> None:
+        self.send("PUT", "_local/new", {"new": True})
+        self.send("PUT", "_local/edited", {"new": True})  # this keeps its revision
+        self.send("PUT", "_local/counted", {"new": True, "_rev": "0-1"})
+        self.send("DELETE", "_local/deleted?rev=0-1")
+        self.send("PUT", "_security", {"members": {"names": ["ann"]}})
+        self.send("PUT", "_revs_limit", 77)
+        self.send("PUT", "_purged_infos_limit", 5000)
+        self.send("PUT", "new", {})
+        self.send("DELETE", f"d1?rev={self.revision('d1')}")
+        self.send("POST", "_purge", {"d2": [self.revision("d2")]})
+
+    @property
+    def is_filled(self) -> bool:
+        """Whether a node that the shard map does not name has a file with the documents."""
+        (owners,) = self.sandbox.ask(FIRST, "GET", f"/{self.name}/_shards")["shards"].values()
+        others = (node for node in map(self.sandbox.node, self.sandbox.pods))
+        return any(
+            f"/{self.name}." in path and "d1" in file.docs and node.name not in owners
+            for node in others
+            for path, file in node.volume.shards.items()
+        )
+
+    @property
+    def is_named(self) -> bool:
+        moves = str(
+            self.sandbox.node(FIRST).dbs.docs[self.name].winner.body.get("couchdiscover", "")
+        )
+        return bool(moves) and "255.255.255.255" not in moves
+
+    @property
+    def is_restarting(self) -> bool:
+        return not self.sandbox.node(OLD).running
+
+
+def act_once(sandbox: Sandbox, is_due: Callable[[], bool], act: Callable[[], object]) -> list[bool]:
+    """Acts before the first request at which it is due. The result is empty until then."""
+    done = list[bool]()
+
+    def look(_pod: str, _request: Request) -> None:
+        if not done and is_due():
+            done.append(True)
+            act()
+
+    intercept(sandbox, look)
+    return done
+
+
+def kill_when(sandbox: Sandbox, is_due: Callable[[], bool], *words: str) -> None:
+    """Runs a command that gets no answers once it is due."""
+    is_dead = False
+
+    def lose(_pod: str, _request: Request) -> Wire | None:
+        nonlocal is_dead
+        is_dead = is_dead or is_due()
+        return Wire(reset=True) if is_dead else None
+
+    intercept(sandbox, lose)
+    run(sandbox, *words, "--timeout=45s").expect(4)
+    assert is_dead
+    sandbox.intercept = None
+
+
+CASES = [
+    *((copies, "is_filled") for copies in (1, 3)),
+    *itertools.product((1, 2, 3, 4), ("is_named", "is_restarting")),
+]
+
+
+@pytest.mark.parametrize(("copies", "phase"), CASES)
+def test_each_write_in_each_phase(make_sandbox: Make, copies: int, phase: str) -> None:
+    database = Database(make_sandbox, copies)
+    done = act_once(database.sandbox, lambda: getattr(database, phase), database.change_everything)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert done == [True]
+    assert database.send("GET", "_local/edited")["new"]
+
+
+@pytest.mark.parametrize("copies", [1, 3, 4])
+def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copies: int) -> None:
+    database = Database(make_sandbox, copies)
+
+    def write_and_die() -> bool:
+        if is_due := database.is_restarting and database.is_named:
+            database.change_everything()
+        return is_due
+
+    kill_when(database.sandbox, write_and_die, *DRAIN)
+    assert run(database.sandbox, *DRAIN).code == 0
+    assert database.send("GET", "_local/edited")["new"]
+    assert database.send("GET", "_local/deleted")["error"] == "not_found"
+
+
+@pytest.mark.parametrize("phase", ["is_filled", "is_named"])
+@pytest.mark.parametrize("limit", [200, 7000])
+def test_a_second_change_of_the_purge_limit(make_sandbox: Make, phase: str, limit: int) -> None:
+    database = Database(make_sandbox, 1)
+    set_limit = partial(database.send, "PUT", "_purged_infos_limit")
+    set_limit(5000)
+    act_once(database.sandbox, lambda: getattr(database, phase), lambda: set_limit(limit))
+    run(database.sandbox, *DRAIN).expect(0)
+    assert database.send("GET", "_purged_infos_limit") == limit
+
+
+def test_the_purge_limit_outlasts_a_kill_after_the_last_edit(make_sandbox: Make) -> None:
+    database = Database(make_sandbox, 1)
+    database.send("PUT", "_purged_infos_limit", 5000)
+    kill_when(database.sandbox, lambda: OLD not in str(database.send("GET", "_shards")), *DRAIN)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert database.send("GET", "_purged_infos_limit") == 5000
+
+
+def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox: Make) -> None:
+    database = Database(make_sandbox, 1)
+    database.send("PUT", "_purged_infos_limit", 5000)
+
+    def lose(_pod: str, request: Request) -> Wire | None:
+        sets_limit = request.method == "PUT" and request.path.endswith("/_purged_infos_limit")
+        return Wire(reset=True) if sets_limit and database.is_named else None
+
+    intercept(database.sandbox, lose)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert database.send("GET", "_purged_infos_limit") == 5000
+
+
+PURGED = "Documents were purged while these databases moved"
+
+
+@pytest.mark.parametrize("phase", ["is_named", "is_restarting"])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_purge_during_a_move_gets_a_warning(
+    make_sandbox: Make, phase: str, is_killed: bool
+) -> None:
+    """Real nodes can undo it. The shard map tells a later run which purges are new."""
+    database = Database(make_sandbox, 1)
+    purge = {"d2": [database.revision("d2")]}
+
+    def is_due() -> bool:
+        return bool(getattr(database, phase))
+
+    if is_killed:
+        kill_when(database.sandbox, is_due, *DRAIN)
+        database.send("POST", "_purge", purge)
+    else:
+        act_once(database.sandbox, is_due, lambda: database.send("POST", "_purge", purge))
+    ended = run(database.sandbox, *DRAIN)
+    ended.expect(0)
+    assert ended.err.count(f"{PURGED}: {database.name}.") == 1
+
+
+def test_a_purge_before_a_move_gets_no_warning(make_sandbox: Make) -> None:
+    database = Database(make_sandbox, 3)
+    database.send("POST", "_purge", {"d2": [database.revision("d2")]})
+    act_once(database.sandbox, lambda: database.is_named, lambda: database.send("PUT", "new", {}))
+    ended = run(database.sandbox, *DRAIN)
+    ended.expect(0)
+    assert PURGED not in ended.err
+
+
+def test_the_check_objects_if_the_source_always_wins(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def differs(_name: str, pair: ValuePair, *_: object, **__: object) -> bool:
+        return bool(pair.source != pair.target)
+
+    monkeypatch.setattr(file_settings, "is_source_newer", differs)
+    database = Database(make_sandbox, 1)
+    act_once(database.sandbox, lambda: database.is_restarting, database.change_everything)
+    monkeypatch.setattr("couchdiscover.commands.move.journal.Journal.is_copied", lambda *_: False)
+    with pytest.raises(AssertionError, match=r"_local/edited is .* was acknowledged"):
+        run(database.sandbox, *DRAIN)
+
+
+def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) -> None:
+    """Such as a lock. The old copy sees how it is created, but not how it is deleted."""
+    database, named_at = Database(make_sandbox, 1), list[float]()
+    now = database.sandbox.network.now
+
+    def lock(_pod: str, _request: Request) -> None:
+        if database.is_named and not named_at:
+            named_at.append(now())
+        elif len(named_at) == 1 and now() > named_at[0] + 20:
+            named_at.append(now())
+            database.send("PUT", "_local/lock", {})
+        elif database.is_restarting:
+            database.send("DELETE", "_local/lock?rev=0-1")
+
+    intercept(database.sandbox, lock)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert len(named_at) == 2
+    assert database.send("GET", "_local/lock")["error"] == "not_found"
+
+
+def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox: Make) -> None:
+    """Afterwards, the new copy looks as if it had missed a write."""
+    database = Database(make_sandbox, 1)
+
+    def lock(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_restart"):
+            database.send("PUT", "_local/lock", {})
+        elif database.is_restarting:
+            database.send("DELETE", "_local/lock?rev=0-1")
+
+    intercept(database.sandbox, lock)
+    assert run(database.sandbox, *DRAIN).code == 0
+    assert database.send("GET", "_local/lock")["error"] == "not_found"
+
+
+def test_a_local_document_begins_again_at_its_first_revision(make_sandbox: Make) -> None:
+    """Right before the shard map names the new copy, which has the higher revision."""
+    database, done = Database(make_sandbox, 1), list[bool]()
+    database.send("PUT", "_local/counted", {"_rev": "0-6"})
+
+    def write(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_dbs/_bulk_docs") and database.is_filled and not done:
+            done.append(True)
+            database.send("PUT", "_local/counted", {"new": True})
+
+    intercept(database.sandbox, write)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert done == [True]
+    assert database.send("GET", "_local/counted")["new"]
+
+
+def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox: Make) -> None:
+    """A pod restarts for its moves, and its other copies are dropped in a later round."""
+    sandbox = form_cluster(make_sandbox(5))
+    put(sandbox, FIRST, "/orders?q=8")
+    left = {pod: [f"/orders/_local/{pod}-{n}" for n in range(16)] for pod in sandbox.pods[2:]}
+    deleted = [*itertools.chain(*left.values())]
+    for path in deleted:
+        put(sandbox, FIRST, path, {})
+
+    def delete(_pod: str, _request: Request) -> None:
+        for pod in [pod for pod in left if not sandbox.node(pod).running]:
+            for path in left.pop(pod):
+                sandbox.ask(FIRST, "DELETE", f"{path}?rev=0-1")
+
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    intercept(sandbox, delete)
+    ended = run(sandbox, "drain", "--replicas=2")
+    ended.expect(0)
+    assert left == {}, ended.last_line
+    assert {sandbox.ask(FIRST, "GET", path).get("error") for path in deleted} == {"not_found"}
+
+
+def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> None:
+    """Two of three copies have acknowledged the second write. CouchDB never replicates it."""
+    sandbox, path = make_cluster(make_sandbox), "/orders/_local/cursor"
+    first = ask(sandbox, FIRST, path, "PUT", {"at": 1})
+    sandbox.stop(FIRST)
+    put(sandbox, "couchdb-1", path, {"at": 2, "_rev": first["rev"]})
+    sandbox.start(FIRST)
+    configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "1")
+    ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy")
+    ended.expect(0)
+    assert ask(sandbox, FIRST, path)["at"] == 2, ended.last_line
+    assert "differ in local documents" not in ended.err
+
+
+@pytest.mark.parametrize("absent", [FIRST, "couchdb-2"])
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("DELETE", "_local/c?rev=0-1", None),
+        ("PUT", "_local/c", {"at": 2}),
+        ("PUT", "_revs_limit", 7),
+    ],
+)
+def test_dropping_copies_warns_if_no_revision_decides(
+    make_sandbox: Make, absent: str, method: str, path: str, body: object
+) -> None:
+    sandbox, names = make_cluster(make_sandbox), [f"shop-{number}" for number in range(5)]
+    for name in names:
+        put(sandbox, FIRST, f"/{name}")
+        put(sandbox, FIRST, f"/{name}/_local/c", {"at": 1})
+    sandbox.stop(absent)
+    for name in names:
+        ask(sandbox, "couchdb-1", f"/{name}/{path}", method, body)
+    sandbox.start(absent)
+    configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "1")
+    ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy").expect(0)
+    warned = re.findall(r"differ in local documents or `_revs_limit`: (.*?)\.", ended.err)
+    assert {*", ".join(warned).split(", ")} == {*names}
+
+
+# --- revisions that the source has lost ---
+
+
+def delete_after_many_updates(database: Database) -> None:
+    """The history of the deletion no longer reaches back to the first revision."""
+    sandbox = database.sandbox
+    shard_map = sandbox.node(FIRST).map_of(database.name)
+    assert shard_map is not None
+    ((range_, names),) = shard_map.by_range.items()
+    for node in (sandbox.network.nodes[name] for name in names if name in sandbox.network.nodes):
+        file = node.volume.shards[shard_map.path(range_)]
+        file.put(Document("d1", (Revision(1011, "f" * 32, ("e" * 32,), {}, deleted=True),)))
+    sandbox.network.acknowledged[database.name, shard_map.suffix, "d1"] = None
+
+
+def with_index_wait(make: Make, monkeypatch: pytest.MonkeyPatch) -> Database:
+    monkeypatch.setattr("couchdiscover.commands.move.apply.copies.index_now", lambda *_: False)
+    return Database(make, 3, documents=30)
+
+
+def is_marked(database: Database) -> bool:
+    nodes = map(database.sandbox.node, database.sandbox.pods)
+    files = (f for n in nodes for p, f in n.volume.shards.items() if f"/{database.name}." in p)
+    return any(outdated.FILL_MARKER.partition("/")[2] in file.local for file in files)
+
+
+def is_waiting(database: Database) -> Callable[[], bool]:
+    """Returns whether the filled copy has waited for its indexes for 20 s."""
+    now, since = database.sandbox.network.now, list[float]()
+
+    def is_due() -> bool:
+        if database.is_filled and not since:
+            since.append(now())
+        return bool(since) and now() > since[0] + 20
+
+    return is_due
+
+
+@pytest.mark.parametrize("is_purged", [True, False])
+def test_a_busy_document_stays_deleted(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_purged: bool
+) -> None:
+    database = with_index_wait(make_sandbox, monkeypatch)
+    act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
+    if is_purged:
+        assert run(database.sandbox, *DRAIN).code == 0
+        assert database.send("GET", "d1")["reason"] == "deleted"
+    else:
+        monkeypatch.setattr(fills, "purge_outdated", lambda *_: None)
+        with pytest.raises(AssertionError, match=r"d1 is \{\}, but None was acknowledged"):
+            run(database.sandbox, *DRAIN)
+
+
+def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As in a scale-down after a scale-up."""
+    database = with_index_wait(make_sandbox, monkeypatch)
+    sandbox = database.sandbox
+    assert [run(sandbox, *words).code for words in (DRAIN, ("drain", "--cancel"))] == [0, 0]
+    done = act_once(sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
+    run(sandbox, "drain", "--pod=couchdb-1").expect(0)
+    assert done == [True]
+    assert database.send("GET", "d1")["reason"] == "deleted"
+
+
+@pytest.mark.parametrize("has_fill_marker", [True, False])
+def test_clients_purge_and_update_between_two_runs(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_fill_marker: bool
+) -> None:
+    """Without the fill marker, the file could be an old copy with documents of its own."""
+    database = with_index_wait(make_sandbox, monkeypatch)
+    kill_when(database.sandbox, is_waiting(database), *DRAIN)
+    assert is_marked(database)
+    for file in () if has_fill_marker else database.sandbox.node(FIRST).volume.shards.values():
+        file.local.pop(outdated.FILL_MARKER.partition("/")[2], None)
+    delete_after_many_updates(database)
+    database.send("POST", "_purge", {"d2": [database.revision("d2")]})
+    ended = run(database.sandbox, *DRAIN)
+    assert ended.code == (0 if has_fill_marker else 6)
+    purged = [[*one.request.json()] for one in ended.requests if one.path.endswith("/_purge")]
+    assert purged == ([["d1"]] if has_fill_marker else [])  # a client could create d2 again
+    assert [database.send("GET", name)["error"] for name in ("d1", "d2")] == ["not_found"] * 2
+    assert not is_marked(database)
+
+
+# --- each move ends ---
+
+
+def test_a_move_ends_while_clients_keep_writing_local_documents(make_sandbox: Make) -> None:
+    """About twenty new checkpoints a second in one range, as from many replicating devices."""
+    database, numbers, last = Database(make_sandbox, 3, documents=40), itertools.count(), [0.0]
+    now = database.sandbox.network.now
+
+    def write(_pod: str, request: Request) -> None:
+        is_naming = request.path.endswith("/_dbs/_bulk_docs")  # between the copy and the new map
+        for _ in range(8 if is_naming else now() - last[0] >= 0.05):
+            last[0] = now()
+            database.send("PUT", f"_local/device{next(numbers)}", {})
+            database.send("PUT", "_local/busy", {"at": now()})
+
+    intercept(database.sandbox, write)
+    assert run(database.sandbox, *DRAIN, "--timeout=90s").code == 0
+
+
+def test_a_rebalance_ends_while_clients_create_databases(make_sandbox: Make) -> None:
+    """CouchDB ignores zones, so there is always a new database that could be spread further."""
+    sandbox, created = make_cluster(make_sandbox, 5), list[float]()
+    place(sandbox, "abcab")
+    now = sandbox.network.now
+    clients_stop_at = now() + 480
+
+    def sign_up(_pod: str, _request: Request) -> None:
+        if (created[-1] + 15 if created else 0) <= now() < clients_stop_at:
+            created.append(now())
+            sandbox.ask(FIRST, "PUT", f"/user{len(created)}")
+
+    intercept(sandbox, sign_up)
+    assert run(sandbox, "rebalance").code == 0
+    assert now() < clients_stop_at
+
+
+def test_a_long_index_build_after_one_failed_request(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The build takes ten minutes, and advances."""
+    database, began, failed = with_index_wait(make_sandbox, monkeypatch), list[float](), [False]
+    node, now = database.sandbox.node(FIRST), database.sandbox.network.now
+
+    def build(_pod: str, request: Request) -> Response | None:
+        if request.path != "/_active_tasks" or not database.is_filled:
+            return None
+        began.append(now())
+        if now() > began[0] + 100 and not failed[0]:
+            failed[0] = True
+            return Response(500, {"error": "unknown_error"})
+        (path,) = (path for path in node.volume.shards if f"/{database.name}." in path)
+        task = {"type": "indexer", "node": node.name, "database": path, "updated_on": 9}
+        task |= {"total_changes": 600, "changes_done": int(now() - began[0])}
+        return Response(200, [task] if now() < began[0] + 600 else [])
+
+    intercept(database.sandbox, build)
+    ended = run(database.sandbox, *DRAIN)
+    ended.expect(0)
+    assert failed == [True], ended.last_line
+    assert re.search(r"round 1 of 1, building indexes: \d+ changes left", ended.err)
+
+
+def test_the_disk_monitor_refuses_writes(make_sandbox: Make) -> None:
+    sandbox = Database(make_sandbox, 3).sandbox
+    rows = Response(201, [{"id": "any", "error": "insufficient_storage", "reason": "too full"}])
+
+    def refuse(pod: str, request: Request) -> Response | None:
+        return rows if pod != OLD and request.path.endswith("/_dbs/_bulk_docs") else None
+
+    intercept(sandbox, refuse)
+    ended = run(sandbox, *DRAIN)
+    assert ended.code == 3
+    assert "`insufficient_storage` on couchdb-0, couchdb-1, couchdb-2. Enlarge" in ended.last_line
+
+
+# --- a drained pod leaves the Service before it restarts ---
+
+
+@pytest.mark.parametrize("liveness", ["/_up", "/"])
+def test_a_pod_is_not_ready_when_it_restarts(make_sandbox: Make, liveness: str) -> None:
+    """Three probes must fail, 5 s apart. A liveness probe that fails would kill CouchDB."""
+    sandbox, seen = Database(make_sandbox, 3).sandbox, dict[str, float]()
+    sandbox.edit_container(readinessProbe=READY, livenessProbe={"httpGet": {"path": liveness}})
+
+    def note(
+        _pod: str, request: Request, proceed: Callable[[], Response | Wire]
+    ) -> Response | Wire:
+        seen.setdefault(request.path.rpartition("/")[2], sandbox.network.now())
+        return proceed()
+
+    guard = Guard(sandbox, note)
+    run(sandbox, *DRAIN).expect(0)
+    assert guard.harmful == []
+    if liveness == "/_up":
+        assert "maintenance_mode" not in seen
+    else:
+        assert seen["_restart"] - seen["maintenance_mode"] >= 18
+    assert sandbox.node(OLD).maintenance is None
+
+
+@pytest.mark.parametrize("command", [" ".join(DRAIN), "drain --cancel", "scale --replicas=4"])
+def test_a_killed_run_leaves_no_pod_out_of_the_service(make_sandbox: Make, command: str) -> None:
+    sandbox = Database(make_sandbox, 3).sandbox
+    sandbox.edit_container(readinessProbe=READY)
+    kill_when(sandbox, lambda: sandbox.node(OLD).maintenance == "nolb", *DRAIN)
+    assert "A drain has taken these pods out of" in run(sandbox, "check").out
+    ended = run(sandbox, *command.split())
+    ended.expect(0)
+    assert "resume_traffic" in ended.step_kinds, ended.last_line
+    assert sandbox.ask(OLD, "GET", "/_up")["status"] == "ok"

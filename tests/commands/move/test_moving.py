@@ -1,0 +1,669 @@
+"""``rebalance`` and ``drain``: data goes where it is wanted, and bad input changes nothing."""
+
+import re
+from collections import Counter
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.commands.move import observe
+from couchdiscover_sandbox.couchdb.documents import Document, edit
+from couchdiscover_sandbox.couchdb.volume import File
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.moves import dies_when_copies_are_named
+from tests.support.nodes import (
+    DOCUMENTS,
+    Make,
+    ask,
+    count_documents,
+    create_database_on,
+    create_documents,
+    intercept,
+    put,
+    remove_member,
+    send_request,
+    separate,
+)
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+
+MAP = "/_node/_local/_dbs/orders"
+THREE = {"couchdb-0", "couchdb-1", "couchdb-2"}
+
+pytestmark = pytest.mark.slow  # each takes seconds. test_clock.py has a drain for the usual tests
+
+
+@pytest.fixture(params=[observe.FEW, -1], ids=["small", "large"], autouse=True)
+def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs each test twice: couchdiscover copies small files itself, and CouchDB the others."""
+    monkeypatch.setattr(observe, "FEW", request.param)
+
+
+def grown(make: Make, **options: object) -> Sandbox:
+    """Three nodes with data, and one that joined later."""
+    sandbox = form_cluster(make(3, **options))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(4)
+    return form_cluster(sandbox)
+
+
+def holders(sandbox: Sandbox) -> set[str]:
+    """The pods that the shard map names. Each range must have three copies, all of them filled."""
+    shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]
+    documents = count_documents(sandbox, "orders")
+    pods = {node.name: pod for pod, node in sandbox.nodes.items()}
+    counts = [[documents[range_][pods[name]] for name in names] for range_, names in shards.items()]
+    assert [len(copies) for copies in counts] == [3, 3]
+    assert sum(max(copies) for copies in counts) == DOCUMENTS
+    assert all(len(set(copies)) == 1 for copies in counts)
+    return {pods[name] for names in shards.values() for name in names}
+
+
+def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "check").problems == {"nodes_empty": "info"}
+    planned = run(sandbox, "rebalance", "--dry-run")
+    planned.expect(3, written=set())
+    assert "copy_shards" in planned.step_kinds
+    assert run(sandbox, "rebalance").code == 0
+    assert holders(sandbox) > {"couchdb-3"}
+    again = run(sandbox, "rebalance")
+    again.expect(0, changed=set())
+    assert again.json["steps"] == []
+    assert "copy_shards" in run(sandbox, "drain", "--replicas", "3", "--dry-run").step_kinds
+    ended = run(sandbox, "drain", "--replicas", "3")
+    assert "safe to scale StatefulSet couchdb to 3" in ended.last_line
+    assert holders(sandbox) == THREE
+    put(sandbox, "couchdb-0", "/new")
+    assert "couchdb-3" not in str(ask(sandbox, "couchdb-0", "/new/_shards"))
+    sandbox.scale(3)
+    assert run(sandbox, "check").code == 3
+    assert run(sandbox, "check", "--wait", "--timeout", "3s").code == 0
+    assert run(sandbox, "rebalance").code == 3
+    assert set(run(sandbox, pod="couchdb-1").step_kinds) == {"remove_old_name"}
+    sandbox.network.skip(5)
+    assert run(sandbox, "check").problems == {}
+    assert run(sandbox).steps == []
+
+
+def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
+    ended = run(grown(make_sandbox), "rebalance")
+    lines = re.findall(
+        r"Moving (\d+) shard copies \(\d+ kB\), round 1 of 1, (.*): .* left", ended.err
+    )
+    assert {int(copies) for copies, _ in lines} == {ended.step_kinds.count("copy_shards")}
+    assert {"copying", "finishing"} <= {phase.split()[0] for _, phase in lines}, lines
+
+
+@pytest.mark.parametrize("pod", [None, "couchdb-3"])
+def test_a_pod_comes_back_with_the_volume_that_was_emptied(
+    make_sandbox: Make, pod: str | None
+) -> None:
+    """It lists all members, and none lists it."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--replicas", "3").code == 0
+    volume = sandbox.volume("couchdb-3")
+    sandbox.scale(3)
+    assert run(sandbox).code == 0
+    sandbox.scale(4, running=False)
+    sandbox.restore("couchdb-3", volume)
+    sandbox.start("couchdb-3")
+    assert "add_node" in run(sandbox, pod=pod).step_kinds
+    assert run(sandbox, "rebalance").code == 0
+    assert holders(sandbox) > {"couchdb-3"}
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox: Make, lost: bool) -> None:
+    """Up again, drained and down it is whole, also if the volume was deleted with the pod."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "rebalance").code == 0
+    volume = sandbox.volume("couchdb-3")
+    sandbox.scale(3)
+    sandbox.network.skip(60)
+    for command in ("run", "check", "rebalance"):
+        ended = run(sandbox, command, COUCHDISCOVER_TIMEOUT="3s")
+        assert ended.code == 3
+        assert "drain" in ended.last_line
+    sandbox.scale(4, running=False)
+    if not lost:
+        sandbox.restore("couchdb-3", volume)
+    sandbox.start("couchdb-3")
+    assert run(sandbox).code == 0
+    assert run(sandbox, "drain", "--replicas", "3").code == 0
+    sandbox.scale(3)
+    assert run(sandbox).code == 0
+    assert run(sandbox, "check").problems == {}
+    assert holders(sandbox) == THREE
+
+
+def test_databases_get_the_copies_that_they_lack(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(3)
+    assert run(form_cluster(sandbox), "rebalance").code == 0
+    assert holders(sandbox) == THREE
+
+
+def test_a_drain_can_be_taken_back(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--pod", "couchdb-3").code == 0
+    assert run(sandbox, "drain", "--cancel").code == 0
+    assert run(sandbox, "rebalance").code == 0
+    assert holders(sandbox) > {"couchdb-3"}
+
+
+def test_it_is_safe_once_every_member_knows_it(make_sandbox: Make) -> None:
+    """Until then, new databases may come to nodes that are emptied."""
+    sandbox = grown(make_sandbox)
+    late = 0
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        nonlocal late
+        answer = proceed()
+        if pod == "couchdb-1" and request.path.endswith("/_nodes/_all_docs") and late < 9:
+            late += 1
+            assert isinstance(answer, Response)
+            for row in answer.body["rows"]:
+                row["doc"].pop("decom", None)
+        return answer
+
+    sandbox.intercept = intercept
+    assert run(sandbox, "drain", "--pod", "couchdb-3").code == 0
+    assert late == 9
+
+
+def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    put(sandbox, "couchdb-0", "/_global_changes")
+    ended = run(sandbox, "drain", "--pod", "couchdb-0")
+    assert ended.code == 0
+    assert "delete_unused_copies" not in ended.step_kinds
+    assert "couchdb-0" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
+    assert {len(there) for there in count_documents(sandbox, "orders").values()} == {4}
+    again = run(sandbox, "drain", "--pod", "couchdb-0", "--dry-run")
+    again.expect(0, written=set())
+
+
+def copied_by_hand(sandbox: Sandbox, pod: str, uuid: str) -> str:
+    """Somebody has copied a file to another node, and then both were written to. Returns its
+    path."""
+    name = create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
+    put(sandbox, "couchdb-0", f"/{name}/old", {})
+    sandbox.network.skip(60)
+    named, other = (sandbox.node(owner).volume.shards for owner in ("couchdb-0", pod))
+    path = next(path for path in named if f"/{name}." in path)
+    other[path] = named[path].copy()
+    other[path].uuid = uuid or other[path].uuid
+    other[path].put(Document.of("own", f"1-{'a' * 32}", {}))
+    put(sandbox, "couchdb-0", f"/{name}/new", {})
+    return path
+
+
+@pytest.mark.parametrize("uuid", ["", "f" * 32])
+def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(
+    make_sandbox: Make, uuid: str
+) -> None:
+    sandbox = grown(make_sandbox)
+    path = copied_by_hand(sandbox, "couchdb-3", uuid)
+    ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "10s")
+    named = sandbox.node("couchdb-0").volume.shards[path]
+    ended.expect(4)
+    assert named.get("own") is None
+    assert path in ended.last_line
+
+
+def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    path = copied_by_hand(sandbox, "couchdb-1", "f" * 32)
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    sandbox.network.skip(60)
+    assert run(sandbox, "rebalance").code == 0
+    assert path in sandbox.node("couchdb-1").volume.shards
+
+
+def test_old_files_stay_until_their_node_was_restarted(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until then a request could still write to them. Only large ones are worth a sentence."""
+    sandbox = grown(make_sandbox)
+    ended = run(sandbox, "rebalance")
+    ended.expect(0)
+    assert "Old files" not in ended.err
+    monkeypatch.setattr("couchdiscover.commands.move.results.NOTABLE_BYTES", 1)
+    ended = run(sandbox, "rebalance")
+    ended.expect(0, "Old files still take")
+    assert "restart these pods" in ended.json["warnings"][0]
+    files = {pod: set(sandbox.node(pod).volume.shards) for pod in sandbox.pods}
+    assert "delete_unused_copies" not in run(sandbox, "rebalance").step_kinds
+    for pod in THREE:
+        sandbox.restart(pod)
+    sandbox.network.skip(60)
+    assert form_cluster(sandbox)
+    ended = run(sandbox, "rebalance")
+    ended.expect(0)
+    assert set(ended.step_kinds) == {"delete_unused_copies"}, ended.last_line
+    assert any(set(sandbox.node(pod).volume.shards) < files[pod] for pod in THREE)
+    assert holders(sandbox) > {"couchdb-3"}
+
+
+def test_a_deletion_that_comes_too_late_is_refused(make_sandbox: Make) -> None:
+    """The command was paused right before it, so another run could have used the file
+    again."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "rebalance").code == 0
+    for pod in THREE:
+        sandbox.restart(pod)
+    sandbox.network.skip(60)
+    form_cluster(sandbox)
+    late = list[tuple[str, Request]]()
+
+    def hold(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if request.method == "DELETE" and "shards" in request.path:
+            late.append((pod, request))
+            return Wire(reset=True)
+        return proceed()
+
+    sandbox.intercept = hold
+    run(sandbox, "rebalance", "--timeout", "3s")
+    sandbox.network.skip(26)
+    answers = [sandbox.node(pod).handle(request) for pod, request in late]
+    assert answers
+    assert {answer.status for answer in answers if isinstance(answer, Response)} == {401}
+
+
+def test_to_take_one_drain_back_moves_nothing(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    for pod in ("couchdb-2", "couchdb-3"):
+        path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
+        put(sandbox, "couchdb-0", path, {**ask(sandbox, "couchdb-0", path), "decom": True})
+    sandbox.network.skip(60)
+    ended = run(sandbox, "drain", "--cancel", "--pod", "couchdb-3")
+    ended.expect(0, step_kinds=["uncordon_node"])
+    assert holders(sandbox) == THREE
+
+
+def test_a_database_is_deleted_meanwhile(make_sandbox: Make) -> None:
+    """A push from the new copy can create the deleted source again."""
+    sandbox = grown(make_sandbox)
+    create_documents(sandbox, "couchdb-0", "more")
+
+    def delete() -> None:
+        shards = sandbox.node("couchdb-0").volume.shards
+        files = {path: file for path, file in shards.items() if "/more." in path}
+        ask(sandbox, "couchdb-0", "/more", "DELETE")
+        for path, old in files.items():
+            shards[path] = File()
+            for document in old.docs.values():
+                shards[path].merge(document)
+
+    call_after_requests(sandbox, "/_revs_limit", delete)
+    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
+    assert "couchdb-0" not in holders(sandbox)
+    assert send_request(sandbox, "couchdb-0", "/more").status_code == 404
+    for pod in sandbox.pods:
+        assert not [path for path in sandbox.node(pod).volume.shards if "/more." in path], pod
+
+
+def test_a_database_is_replaced_meanwhile(make_sandbox: Make) -> None:
+    """Its deletion conflicts with a change of its shard map, which is deleted, too. The new
+    database with the same name stays."""
+    sandbox = grown(make_sandbox)
+    create_documents(sandbox, "couchdb-0", "more")
+    sandbox.network.skip(60)
+    known = sandbox.node("couchdb-1").volume.dbs.get("more")
+    assert known is not None
+    deletion = edit(known, "more", {}, known.winner.name, deleted=True)
+    state = "old"
+
+    def delete_and_replace(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        nonlocal state
+        if state == "deleted":
+            state = "new"
+            sandbox.network.skip(2)  # the time in seconds is a part of the file names
+            put(sandbox, "couchdb-1", "/more")
+            put(sandbox, "couchdb-1", "/more/new", {})
+        answer = proceed()
+        if state == "old" and b'"_id": "more"' in request.body:
+            state = "deleted on another node"
+            for pod in sandbox.pods:
+                volume = sandbox.node(pod).volume
+                volume.dbs.merge(deletion)
+                for path in [path for path in volume.shards if "/more." in path]:
+                    del volume.shards[path]
+        elif request.method == "DELETE" and request.path == "/_node/_local/_dbs/more":
+            state = "deleted"
+        return answer
+
+    sandbox.intercept = delete_and_replace
+    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
+    assert state == "new"
+    assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == 1
+
+
+def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox: Make) -> None:
+    """That leaves a deleted revision of the map. It does not mean that the database was deleted."""
+    sandbox = grown(make_sandbox)
+    create_documents(sandbox, "couchdb-0", "more")
+    sandbox.network.skip(60)
+    known = sandbox.node("couchdb-1").volume.dbs.get("more")
+    assert known is not None
+    edited = edit(known, "more", {**known.winner.body, "by": "hand"}, known.winner.name)
+    deletion = edit(edited, "more", {}, edited.winner.name, deleted=True)
+    merged = False
+
+    def merge(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        nonlocal merged
+        answer = proceed()
+        if b'"_id": "more"' in request.body and not merged:
+            merged = True
+            for pod in sandbox.pods:
+                sandbox.node(pod).volume.dbs.merge(deletion)
+        return answer
+
+    sandbox.intercept = merge
+    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
+    assert merged
+    assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == DOCUMENTS
+
+
+def test_what_was_interrupted_is_left_to_do(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "rebalance").code == 0
+    dies_when_copies_are_named(sandbox)
+    assert run(sandbox, "drain", "--replicas", "3", "--timeout", "3s").code == 4
+    sandbox.intercept = None
+    for words in ("drain --replicas 3", "drain --cancel", "rebalance"):
+        planned = run(sandbox, *words.split(), "--dry-run")
+        planned.expect(3, written=set())
+    assert run(sandbox, "drain", "--replicas", "3").code == 0
+
+
+def test_finish_a_move_whose_source_is_gone(make_sandbox: Make) -> None:
+    """The StatefulSet was scaled down before an interrupted drain had ended."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "rebalance").code == 0
+    dies_when_copies_are_named(sandbox)
+    assert run(sandbox, "drain", "--replicas", "3", "--timeout", "3s").code == 4
+    sandbox.intercept = None
+    gone = sandbox.nodes["couchdb-3"].name
+    sandbox.scale(3)
+    remove_member(sandbox, "couchdb-0", gone)
+    sandbox.network.skip(60)
+    ended = run(sandbox, "rebalance")
+    ended.expect(0)
+    assert holders(sandbox) == THREE
+
+
+def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox: Make) -> None:
+    """Its drain begins and ends between the first look and the first write."""
+    sandbox = grown(make_sandbox)
+    path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}"
+    drained = {**ask(sandbox, "couchdb-0", path), "decom": True}
+    call_after_requests(sandbox, "/_reshard", lambda: put(sandbox, "couchdb-0", path, drained), 0)
+    assert run(sandbox, "rebalance").code == 0
+    assert ask(sandbox, "couchdb-0", path)["decom"] is True
+    assert holders(sandbox) == THREE
+
+
+def test_where_copies_are_stuck_is_said_in_time(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As on a full disk; and another member did not answer at first."""
+    monkeypatch.setattr(observe, "FEW", -1)
+    sandbox = grown(make_sandbox)
+    sandbox.stop("couchdb-1")
+    sandbox.pause_replication("couchdb-3")
+    call_after_requests(sandbox, "/", lambda: sandbox.start("couchdb-1"), 40)
+    ended = run(sandbox, "rebalance")
+    ended.expect(4)
+    assert ended.json["elapsed_seconds"] < 330
+    assert "couchdb-3" in ended.last_line
+    assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", MAP))
+    signs = [each.time for each in sandbox.writes() if each.path.endswith("/couchdiscover/moving")]
+    assert max(map(float.__sub__, signs[1:], signs)) < 10, "another one might have begun"
+
+
+def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    refused = Counter[str]()
+    for number in range(15):
+        put(sandbox, "couchdb-0", f"/more-{number}")
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if "shards/" in request.path:
+            for each in sandbox.pods:
+                sandbox.node(each).config.set("admins", "admin", "another", persist=True)
+        answer = proceed()
+        refused[pod] += isinstance(answer, Response) and answer.status in (401, 403)
+        return answer
+
+    sandbox.intercept = intercept
+    assert run(sandbox, "rebalance").code == 5
+    assert refused.pop("couchdb-0") <= 7, "the lease needs one more"
+    assert max(refused.values()) <= 6
+
+
+def test_new_copies_remember_as_many_purges(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
+    names = ["orders", *(f"more-{number}" for number in range(5))]
+    for name in names:
+        put(sandbox, "couchdb-1", f"/{name}") if name != "orders" else None
+        put(sandbox, "couchdb-1", f"/{name}/_purged_infos_limit", 5000)
+    assert run(sandbox, "drain", "--cancel").code == 0
+    assert run(sandbox, "drain", "--pod", "couchdb-1").code == 0
+    for name in names:
+        assert ask(sandbox, "couchdb-0", f"/{name}/_purged_infos_limit") == 5000
+
+
+def test_another_node_has_its_address_by_now(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        moved = pod == "couchdb-0" and request.method == "DELETE"
+        return sandbox.node("couchdb-1").handle(request) if moved else proceed()
+
+    sandbox.intercept = intercept
+    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
+    assert holders(sandbox) == {"couchdb-1", "couchdb-2", "couchdb-3"}
+
+
+def test_waits_for_requests_are_progress(make_sandbox: Make) -> None:
+    """They take longer than the timeout."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--pod", "couchdb-0", "--timeout", "10s").code == 0
+
+
+def conflict(sandbox: Sandbox) -> None:
+    """Two members change a map while they do not see each other."""
+    separate(sandbox, "couchdb-1")
+    for pod in ("couchdb-0", "couchdb-1"):
+        put(sandbox, pod, MAP, {**ask(sandbox, pod, MAP), "of": pod})
+    for pod in THREE | {"couchdb-3"}:
+        sandbox.network.heal(sandbox.node("couchdb-1").name, sandbox.node(pod).name)
+    sandbox.network.skip(60)
+
+
+def configure(pod: str, setting: str, value: str) -> Callable[[Sandbox], None]:
+    return lambda sandbox: put(sandbox, pod, f"/_node/_local/_config/{setting}", value)
+
+
+def unknown_file(sandbox: Sandbox) -> None:
+    sandbox.node("couchdb-3").volume.shards["shards/00000000-ffffffff/secret.1700000000"] = (
+        sandbox.node("couchdb-0").volume.dbs.copy()
+    )
+
+
+def local_database(sandbox: Sandbox) -> None:
+    """One that is not sharded, as CouchDB 1.x made them."""
+
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        answer = proceed()
+        if isinstance(answer, Response) and (pod, request.path) == (
+            "couchdb-3",
+            "/_node/_local/_all_dbs",
+        ):
+            return Response(200, [*answer.body, "legacy"])
+        return answer
+
+    sandbox.intercept = intercept
+
+
+REFUSED: dict[str, tuple[str, int, Callable[[Sandbox], object]]] = {
+    "no pod": ("drain --pod couchdb-9", 2, lambda _: None),
+    "more than there are": ("drain --replicas 5", 2, lambda _: None),
+    "nobody": ("drain", 2, lambda _: None),
+    "no percentage": ("rebalance --tolerance 200%", 2, lambda _: None),
+    "fewer nodes left than copies": ("drain --replicas 2", 6, lambda _: None),
+    "a silent member": ("rebalance", 4, lambda sandbox: sandbox.stop("couchdb-1")),
+    "one in somebody's maintenance mode": (
+        "rebalance",
+        4,
+        configure("couchdb-1", "couchdb/maintenance_mode", "true"),
+    ),
+    "another mover": (
+        "rebalance",
+        4,
+        configure("couchdb-0", "couchdiscover/moving", "999999 other"),
+    ),
+    "maps in conflict": ("rebalance", 4, conflict),
+    "one look only": ("rebalance --timeout 0", 4, lambda _: None),
+    "a database of one node": ("drain --replicas 3 --dry-run", 3, local_database),
+    "a file that no map knows": ("drain --replicas 3 --dry-run", 3, unknown_file),
+}
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_what_is_refused_writes_nothing(make_sandbox: Make, name: str) -> None:
+    words, code, happens = REFUSED[name]
+    sandbox = grown(make_sandbox)
+    happens(sandbox)
+    ended = run(sandbox, *words.split(), COUCHDISCOVER_TIMEOUT="6s")
+    ended.expect(code)
+    assert ended.changed == set()
+
+
+def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox: Make) -> None:
+    """The deadline cuts the second observation short. The first one must not confirm itself."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--replicas", "3").code == 0
+    observations = 0
+
+    def slow_down(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        nonlocal observations
+        observations += pod == "couchdb-0" and request.path == "/_membership"
+        if observations > 1:
+            sandbox.network.sleep(0.5)
+        return proceed()
+
+    sandbox.intercept = slow_down
+    ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "1s")
+    ended.expect(4)
+    assert "safe" not in ended.last_line
+    assert observations > 1
+
+
+def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox: Make) -> None:
+    """One node is told, and replication tells the others: this is not a step without effect."""
+    sandbox = grown(make_sandbox)
+    answers = 0
+
+    def forget(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        nonlocal answers
+        answer = proceed()
+        if pod == "couchdb-1" and request.path.endswith("/_nodes/_all_docs") and answers < 40:
+            answers += 1
+            assert isinstance(answer, Response)
+            for row in answer.body["rows"]:
+                row["doc"].pop("decom", None)
+        return answer
+
+    sandbox.intercept = forget
+    ended = run(sandbox, "drain", "--replicas", "3")
+    ended.expect(0)
+    assert answers == 40, ended.last_line
+    assert ended.step_kinds.count("cordon_node") == 1
+
+
+def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox: Make) -> None:
+    """``run`` has deleted the new node's empty ``_users``, not that of the cluster."""
+    sandbox, shard_map = grown(make_sandbox), {"by_range": {"00000000-ffffffff": ["x@joining"]}}
+    own = edit(None, "_users", shard_map, None)
+    deletion = edit(own, "_users", {}, own.winner.name, deleted=True)
+
+    def replicate() -> None:
+        for pod in sandbox.pods:
+            sandbox.node(pod).volume.dbs.merge(deletion)
+
+    def join(_: str, request: Request) -> None:
+        if b'"_users"' in request.body and request.path.endswith("/_bulk_docs"):
+            sandbox.network.later(0.5, replicate)
+
+    intercept(sandbox, join)
+    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
+    assert "db_name" in ask(sandbox, "couchdb-1", "/_users")
+
+
+def test_a_replication_without_a_database_is_running(make_sandbox: Make) -> None:
+    """CouchDB lists replications of ``POST /_replicate`` like this."""
+    sandbox = grown(make_sandbox)
+    put(sandbox, "couchdb-0", "/orders/_design/v", {"views": {"a": {"map": "function(d){}"}}})
+    tasks = Response(200, [{"type": "replication", "database": None, "doc_id": None}])
+    intercept(sandbox, lambda _, request: tasks if request.path == "/_active_tasks" else None)
+    ended = run(sandbox, "drain", "--pod=couchdb-0")
+    ended.expect(0)
+    assert "/_active_tasks" in [request.path for request in ended.requests]
+
+
+def test_a_split_begins_during_the_wait_for_requests(make_sandbox: Make) -> None:
+    """The job could later write its new ranges on the drained node into the shard map."""
+    sandbox = grown(make_sandbox)
+    file = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
+    jobs = Response(200, {"jobs": [{"id": "1", "source": file, "job_state": "running"}]})
+    begins_at = sandbox.network.now() + 40
+
+    def split(_: str, request: Request) -> Response | None:
+        has_begun = sandbox.network.now() > begins_at
+        return jobs if has_begun and request.path == "/_reshard/jobs" else None
+
+    intercept(sandbox, split)
+    ended = run(sandbox, "drain", "--pod=couchdb-0", "--timeout=20s")
+    ended.expect(4)
+    assert set(ended.step_kinds) == {"cordon_node", "copy_shards"}
+    assert "splitting the shards of orders" in ended.last_line
+
+
+def test_the_last_edit_fails_once(make_sandbox: Make) -> None:
+    """Then the wait for requests begins again, which takes longer than the timeout."""
+    sandbox = grown(make_sandbox)
+    failures = [Response(500, {"error": "timeout", "reason": "once"})]
+    fails_from = sandbox.network.now() + 50
+
+    def fail(_: str, request: Request) -> Response | None:
+        is_late_edit = sandbox.network.now() > fails_from and "_dbs/_bulk_docs" in request.path
+        return failures.pop() if is_late_edit and failures else None
+
+    intercept(sandbox, fail)
+    run(sandbox, "rebalance", "--timeout=45s").expect(0)
+    assert failures == []
+
+
+def test_progress_is_shown_before_all_copies_are_filled(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The copies for one of two new nodes do not arrive."""
+    monkeypatch.setattr(observe, "FEW", -1)
+    sandbox = form_cluster(make_sandbox(3))
+    for number in range(5):  # before the scale-up, so that both new nodes certainly need copies
+        create_documents(sandbox, "couchdb-0", f"orders-{number}")
+    sandbox.scale(5)
+    form_cluster(sandbox).pause_replication("couchdb-3")
+    ended = run(sandbox, "rebalance", "--timeout=45s")
+    lines = re.findall(r"copying: (\d+) kB left(, \d+ kB/s, about \d+ min)?", ended.err)
+    (first, _), *_, (last, rate) = lines
+    ended.expect(4)
+    assert 0 < int(last) < int(first)
+    assert bool(rate) is True

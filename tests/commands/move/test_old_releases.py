@@ -1,0 +1,166 @@
+"""What CouchDB 3.3 and 3.4 need of a move (see ``REDIRECTS`` and ``REPLICATIONS_FOLLOW_MAPS``)."""
+
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.commands.move import observe
+from couchdiscover.couch.shards import GHOST
+from couchdiscover_sandbox.couchdb.volume import checkpoint_id
+from couchdiscover_sandbox.http import Request, Response, Wire
+from tests.support.nodes import Make, ask, intercept, put
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+pytestmark = pytest.mark.slow
+
+OLD = "3.3.3"
+
+
+@pytest.fixture(autouse=True)
+def large_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets CouchDB push all files."""
+    monkeypatch.setattr(observe, "FEW", -1)
+
+
+def grown(make: Make, nodes: int, query: str, version: str = OLD) -> Sandbox:
+    """Returns a cluster with data, and two nodes that joined later."""
+    sandbox = form_cluster(make(nodes, version=version))
+    put(sandbox, "couchdb-0", f"/orders?{query}")
+    for number in range(12):
+        put(sandbox, "couchdb-0", f"/orders/d{number}", {})
+    sandbox.scale(nodes + 2)
+    return form_cluster(sandbox)
+
+
+def pushes_to_placeholders(sandbox: Sandbox) -> dict[str, bool]:
+    """Returns each push that ``_sync_shards`` would start to a placeholder of ``orders``, and
+    whether it would succeed without creating a file that no move wants."""
+    nodes = {sandbox.nodes[pod].name: sandbox.node(pod) for pod in sandbox.pods}
+    editor = sandbox.node("couchdb-0")
+    shards, document = editor.map_of("orders"), editor.dbs.get("orders")
+    assert shards is not None
+    assert document is not None
+    moves, pushes = document.winner.body.get("couchdiscover", {}).get("moves", {}), {}
+    for range_, names in shards.by_range.items():
+        for placeholder in (name for name in names if name.endswith(GHOST)):
+            for name in nodes.keys() & names:
+                to = nodes[name].config.get("mem3.redirects", placeholder)
+                file = nodes[name].volume.shards[shards.path(range_)]
+                if placeholder.startswith("fill") and name == moves[range_]["source"]:
+                    is_right = to in nodes.keys() - names
+                elif to == name:
+                    is_right = checkpoint_id(file.uuid, file.uuid) in file.local
+                else:
+                    is_right = to in nodes.keys() & names
+                pushes[f"{placeholder} {range_} {name} to {to}"] = is_right
+    return pushes
+
+
+def watch_pushes(sandbox: Sandbox, is_due: Callable[[Request], bool]) -> dict[str, bool]:
+    """Collects ``pushes_to_placeholders`` before some requests."""
+    pushes = dict[str, bool]()
+
+    def watch(_: str, request: Request) -> None:
+        if is_due(request):
+            with sandbox.network.lock:
+                pushes.update(pushes_to_placeholders(sandbox))
+
+    intercept(sandbox, watch)
+    return pushes
+
+
+def is_sync(request: Request) -> bool:
+    return request.path == "/orders/_sync_shards"
+
+
+def edits_map(request: Request) -> bool:
+    return request.path.endswith("/_dbs/_bulk_docs") and b'"orders"' in request.body
+
+
+def files_and_copies(sandbox: Sandbox) -> tuple[set[tuple[str, str]], set[tuple[str, str]]]:
+    nodes = [sandbox.node(pod) for pod in sandbox.pods]
+    return {(node.name, path) for node in nodes for path in node.volume.shards}, {
+        (name, shards.path(range_))
+        for shards in nodes[0].volume.maps()
+        for range_, names in shards.by_range.items()
+        for name in names
+    }
+
+
+@pytest.mark.parametrize(("nodes", "query"), [(3, "q=8"), (1, "q=2")])
+def test_each_push_to_a_placeholder_is_redirected(
+    make_sandbox: Make, nodes: int, query: str
+) -> None:
+    sandbox = grown(make_sandbox, nodes, query)
+    pushes = watch_pushes(sandbox, is_sync)
+    assert run(sandbox, "rebalance").code == 0
+    assert set(pushes.values()) == {True}, pushes
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+def test_a_restarted_node_gets_its_redirects_again(make_sandbox: Make, copies: int) -> None:
+    """The drain restarts a node. The range with the quorum's placeholder does not move."""
+    sandbox = form_cluster(make_sandbox(4, version=OLD))
+    put(sandbox, "couchdb-0", f"/orders?q=4&n={copies}")
+    staying = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]["c0000000-ffffffff"]
+    pod = next(pod for pod in reversed(sandbox.pods) if sandbox.nodes[pod].name not in staying)
+    _, before = files_and_copies(sandbox)
+    pushes = watch_pushes(sandbox, edits_map)
+    assert run(sandbox, "drain", f"--pod={pod}").code == 0
+    assert any(push.startswith("quorum") for push in pushes)
+    assert set(pushes.values()) == {True}, pushes
+    files, after = files_and_copies(sandbox)
+    assert files == before | after
+
+
+def test_a_repeated_run_redirects_the_placeholders_of_a_killed_fill(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox, 3, "q=8")
+
+    def lose_answers(_: str, __: Request) -> Response | Wire | None:
+        return Wire(reset=True) if pushes_to_placeholders(sandbox) else None
+
+    intercept(sandbox, lose_answers)
+    assert run(sandbox, "rebalance", "--timeout=3s").code == 4
+    assert set(pushes_to_placeholders(sandbox).values()) == {False}
+    pushes = watch_pushes(sandbox, edits_map)
+    assert run(sandbox, "rebalance").code == 0
+    assert set(pushes.values()) == {True}, pushes
+
+
+@pytest.mark.parametrize(("version", "moves"), [(OLD, False), ("3.4.3", True)])
+def test_replications_of_an_old_release_do_not_move_for_balance(
+    make_sandbox: Make, version: str, moves: bool
+) -> None:
+    sandbox = form_cluster(make_sandbox(3, version=version))
+    put(sandbox, "couchdb-0", "/team%2F_replicator?q=16")
+    sandbox.scale(4)
+    planned = run(form_cluster(sandbox), "rebalance", "--dry-run")
+    assert ("_replicator" in str(planned.json["steps"])) is moves
+
+
+def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1, version=OLD))
+    put(sandbox, "couchdb-0", "/_replicator/job", {})  # ``run`` adds copies to an empty one
+    sandbox.scale(3)
+    form_cluster(sandbox)
+    unstable = Response(200, {"value": 0})
+    intercept(sandbox, lambda _, request: unstable if "is_stable" in request.path else None)
+    ended = run(sandbox, "rebalance", "--timeout=20s")
+    ended.expect(4, "to choose its replications")
+    assert "couchdb-1" not in str(ask(sandbox, "couchdb-0", "/_replicator/_shards"))
+
+
+def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox = grown(make_sandbox, 3, "q=4")
+    monkeypatch.setattr(sandbox.node("couchdb-2").dbs, "absorb", lambda *_: set())
+    monkeypatch.setattr(sandbox.network.replication, "ring", lambda _: None)
+    ended = run(sandbox, "rebalance")
+    ended.expect(0)
+    path = "/_node/_local/_dbs/orders?conflicts=true"
+    first, *others = (ask(sandbox, pod, path) for pod in sandbox.pods)
+    assert len(first["by_node"]) == 5
+    assert "_conflicts" not in first
+    assert all(other == first for other in others)

@@ -1,0 +1,154 @@
+"""The phases of a move, and what a shard map stores of it."""
+
+import pytest
+from msgspec.structs import replace
+
+from couchdiscover.commands.move.phases import (
+    Phase,
+    continue_moves,
+    find_begun_moves,
+    without_old_copies,
+)
+from couchdiscover.couch.answers import shard_map_of, update_document
+from couchdiscover.couch.shards import GHOST, NewCopy, ShardMap
+from tests.support.observations import RANGE, cluster, database, name, names, observation
+
+MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
+
+
+@pytest.mark.parametrize(
+    ("new_copy", "to_restart", "seconds", "uptime", "phase", "stages"),
+    [
+        pytest.param(
+            replace(MOVING, target=f"fill1{GHOST}"),
+            names(0),
+            0,
+            999,
+            Phase.FILLING,
+            "finish_move",
+            id="a placeholder",
+        ),
+        pytest.param(
+            MOVING,
+            names(0),
+            39.9,
+            999,
+            Phase.WAITING_FOR_REQUESTS,
+            "wait restart_node finish_move",
+            id="just before the restart",
+        ),
+        pytest.param(
+            MOVING,
+            names(0),
+            40,
+            999,
+            Phase.RESTARTING_SOURCE,
+            "restart_node finish_move",
+            id="time for the restart",
+        ),
+        pytest.param(
+            MOVING,
+            names(0),
+            59.9,
+            5,
+            Phase.WAITING_FOR_REQUESTS,
+            "wait restart_node finish_move",
+            id="young nodes, with a restart",
+        ),
+        pytest.param(
+            MOVING,
+            names(),
+            59.9,
+            5,
+            Phase.WAITING_FOR_REQUESTS,
+            "wait finish_move",
+            id="young nodes, without a restart",
+        ),
+        pytest.param(
+            MOVING,
+            names(),
+            0,
+            999,
+            Phase.WAITING_FOR_REQUESTS,
+            "wait finish_move",
+            id="just mapped, without a restart",
+        ),
+        pytest.param(
+            MOVING,
+            names(0),
+            60,
+            999,
+            Phase.RESTARTING_SOURCE,
+            "restart_node finish_move",
+            id="the restart is overdue",
+        ),
+        pytest.param(
+            MOVING,
+            names(0),
+            70,
+            69,
+            Phase.RESTARTING_SOURCE,
+            "restart_node finish_move",
+            id="restarted too early",
+        ),
+        pytest.param(MOVING, names(0), 70, 5, Phase.FINISHING, "finish_move", id="restarted"),
+        pytest.param(
+            MOVING, names(), 60, 999, Phase.FINISHING, "finish_move", id="waited long enough"
+        ),
+        pytest.param(
+            replace(MOVING, removes_source=False),
+            names(),
+            0,
+            999,
+            Phase.FINISHING,
+            "finish_move",
+            id="the source keeps its copy",
+        ),
+    ],
+)
+def test_what_comes_next(
+    new_copy: NewCopy,
+    to_restart: frozenset[str],
+    seconds: float,
+    uptime: float,
+    phase: Phase,
+    stages: str,
+) -> None:
+    shard_map = replace(database("orders", 0, 1), moving={RANGE: new_copy})
+    seen = observation(*cluster(0, 1, 2, maps=[shard_map], uptime=uptime))
+    assert [move.phase for move in find_begun_moves(seen, to_restart, seconds)] == [phase]
+    left = continue_moves(seen, to_restart, seconds)
+    assert " ".join("wait" if stage.wait else stage.steps[0].key for stage in left) == stages
+
+
+def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
+    document = update_document({"_id": "orders"}, {RANGE: [name(0), name(1)]}, {RANGE: MOVING})
+    assert document is not None
+    fields = {
+        "source": name(0),
+        "target": name(1),
+        "removes_source": True,
+        "purge_limit": 1000,
+        "drops": False,
+        "purge_seq": 0,
+    }
+    assert document["couchdiscover"] == {"version": 1, "moves": {RANGE: fields}}
+    assert shard_map_of(document).moving == {RANGE: MOVING}
+
+
+def test_a_move_in_an_unknown_format_removes_no_copy() -> None:
+    owners = {RANGE: [name(0), name(1)]}
+    document = update_document({"_id": "orders"}, owners, {RANGE: MOVING})
+    assert document is not None
+    document["couchdiscover"]["version"] = 2
+    assert without_old_copies(shard_map_of(document)).by_range == owners
+
+
+def test_a_copy_stays_if_the_new_one_is_on_a_lost_node() -> None:
+    """The other range has no running copy, so the lost node's name stays there."""
+    low, high = "00000000-7fffffff", "80000000-ffffffff"
+    by_range = {low: ("a@now", "lost"), high: ("lost",)}
+    shard_map = ShardMap(
+        "db", by_range, moving={low: NewCopy("a@now", "lost", removes_source=True)}
+    )
+    assert "a@now" in without_old_copies(shard_map, {"lost"}).by_range[low]

@@ -1,0 +1,366 @@
+"""What ``rebalance`` and ``drain`` promise when they end, and who may move data until then."""
+
+import secrets
+import subprocess
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.commands.move import observe
+from couchdiscover.commands.move.lease import LEASE_SECONDS
+from couchdiscover.couch.wire import Connection
+from couchdiscover.errors import Interrupted
+from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.couchdb.volume import File, has_hash
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.real import RealNode
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.moves import NO_SPACE, fill_volume
+from tests.support.nodes import Make, ask, create_database_on, create_documents, intercept, put
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import with_data
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+LEASE = "/_node/_local/_config/couchdiscover/moving"
+CANCEL = "/_node/_local/_config/couchdiscover/cancel"
+
+
+def grown(make: Make) -> Sandbox:
+    """Three nodes with data, and one that joined later."""
+    sandbox = form_cluster(make(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(4)
+    return form_cluster(sandbox)
+
+
+def store(sandbox: Sandbox, key: str, value: str) -> None:
+    """Does what another run would do to the lease."""
+    sandbox.node("couchdb-0").config.set("couchdiscover", key, value, persist=False)
+
+
+def after(sandbox: Sandbox, seconds: float, act: Callable[[], object]) -> None:
+    """Calls ``act`` once, at the first request after so many simulated seconds."""
+    due, acts = sandbox.network.now() + seconds, [act]
+
+    def act_if_due(_: str, _request: Request) -> None:
+        if acts and sandbox.network.now() >= due:
+            acts.pop()()
+
+    intercept(sandbox, act_if_due)
+
+
+def is_released(sandbox: Sandbox) -> bool:
+    return str(ask(sandbox, "couchdb-0", LEASE)).startswith("0 ")
+
+
+def renewals(ended: Result) -> list[float]:
+    return [request.time for request in ended.requests if request.path == LEASE]
+
+
+def copies_on(sandbox: Sandbox, pod: str) -> bool:
+    return sandbox.nodes[pod].name in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
+
+
+# --- the lease ---
+
+
+def test_the_lease_lasts_through_waits_and_slow_observations(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+
+    def slow_down(pod: str, request: Request) -> None:
+        if pod == "couchdb-1" and not request.is_write and "shards" not in request.path:
+            sandbox.network.sleep(2.2)  # an observation takes longer than the lease lasts
+
+    intercept(sandbox, slow_down)
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    ended.expect(0)
+    times = sorted(renewals(ended))
+    assert max(map(float.__sub__, times[1:], times)) < LEASE_SECONDS / 2
+    assert ended.requests[-1].path == LEASE
+    assert is_released(sandbox)
+
+
+def test_no_verdict_without_the_lease(make_sandbox: Make) -> None:
+    """Nothing is left to move, but the other run could be changing that."""
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    store(sandbox, "moving", "999999 other")
+    for words in ("drain --replicas=3", "rebalance"):
+        ended = run(sandbox, *words.split(), "--timeout=5s")
+        ended.expect(4, written=set())
+        assert "Another `rebalance` or `drain` is running" in ended.last_line
+
+
+@pytest.mark.parametrize("other", ["999999 other", "0 other"], ids=["running", "ended"])
+def test_a_run_whose_lease_was_taken_ends(make_sandbox: Make, other: str) -> None:
+    sandbox = grown(make_sandbox)
+    after(sandbox, 30, lambda: store(sandbox, "moving", other))
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    ended.expect(3, "has taken over")
+    assert "restart_node" not in ended.step_kinds
+    assert ask(sandbox, "couchdb-0", LEASE) == other
+
+
+def test_the_lease_is_taken_between_the_last_observation_and_the_verdict(
+    make_sandbox: Make,
+) -> None:
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--replicas=3").code == 0
+    total = [request.path for request in run(sandbox, "drain", "--replicas=3").requests]
+    left = total.count("/_reshard/jobs")
+
+    def take(_: str, request: Request) -> None:
+        nonlocal left
+        left -= request.path == "/_reshard/jobs"
+        if not left:
+            store(sandbox, "moving", "999999 other")
+
+    intercept(sandbox, take)
+    assert run(sandbox, "drain", "--replicas=3").code == 3
+
+
+def test_the_second_run_waits_as_long_for_old_requests(make_sandbox: Make) -> None:
+    """It has seen the moves for some time, but another run could have changed them since."""
+    sandbox = grown(make_sandbox)
+    after(sandbox, 30, lambda: store(sandbox, "moving", "999999 other"))
+    assert run(sandbox, "rebalance").code == 3
+    free_at = sandbox.network.now() + 40
+    after(sandbox, 40, lambda: store(sandbox, "moving", "0 other"))
+    ended = run(sandbox, "rebalance")
+    ended.expect(0)
+    edits = [request.time for request in ended.requests if "_dbs/_bulk_docs" in request.path]
+    assert min(edits) >= free_at + 60
+
+
+def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    ended = run(sandbox, "drain", "--pod=couchdb-0")
+    ended.expect(0)
+    paths = [request.path for request in ended.requests]
+    assert paths.count("/_node/_local/_restart") == 1
+    later = paths[paths.index("/_node/_local/_restart") :]
+    assert (
+        "/_membership" in later[later.index(LEASE) : later.index("/_node/_local/_dbs/_bulk_docs")]
+    )
+    assert is_released(sandbox)
+
+
+def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+
+    def interrupt() -> None:
+        raise Interrupted(15, "SIGTERM")
+
+    after(sandbox, 30, interrupt)
+    run(sandbox, "rebalance").expect(143)
+    assert is_released(sandbox)
+    sandbox.stop("couchdb-2")
+    ended = run(sandbox, "rebalance", "--timeout=3s")
+    ended.expect(4)
+    assert bool(renewals(ended)) is True
+    assert is_released(sandbox) is True
+
+
+@pytest.mark.parametrize(("pod", "code"), [("", 3), ("couchdb-2", 3), ("couchdb-3", 0)])
+def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox: Make, pod: str, code: int) -> None:
+    sandbox = grown(make_sandbox)
+    store(sandbox, "moving", "999999 other")
+    words = ["drain", "--cancel", *([f"--pod={pod}"] if pod else [])]
+    waited = run(sandbox, *words, "--timeout=3s")
+    waited.expect(4, "A cancel stops only a drain")
+    request = ask(sandbox, "couchdb-0", CANCEL)
+    store(sandbox, "moving", "0 other")
+    store(sandbox, "cancel", "earlier")  # a request from before its start stops no drain
+    after(sandbox, 30, lambda: store(sandbox, "cancel", request))
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    said = "--cancel" if code else "All data of couchdb-2 is on other pods"
+    ended.expect(code, said)
+    assert is_released(sandbox)
+
+
+@pytest.mark.moves
+def test_a_cancel_during_a_drain(real_sandbox: Make) -> None:
+    sandbox = grown(real_sandbox)
+    drain = start(sandbox, "drain", "--pod=couchdb-2")
+    wait_until(lambda: "could still run" in drain.read("err"), 300)
+    cancelled = start(sandbox, "drain", "--cancel").wait(600)
+    ended = drain.wait()
+    cancelled.expect(0)
+    assert ended.code == 3, (cancelled.last_line, ended.last_line)
+    assert run(sandbox, "check").problems.keys() <= {"nodes_empty"}
+
+
+# --- a full volume ---
+
+
+@pytest.mark.parametrize("case", ["large", "small", "_global_changes", "an older file"])
+def test_a_full_volume_stops_the_move(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    if case == "_global_changes":
+        put(sandbox, "couchdb-0", "/_global_changes")
+    sandbox.scale(4)
+    files = form_cluster(sandbox).node("couchdb-3").volume.shards
+    if case == "an older file":  # a shard map could have named it
+        path = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
+        files[path] = File()
+    before = {*files}
+    if case != "small":
+        monkeypatch.setattr(observe, "FEW", -1)
+        sandbox.pause_replication("couchdb-3")
+    guard = fill_volume(sandbox, "couchdb-3", lambda: len(files) > len(before))
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    ended.expect(3)
+    assert guard.harmful == [], ended.last_line
+    assert "The volume of couchdb-3 is full: CouchDB reports `enospc`." in ended.last_line
+    assert ({*files} == before) == (case != "_global_changes")
+    assert ("delete_unused_copies" in ended.step_kinds) == (case != "_global_changes")
+    assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
+    assert is_released(sandbox)
+
+
+@pytest.mark.moves
+def test_a_full_volume_of_a_real_node(real_sandbox: Make) -> None:
+    """Its pod does not edit the shard maps, so it cannot store their last change at first."""
+    sandbox = real_sandbox(4, running=False)
+    node = sandbox.nodes["couchdb-3"]
+    assert isinstance(node, RealNode)
+    data = str(node.data)
+    mount = ["mount", "-t", "tmpfs", "-o", "size=6m", "tmpfs", data]
+    if subprocess.run(mount, check=False, capture_output=True).returncode:
+        pytest.skip("needs the right to mount a small file system")
+    try:
+        for pod in sandbox.pods:
+            sandbox.start(pod)
+        names = {sandbox.nodes[pod].name for pod in sandbox.pods[:3]}
+        large = create_database_on(form_cluster(sandbox), names)
+        for _ in range(10):
+            docs = [{"text": secrets.token_hex(5000)} for _ in range(200)]
+            ask(sandbox, "couchdb-0", f"/{large}/_bulk_docs", "POST", {"docs": docs})
+        ended = start(sandbox, "drain", "--pod=couchdb-2").wait(600)
+        ended.expect(3, "couchdb-3 is full")
+        assert f"/{large}." not in str(ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs"))
+        assert run(sandbox, "check", "--wait", "--write-test").code == 0
+        assert "255.255.255.255" not in str(ask(sandbox, "couchdb-3", f"/{large}/_shards"))
+    finally:
+        subprocess.run(["umount", "--lazy", data], check=False)
+
+
+def test_named_copies_stay_on_a_full_volume(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    files = sandbox.node("couchdb-3").volume.shards
+
+    def fail_once_named(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if pod == "couchdb-3" and request.path.endswith("/_dbs/_revs_limit"):
+            return NO_SPACE
+        answer = proceed()
+        return Wire(reset=True) if b'"moves"' in request.body else answer
+
+    sandbox.intercept = fail_once_named
+    ended = run(sandbox, "drain", "--pod=couchdb-2")
+    ended.expect(3, "is full")
+    assert files
+    assert "DELETE" not in [request.method for request in ended.requests]
+
+
+# --- each command does and says what its name promises ---
+
+
+def test_only_a_drain_of_a_pod_empties_it(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    sandbox.scale(5)
+    form_cluster(sandbox)
+    path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}"
+    put(sandbox, "couchdb-0", path, {**ask(sandbox, "couchdb-0", path), "decom": True})
+    sandbox.network.skip(60)
+    for words, said in (
+        ("drain --replicas=5", "Nothing to drain"),
+        ("rebalance", "These pods are being drained: couchdb-0."),
+        ("drain --pod=couchdb-4", "It is safe to scale StatefulSet couchdb to 4."),
+    ):
+        ended = run(sandbox, *words.split())
+        ended.expect(0, said)
+        assert not [
+            step for step in ended.steps if step.endswith("couchdb-0") and "finish" not in step
+        ]
+        shards = ask(sandbox, "couchdb-1", "/orders/_shards")["shards"]
+        assert all(sandbox.nodes["couchdb-0"].name in names for names in shards.values())
+
+
+def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
+    """That needs a restart."""
+    sandbox = grown(make_sandbox)
+    after(sandbox, 30, lambda: store(sandbox, "cancel", "now"))
+    assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
+    for words in ("rebalance", "drain --replicas=4"):  # neither empties a pod
+        ended = run(sandbox, *words.split())
+        ended.expect(3, changed=set())
+        assert "`couchdiscover drain --pod couchdb-2`" in ended.last_line
+    ended = run(sandbox, "drain", "--cancel")
+    ended.expect(0, step_kinds=["uncordon_node", "finish_move"])
+
+
+def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Make) -> None:
+    """The new copy has missed a write before it was named, and the old one during a restart."""
+    sandbox = grown(make_sandbox)
+    after(sandbox, 5, lambda: store(sandbox, "cancel", "now"))
+    assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
+    files = [sandbox.node(pod).volume.shards for pod in sandbox.pods]
+    path = next(path for path in files[3] if "/orders." in path)
+    names = (f"late{number}" for number in range(50))
+    for behind in (2, 3):
+        name = next(name for name in names if has_hash(path.split("/")[1], name))
+        for number in {0, 1, 2, 3} - {behind}:
+            files[number][path].put(Document.of(name, f"1-{'a' * 32}", {}))
+    ended = run(sandbox, "drain", "--cancel", "--timeout=20s")
+    ended.expect(0)
+    assert run(sandbox, "check").code == 0
+
+
+def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    for words in ("--pod=couchdb-2", "--cancel", "--pod=couchdb-1", "--cancel", "--pod=couchdb-2"):
+        ended = run(sandbox, "drain", words)
+        ended.expect(0)
+        assert ("restart_node" in ended.step_kinds) == (words != "--cancel")
+
+
+def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    ended = run(sandbox, "drain", "--pod=couchdb-1")
+    ended.expect(0)
+    assert copies_on(sandbox, "couchdb-1") is False
+    assert "Do not scale down: that removes couchdb-3." in ended.last_line
+
+
+def test_a_dry_run_only_lists_late_writes(make_sandbox: Make) -> None:
+    sandbox = grown(make_sandbox)
+    assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
+    planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
+    planned.expect(0, "without --dry-run")
+    files = sandbox.node("couchdb-0").volume.shards
+    path = next(path for path in files if "/orders." in path)
+    names = (f"late{number}" for number in range(50))
+    name = next(name for name in names if has_hash(path.split("/")[1], name))
+    files[path].put(Document.of(name, f"1-{'a' * 32}", {}))
+    planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
+    planned.expect(3)
+    assert set(planned.step_kinds) == {"copy_late_writes"}
+    assert planned.written == set()
+
+
+def test_renewals_of_the_lease_are_not_kept_as_secrets(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox, hidden = with_data(make_sandbox, 4), set[str]()
+    monkeypatch.setattr(Connection, "hide", lambda _, secret: hidden.add(secret))
+    ended = run(sandbox, "drain", "--replicas=3")
+    leases = {r.request.json() for r in ended.requests if r.path.endswith("/couchdiscover/moving")}
+    assert len(leases) > 10
+    assert hidden.isdisjoint(leases)

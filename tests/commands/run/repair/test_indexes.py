@@ -1,0 +1,154 @@
+"""A refilled node stays in maintenance mode until its views are built.
+
+What could go wrong: a view answers with too few rows, a broken index keeps the pod out, a sound
+index is called broken, or writes lack a majority for the sake of an index.
+"""
+
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.observe.copies import refill_indexes
+from couchdiscover.observe.copies.indexes import INDEX_SECONDS
+from couchdiscover_sandbox.http import Request, Response, Wire
+from tests.support.nodes import Make, ask, intercept, put, stop_pods
+from tests.support.orders import FIRST, POD, SECOND, file_on, with_orders
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+VIEW = {
+    "views": {
+        "all": {
+            "map": "function (doc) { for (var i = 0; i < 10; i++) emit(i) }",
+            "reduce": "_count",
+        }
+    }
+}
+
+Build = Callable[[int], tuple[int, int] | None]
+"""Returns for a second the number of the running build, and the changes that it has done."""
+
+
+def lose_indexed_volume(make: Make, build: Build, nodes: int = 3) -> Sandbox:
+    sandbox = with_orders(make, nodes)
+    put(sandbox, FIRST, "/orders/_design/app", VIEW)
+    file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app"})
+    path = next(path for path in sandbox.node(FIRST).volume.shards if "/orders." in path)
+    sandbox.lose_volume(SECOND)
+    began = sandbox.network.now()
+
+    def answer(_pod: str, request: Request) -> Response | None:
+        if request.path != "/_active_tasks" or not (
+            now := build(int(sandbox.network.now() - began))
+        ):
+            return None
+        task = {"type": "indexer", "node": sandbox.node(SECOND).name, "database": path}
+        counts = {"pid": str(now[0]), "changes_done": now[1], "total_changes": 5000}
+        return Response(200, [{**task, **counts, "design_document": "_design/app"}])
+
+    intercept(sandbox, answer)
+    return sandbox
+
+
+def test_the_maintenance_mode_ends_after_the_build(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The build takes longer than the wait for an indexer that does nothing."""
+    monkeypatch.setattr(refill_indexes, "INDEX_SECONDS", 3.0)
+    modes = list[str | None]()
+
+    def build(_second: int) -> tuple[int, int] | None:
+        modes.append(sandbox.node(SECOND).maintenance)
+        return (1, 500 * len(modes)) if len(modes) < 10 else None
+
+    sandbox = lose_indexed_volume(make_sandbox, build)
+    assert run(sandbox, pod=SECOND).expect(0).json["warnings"] == []
+    assert modes[:10] == ["true"] * 10
+    assert sandbox.node(SECOND).maintenance != "true"
+
+
+@pytest.mark.slow
+def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Make) -> None:
+    sandbox = lose_indexed_volume(make_sandbox, lambda at: (1, at) if 55 < at < 150 else None)
+    began = sandbox.network.now()
+    ended = run(sandbox, "--timeout=20s", pod=SECOND).expect(0)
+    assert sandbox.network.now() - began > 150
+    assert ended.json["warnings"] == []
+    paths = [request.path for request in ended.requests]
+    mode_end = max(at for at, path in enumerate(paths) if path.endswith("/maintenance_mode"))
+    assert "/_active_tasks" not in paths[mode_end:]
+
+
+def build_to_the_end(at: int) -> tuple[int, int]:
+    """Clients keep writing, so a build of 5,000 changes runs to its end every 8 s."""
+    number, second = divmod(at, 8)
+    return number, 625 * (second + 1)
+
+
+@pytest.mark.slow
+def test_builds_that_succeed_are_not_called_broken(make_sandbox: Make) -> None:
+    sandbox = lose_indexed_volume(make_sandbox, build_to_the_end)
+    assert run(sandbox, "--timeout=20s", pod=SECOND).expect(0).json["warnings"] == []
+
+
+BROKEN: dict[str, Build] = {
+    "fails": lambda at: divmod(at, 8),
+    "hangs": lambda _: (1, 7),
+    "hangs after a success": lambda at: build_to_the_end(min(at, 17)),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("build", BROKEN.values(), ids=BROKEN)
+def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make, build: Build) -> None:
+    sandbox = lose_indexed_volume(make_sandbox, build)
+    ended = run(sandbox, "--timeout=20s", pod=SECOND).expect(0)
+    assert f"does not finish indexes on {SECOND}: orders." in str(ended.json["warnings"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make, nodes: int) -> None:
+    def build(at: int) -> tuple[int, int]:
+        if at > 10 and sandbox.node(POD).running:
+            stop_pods(sandbox, POD)
+        return 1, at
+
+    sandbox = lose_indexed_volume(make_sandbox, build, nodes)
+    assert "no majority of copies" in str(run(sandbox, pod=SECOND).expect(0).json["warnings"])
+
+
+@pytest.mark.slow
+def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> None:
+    sandbox = lose_indexed_volume(make_sandbox, lambda _: None)
+    intercept(sandbox, lambda _, request: Wire(reset=True) if "_active" in request.path else None)
+    for pod in (SECOND, None):
+        run(sandbox, f"--timeout={INDEX_SECONDS + 5}s", pod=pod).expect(4, "indexes")
+    assert sandbox.node(SECOND).maintenance == "true"
+
+
+@pytest.mark.slow
+def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    sandbox.lose_volume(POD)
+    paths = {request.path for request in run(sandbox, pod=POD).expect(0).requests}
+    assert paths.isdisjoint(["/_active_tasks", "/orders/_all_docs"])
+
+
+@pytest.mark.slow
+def test_no_view_is_short_on_real_nodes(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
+    put(sandbox, FIRST, "/app")
+    ask(sandbox, FIRST, "/app/_bulk_docs?w=3", "POST", {"docs": [{}] * 4000})
+    put(sandbox, FIRST, "/app/_design/app?w=3", VIEW)
+
+    def counts() -> set[int]:
+        paths = [f"/app/_design/app/_view/all?{query}" for query in ("update=false", "stale=ok")]
+        answers = (ask(sandbox, pod, path) for pod in sandbox.pods for path in paths * 5)
+        return {sum(row["value"] for row in answer["rows"]) for answer in answers}
+
+    wait_until(lambda: not ask(sandbox, FIRST, "/_active_tasks") and counts() == {40_000})
+    sandbox.replace(POD, data=False)
+    start(sandbox, pod=POD).wait(600).expect(0)
+    assert counts() == {40_000}

@@ -1,0 +1,185 @@
+"""Nothing about another pod, and nothing that clients do, keeps a member from starting."""
+
+import itertools
+
+import pytest
+
+from couchdiscover.commands.run import command
+from couchdiscover.engine.verdicts import Confirm, Done, Wait
+from couchdiscover.observe.copies import comparison
+from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.real import RealNode
+from tests.support.copies import paths_by_pod, write
+from tests.support.nodes import (
+    Make,
+    ask,
+    create_database_on,
+    has_equal_copies,
+    intercept,
+    make_statefulset_old,
+    put,
+    start_pod,
+    stop_pods,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+POD = "couchdb-2"
+
+BROKEN_OFF = Wire((b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nff\r\n{"results":[',))
+
+
+# --- damaged files ---
+
+
+def damage(sandbox: Sandbox, damaged: str, database: str) -> None:
+    """Like a real damaged file, it still tells its counts and its checkpoints."""
+
+    def answer(pod: str, request: Request) -> Wire | None:
+        is_deep = request.path.endswith(("/_changes", "/_revs_diff"))
+        return BROKEN_OFF if pod == damaged and is_deep and f"{database}." in request.path else None
+
+    intercept(sandbox, answer)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damaged", ["couchdb-1", POD])
+@pytest.mark.parametrize("missed", [3, 12])
+def test_a_damaged_file_is_named(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, damaged: str, missed: int
+) -> None:
+    """If more than one page of writes is missing, no comparison reads the file."""
+    monkeypatch.setattr(comparison, "REVISIONS", 10)
+    sandbox = form_cluster(make_sandbox(3))
+    database = create_database_on(sandbox, {sandbox.nodes[p].name for p in ("couchdb-1", POD)})
+    sandbox.network.skip(60)  # otherwise the pod could also miss the design document of `_users`
+    sandbox.stop(POD)
+    write(sandbox, database, range(missed))
+    sandbox.pause_replication(POD)
+    sandbox.start(POD)
+    damage(sandbox, damaged, database)
+    subject = f"{damaged} (file shards/00000000-ffffffff/{database}."
+
+    started = run(sandbox, pod=POD)
+    started.expect(0)
+    assert subject in str(started.json["warnings"]), started.last_line
+    checked = run(sandbox, "check")
+    checked.expect(3, reason="copies_unreadable")
+    assert subject in checked.last_line
+    assert "copies_incomplete" not in checked.problems
+
+
+@pytest.mark.slow
+def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(3))
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    sandbox.stop(POD)
+    documents = [{"text": "x" * 300}] * 1000
+    for _ in range(4):
+        ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
+    peer = sandbox.nodes["couchdb-1"]
+    assert isinstance(peer, RealNode)
+    sandbox.stop("couchdb-1")
+    (file,) = peer.data.glob("shards/*/orders.*.couch")
+    content = file.read_bytes()
+    quarter = len(content) // 4
+    file.write_bytes(content[:quarter] + bytes(2 * quarter) + content[3 * quarter :])
+    sandbox.start("couchdb-1")
+    sandbox.replace(POD)
+
+    started = run(sandbox, pod=POD)
+    started.expect(0)
+    assert f"couchdb-1 (file {file.relative_to(peer.data)}" in str(started.json["warnings"])
+    assert str(peer.data) not in str(started.json["warnings"])
+    checked = run(sandbox, "check")
+    assert checked.reason == "copies_unreadable"
+    assert "move the file" in checked.last_line
+
+    file.rename(peer.data.parent / file.name)
+    sandbox.replace("couchdb-1")
+    assert [run(sandbox, word).code for word in ("run", "check")] == [0, 0]
+    counts = [ask(sandbox, pod, path)["doc_count"] for pod, path in paths_by_pod(sandbox, "orders")]
+    assert counts == [4000] * 3
+
+
+# --- databases that come and go ---
+
+
+@pytest.mark.parametrize(("words", "pod"), [((), POD), ((), None), (("check",), None)])
+def test_clients_create_and_delete_databases(
+    make_sandbox: Make, words: tuple[str, ...], pod: str | None
+) -> None:
+    """They do it between any two questions of an observation that could contradict each other."""
+    sandbox, numbers = form_cluster(make_sandbox(3)), itertools.count()
+    for number in range(-3, 0):
+        put(sandbox, "couchdb-0", f"/temporary{number}")
+        write(sandbox, f"temporary{number}", [0])
+    sandbox.stop(POD)
+    ask(sandbox, "couchdb-0", "/temporary-3", "DELETE")
+    sandbox.start(POD)
+
+    def churn(_pod: str, request: Request) -> None:
+        if request.path.endswith(("/_all_dbs", "/_cluster_setup")):
+            number = next(numbers)
+            sandbox.ask("couchdb-0", "PUT", f"/temporary{number}")
+            write(sandbox, f"temporary{number}", [0])
+            sandbox.ask("couchdb-0", "DELETE", f"/temporary{number - 2}")
+
+    intercept(sandbox, churn)
+    ended = run(sandbox, *words, "--timeout=20s", pod=pod)
+    ended.expect(0)
+    assert ended.json["warnings"] == [], ended.last_line
+    assert "timeout" not in ended.last_line
+
+
+def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop(POD)
+    put(sandbox, "couchdb-0", "/orders")
+    write(sandbox, "orders", range(8))
+    sandbox.pause_replication(POD)
+    sandbox.start(POD)
+    assert run(sandbox, "--timeout=3s", pod=POD).code == 4
+    sandbox.resume_replication(POD)
+    run(sandbox, pod=POD).expect(0)
+    assert has_equal_copies(sandbox, "orders")
+
+
+# --- timeouts ---
+
+
+@pytest.mark.parametrize("timeout", ["0", "5s"])
+@pytest.mark.parametrize("kind", [Wait, Confirm])
+def test_each_timeout_goes_through_may_start(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, kind: type, timeout: str
+) -> None:
+    def may_start(_seen: object, timed_out: Wait | None = None) -> object:
+        endless = Wait(reason="Never.") if kind is Wait else Confirm(("always new",))
+        return Done("It was asked.") if timed_out else endless
+
+    sandbox = form_cluster(make_sandbox(1))
+    monkeypatch.setattr(command, "may_start", may_start)
+    ended = run(sandbox, f"--timeout={timeout}", pod="couchdb-0")
+    ended.expect(0, last_line="It was asked.")
+
+
+def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
+    sandbox, existing = form_cluster(make_sandbox(3)), "--cluster-state=existing"
+    put(sandbox, "couchdb-0", "/orders")
+    write(sandbox, "orders", range(4))
+    make_statefulset_old(sandbox)
+    stop_pods(sandbox, "couchdb-1", POD)
+    sandbox.replace("couchdb-0", data=False)
+    stuck = run(sandbox, "--timeout=2s", pod="couchdb-0")
+    stuck.expect(4, "Parallel and --cluster-state existing")
+    assert run(sandbox, "--timeout=2s", existing, pod="couchdb-0").code == 4
+    for pod in ("couchdb-1", POD):
+        start_pod(sandbox, pod)
+    assert [run(sandbox, existing, pod=pod).code for pod in sandbox.pods] == [0, 0, 0]
+    assert has_equal_copies(sandbox, "orders")
+    assert ask(sandbox, "couchdb-0", "/orders")["doc_count"] == 4
+
+
+def test_pods_form_no_cluster_if_one_must_exist(make_sandbox: Make) -> None:
+    ended = run(make_sandbox(2), "--cluster-state=existing", pod="couchdb-0")
+    ended.expect(6, reason="volumes_empty", written=set())

@@ -1,0 +1,277 @@
+"""May this pod start? One table for the most important decision of the program."""
+
+import pytest
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Config, MaintenanceOwner, Unavailability, UnavailableNode
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run.start import OwnNode, may_start
+from couchdiscover.engine.steps import Step
+from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
+from couchdiscover.settings import ClusterState
+from tests.support.observations import (
+    DEAD,
+    RANGE,
+    SAME,
+    cluster,
+    database,
+    incomplete,
+    member,
+    names,
+    node,
+    observation,
+)
+
+TIMED_OUT = Wait({"couchdb-2": "to answer"})
+ORDERS = database("orders", 0, 1, 2)
+DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
+OLD_MAP = database("a", "nonode@nohost")
+RENAMED = node(0, maps=[OLD_MAP], files=[OLD_MAP.file(RANGE)])
+ONE_COPY = Config({}, single_node=True)
+IN_MAINTENANCE = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
+
+
+def short(verdict: Verdict[Step]) -> str:
+    match verdict:
+        case Done():
+            return "starts, warns" if verdict.warnings else "starts"
+        case Refuse():
+            return f"exit {verdict.error.exit_code}"
+        case Apply():
+            return verdict.steps[0].key
+        case Wait():
+            return "waits"
+        case Confirm():
+            return "looks again"
+
+
+def confirmed(seen: Observation | OwnNode, timed_out: Wait | None) -> Verdict[Step]:
+    verdict = may_start(seen, timed_out)
+    if isinstance(verdict, Confirm) and isinstance(seen, Observation):
+        seen = replace(seen, earlier_findings=verdict.findings)
+    return may_start(seen, timed_out)
+
+
+CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
+    # what is seen, the verdict in time, and the verdict at the timeout
+    "the first pod of OrderedReady": (
+        observation(node(0), own_pod=0, absent=(1, 2)),
+        "starts",
+        "starts, warns",
+    ),
+    "the first pod, others do not answer": (
+        observation(node(0), own_pod=0),
+        "waits",
+        "waits",
+    ),
+    "the same with --start-alone": (
+        observation(node(0), own_pod=0, start_alone=True),
+        "waits",
+        "starts, warns",
+    ),
+    "the first pod of an old StatefulSet is empty": (
+        observation(node(0), own_pod=0, absent=(1, 2), age=86400.0),
+        "waits",
+        "waits",
+    ),
+    "the first pod is empty, and a cluster must exist": (
+        observation(node(0), own_pod=0, absent=(1, 2), cluster_state=ClusterState.EXISTING),
+        "waits",
+        "waits",
+    ),
+    "an old StatefulSet without persistent volumes": (
+        observation(node(0), own_pod=0, absent=(1, 2), age=86400.0, volumes={}),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "an empty pod is left after a scale-down, and the others still run": (
+        observation(node(0), size=1, own_pod=0, departing_pods=("couchdb-1",)),
+        "waits",
+        "waits",
+    ),
+    "two empty pods, and the third does not answer": (
+        observation(node(0, 1), node(1, 0), own_pod=1),
+        "waits",
+        "waits",
+    ),
+    "a later pod, the first does not answer": (observation(node(1), own_pod=1), "waits", "waits"),
+    "its own node does not answer": (observation(*cluster(0, 1), own_pod=2), "waits", "waits"),
+    "it has not joined": (observation(*cluster(0, 1), node(2), own_pod=2), "add_node", "waits"),
+    "the first pod has lost its volume": (
+        observation(node(0), *cluster(1, 2), own_pod=0),
+        "add_node",
+        "waits",
+    ),
+    "the first pod of Parallel": (
+        observation(node(0), node(1), node(2), own_pod=0, starts_in_order=False),
+        "waits",
+        "starts, warns",
+    ),
+    "the second pod of Parallel, and the third is not scheduled": (
+        observation(node(0, 1), node(1, 0), own_pod=1, absent=(2,), starts_in_order=False),
+        "waits",
+        "starts, warns",
+    ),
+    "it lacks shard maps": (
+        observation(*cluster(0, 1, 2), own_pod=1, missing_maps={"couchdb-1": 5}),
+        "waits",
+        "waits",
+    ),
+    "it lacks shard maps, with --no-wait-for-copies": (
+        observation(
+            *cluster(0, 1, 2), own_pod=1, missing_maps={"couchdb-1": 5}, wait_for_copies=False
+        ),
+        "waits",
+        "starts, warns",
+    ),
+    "it is in maintenance mode, and its copies are complete": (
+        observation(member(0, 1, config=IN_MAINTENANCE), member(1, 0), size=2, own_pod=0),
+        "open_node",
+        "waits",
+    ),
+    "it is in maintenance mode, and its peer is down": (
+        observation(member(0, 1, config=IN_MAINTENANCE), size=2, own_pod=0),
+        "waits",
+        "waits",
+    ),
+    "a member": (observation(*cluster(0, 1, 2), own_pod=1), "starts", "starts, warns"),
+    "a member whose peers are down": (
+        observation(member(0, 1, 2, connected=names(0)), own_pod=0),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "it has just joined, and is not connected": (
+        observation(
+            member(0, 1, connected=names(0)), member(1, 0), size=2, own_pod=1, added={"couchdb-1"}
+        ),
+        "waits",
+        "starts, warns",
+    ),
+    "its copies are incomplete": (
+        observation(
+            *cluster(0, 1, 2, maps=[ORDERS]),
+            own_pod=1,
+            copies=incomplete(1, ORDERS),
+            synced_after_stalls=0,
+            synced={"orders"},
+        ),
+        "waits",
+        "waits",
+    ),
+    "the same with --no-wait-for-copies": (
+        observation(
+            *cluster(0, 1, 2, maps=[ORDERS]),
+            own_pod=1,
+            copies=incomplete(1, ORDERS),
+            synced_after_stalls=0,
+            synced={"orders"},
+            wait_for_copies=False,
+        ),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "copies of another pod are incomplete": (
+        observation(*cluster(0, 1, 2, maps=[ORDERS]), own_pod=0, copies=incomplete(1, ORDERS)),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "its node refuses the credentials": (
+        observation(*cluster(0, 1), own_pod=2, unavailable={"couchdb-2": DENIED}),
+        "exit 5",
+        "exit 5",
+    ),
+    "another node refuses the credentials": (
+        observation(*cluster(0, 1, 2)[:2], own_pod=0, unavailable={"couchdb-2": DENIED}),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "two clusters, and it is in the larger one": (
+        observation(
+            *cluster(0, 1), member(2), own_pod=0, join_conflicts={"couchdb-2": "has its own"}
+        ),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "two clusters, and it is in the smaller one": (
+        observation(
+            *cluster(0, 1), member(2), own_pod=2, join_conflicts={"couchdb-2": "has its own"}
+        ),
+        "exit 6",
+        "exit 6",
+    ),
+    "an empty node that is configured to run alone": (
+        observation(node(0, config=ONE_COPY), node(1), node(2), own_pod=0),
+        "exit 6",
+        "exit 6",
+    ),
+    "the same with data": (
+        observation(member(0, config=ONE_COPY), node(1), node(2), own_pod=0),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "the same, but another node has a database that it lacks": (
+        observation(member(0, config=ONE_COPY), member(1, maps=[database("b", 1)]), own_pod=0),
+        "exit 6",
+        "exit 6",
+    ),
+    "the same, but the other node has only empty system databases": (
+        observation(
+            node(0, config=ONE_COPY, maps=[database("a", 0)]),
+            member(1, blank=frozenset({"_users", "_replicator"})),
+            own_pod=0,
+        ),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "a member that is configured to run alone": (
+        observation(*cluster(0, 1, 2, config=ONE_COPY), own_pod=2),
+        "exit 6",
+        "exit 6",
+    ),
+    "a member, and another member is configured to run alone": (
+        observation(member(0, 1, config=ONE_COPY), member(1, 0), size=2, own_pod=1),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "a renamed volume": (
+        observation(RENAMED, node(1), size=2, own_pod=0),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "an empty pod beside it": (
+        observation(RENAMED, node(1), size=2, own_pod=1),
+        "exit 6",
+        "exit 6",
+    ),
+    "a renamed volume that lacks a database": (
+        observation(RENAMED, node(1, maps=[database("b", DEAD)]), size=2, own_pod=0),
+        "starts, warns",
+        "starts, warns",
+    ),
+    "renamed volumes of two clusters": (
+        observation(RENAMED, node(1), size=2, own_pod=0, volume_conflicts={"couchdb-1": "a"}),
+        "exit 6",
+        "exit 6",
+    ),
+    "Kubernetes is down, a member": (
+        OwnNode("couchdb-1", is_member=True),
+        "waits",
+        "starts, warns",
+    ),
+    "Kubernetes is down, not a member": (OwnNode("couchdb-0", is_member=False), "waits", "waits"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_may_this_pod_become_ready(case: str) -> None:
+    seen, in_time, at_timeout = CASES[case]
+    assert short(confirmed(seen, None)) == in_time
+    assert short(confirmed(seen, TIMED_OUT)) == at_timeout
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_pod_that_becomes_ready_at_the_timeout_marks_no_volume(case: str) -> None:
+    """A marker says that the volume was verified."""
+    seen, *_ = CASES[case]
+    verdict = confirmed(seen, TIMED_OUT)
+    assert not isinstance(verdict, Done) or not verdict.closing

@@ -1,0 +1,260 @@
+"""``scale --phase``. A hook could block a repair, or let Helm remove a pod that has data."""
+
+import pytest
+
+from couchdiscover.commands.scale.plan import SAFE_PROBE, is_rollback
+from couchdiscover_sandbox.http import Response
+from couchdiscover_sandbox.testbed import API
+from tests.support.nodes import Make, intercept
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import assert_data_on, put_claim, with_data
+
+BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
+
+
+@pytest.mark.slow
+def test_both_hooks_around_each_change(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    sandbox.api.forbid("patch", "*")
+    for size in (5, 3):
+        replicas = sandbox.replicas
+        assert run(sandbox, *BEFORE, f"--replicas={size}").code == 0
+        assert sandbox.replicas == replicas
+        sandbox.scale(size)
+        assert run(sandbox, *AFTER).code == 0
+        assert_data_on(sandbox, size)
+
+
+@pytest.mark.parametrize("replicas", [3, 4])
+def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox: Make, replicas: int) -> None:
+    sandbox = make_sandbox(3, running=False)
+    words = (*BEFORE, f"--replicas={replicas}", "--couchdb-version=3.5.2.1")
+    assert run(sandbox, *words).last_line.endswith("keeps all of its pods.")
+    sandbox.api.remove("Secret", "default", "couchdb-admin")
+    ended = run(sandbox, *words)
+    ended.expect(0, requests=[])
+    assert "were not cancelled" in str(ended.json["warnings"])
+    sandbox.api.remove("StatefulSet", "default", "couchdb")
+    assert run(sandbox, *BEFORE, "--replicas=1").code == 0
+
+
+def test_a_statefulset_that_cannot_be_read_is_not_missing(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    sandbox.api.forbid("get", "statefulsets")
+    assert run(sandbox, *BEFORE, "--replicas=1").code == 5
+
+
+def test_no_replicas(make_sandbox: Make) -> None:
+    """The same upgrade could set ``whenScaled: Delete``."""
+    assert run(make_sandbox(3), *BEFORE, "--replicas=0").code == 6
+    assert run(make_sandbox(0), *AFTER).code == 0
+
+
+def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4)
+    sandbox.api.remove("StatefulSet", "default", "couchdb")
+    for pod in sandbox.pods:
+        sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{pod}"}})
+    assert [run(sandbox, *BEFORE, f"--replicas={size}").code for size in (3, 4)] == [6, 0]
+
+
+@pytest.mark.slow
+def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
+    """The second hook of an earlier upgrade can run after the first hook of the next one."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(5)
+    form_cluster(sandbox)
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    assert "safe" not in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").last_line
+    late = run(sandbox, *AFTER)
+    late.expect(0, steps=[])
+    assert "because of a drain: couchdb-3, couchdb-4" in str(late.json["warnings"])
+    assert run(sandbox, *BEFORE, "--replicas=5", "--keep-drains").steps == []
+    for size, pod in ((4, "couchdb-3"), (5, "couchdb-4")):
+        cancelled = run(sandbox, *BEFORE, f"--replicas={size}")
+        cancelled.expect(0, steps=[f"uncordon_node {pod}"])
+
+
+@pytest.mark.slow
+def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(4)
+    assert run(form_cluster(sandbox), *BEFORE, "--replicas=3").code == 0
+    sandbox.stop("couchdb-3")
+    ended = run(sandbox, *BEFORE, "--replicas=4")
+    ended.expect(0)
+    assert "were not cancelled" in str(ended.json["warnings"])
+
+
+def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    sandbox.edit_statefulset("spec", replicas=3)
+    sandbox.set_phase("couchdb-3", "terminating")
+    ended = run(sandbox, *AFTER, "--timeout=3s")
+    assert ended.code == 4
+    assert "couchdb-3 to be deleted" in ended.last_line
+
+
+def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
+    """They would wait for its new configuration, which Kubernetes gives it only after them."""
+    sandbox = form_cluster(make_sandbox(1, ini={"couchdb": {"single_node": "true"}}))
+    for words in (BEFORE, ("scale",)):
+        ended = run(sandbox, *words, "--replicas=3")
+        ended.expect(6, reason="single_node_configured")
+    assert sandbox.replicas == 1
+    assert run(sandbox, *BEFORE, "--replicas=1").code == 0
+    sandbox.stop("couchdb-0")  # the upgrade could be its repair
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+
+
+# --- old PVCs ---
+
+
+def scaled_down(make: Make) -> Sandbox:
+    """couchdb-3 was removed as it should be. Its PVC is still there."""
+    sandbox = form_cluster(make(3))
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    assert "unused PVCs: data-couchdb-3." in run(sandbox, *BEFORE, "--replicas=3").last_line
+    sandbox.scale_with_claims(3)
+    assert run(sandbox, *AFTER).code == 0
+    return sandbox
+
+
+def test_a_scale_up_onto_an_old_pvc(make_sandbox: Make) -> None:
+    sandbox = scaled_down(make_sandbox)
+    refused = run(sandbox, *BEFORE, "--replicas=5")
+    refused.expect(6, "old volumes: data-couchdb-3.")
+    assert run(sandbox, *BEFORE, "--replicas=5", "--reuse-claims").code == 0
+    sandbox.delete_claim("couchdb-3")
+    assert run(sandbox, *BEFORE, "--replicas=5").code == 0
+
+
+def test_pvcs_that_may_return(make_sandbox: Make) -> None:
+    sandbox = scaled_down(make_sandbox)
+    sandbox.edit_statefulset("metadata", annotations={SAFE_PROBE: "true"})
+    assert run(sandbox, *BEFORE, "--replicas=4").code == 0
+    sandbox.edit_statefulset("metadata", annotations={})
+    put_claim(sandbox, "couchdb-3", "Pending")
+    assert run(sandbox, *BEFORE, "--replicas=4").code == 0
+    sandbox.scale_with_claims(2)  # couchdb-2 is still a member
+    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    sandbox.scale_with_claims(0)
+    assert run(sandbox, *BEFORE, "--replicas=3").json["warnings"] == []
+    smaller = run(sandbox, *BEFORE, "--replicas=2")
+    smaller.expect(0)
+    assert "PVCs: data-couchdb-2." in smaller.json["warnings"][0]
+
+
+# --- the name of the StatefulSet ---
+
+
+@pytest.mark.parametrize(
+    ("metadata", "release", "code"),
+    [
+        ({"annotations": {"meta.helm.sh/release-name": "db"}}, "db", 2),
+        ({"labels": {"release": "db"}}, "db", 2),
+        ({"labels": {"app.kubernetes.io/instance": "db"}}, "db", 2),
+        ({"labels": {"release": "other"}}, "db", 0),
+        ({"labels": {"release": "other"}}, "", 2),
+    ],
+)
+def test_couchdb_runs_under_another_name(
+    make_sandbox: Make, metadata: dict[str, object], release: str, code: int
+) -> None:
+    sandbox = make_sandbox(4, running=False)
+    sandbox.edit_statefulset("metadata", **metadata)
+    words = (*BEFORE, "--replicas=3", "--statefulset=db-couchdb")
+    ended = run(sandbox, *words, COUCHDISCOVER_RELEASE=release)
+    assert ended.code == code
+    assert ("StatefulSet couchdb, not in db-couchdb" in ended.last_line) == bool(code)
+    sandbox.api.forbid("list", "statefulsets")
+    assert run(sandbox, *words, COUCHDISCOVER_RELEASE=release).code == 5
+
+
+def test_a_first_installation_beside_a_longer_name(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4, statefulset="my-db-couchdb", running=False)
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod)
+    words = (*BEFORE, "--replicas=3", "--statefulset=db-couchdb")
+    assert run(sandbox, *words, COUCHDISCOVER_RELEASE="db").code == 0
+
+
+def test_the_name_is_that_of_another_release(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4, running=False)
+    own = sandbox.api.get("StatefulSet", "default", "couchdb")
+    sandbox.api.put({**own, "metadata": {"name": "shop", "labels": {"release": "db"}}})
+    assert run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_RELEASE="db").code == 2
+
+
+# --- rollbacks of CouchDB ---
+
+
+@pytest.mark.parametrize(
+    ("image", "version", "expected"),
+    [
+        ("couchdb:3.5.2.1", "3.3.3", True),
+        ("couchdb:3.4", "3.3", True),
+        ("couchdb:3", "3.3.3", True),
+        ("registry:3.3/couchdb", "3.3.3", True),
+        ("couchdb:3.3.3@sha256:00", "3.3.2", False),
+        ("couchdb:3.5.2", "3.4.3", False),
+        ("couchdb:3.5.2", "3", False),
+        ("couchdb:3.5.2", "latest", False),
+    ],
+)
+def test_which_tags_are_a_rollback(image: str, version: str, expected: bool) -> None:
+    assert is_rollback(image, version) is expected
+
+
+def test_a_rollback_that_would_hide_documents(make_sandbox: Make) -> None:
+    rollback = (*BEFORE, "--replicas=2", "--couchdb-version=3.3.3")
+    refused = run(make_sandbox(2), *rollback)
+    refused.expect(6, reason="release_rolled_back", written=set())
+
+    careful = form_cluster(make_sandbox(2, ini={"couchdb": {"write_xxhash_checksums": "false"}}))
+    assert run(careful, *rollback).code == 0
+    careful.stop("couchdb-1")
+    unknown = run(careful, *rollback)
+    assert unknown.code == 6
+    assert "Cannot tell" in unknown.last_line
+
+
+def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(5)
+    sandbox.api.remove("StatefulSet", "default", "couchdb")
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod, "Pending" if pod == "couchdb-3" else "Bound")
+    other = {"name": "data-other-couchdb-7", "labels": {"release": "other"}}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": other})
+    ended = run(sandbox, *BEFORE, "--replicas=4", COUCHDISCOVER_RELEASE="db")
+    ended.expect(6, ": data-couchdb-4. Use 5 replicas")
+    assert run(sandbox, *BEFORE, "--replicas=5", COUCHDISCOVER_RELEASE="db").code == 0
+
+
+@pytest.mark.parametrize(("name", "code"), [("typo", 3), ("couchdb", 4)])
+def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox: Make, name: str, code: int) -> None:
+    sandbox = make_sandbox(3)
+    if code == 4:
+        intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
+    started = sandbox.network.now()
+    ended = run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}")
+    ended.expect(code)
+    assert sandbox.network.now() - started < 40  # simulated time
+
+
+def test_the_tag_of_an_application_hides_no_rollback() -> None:
+    assert is_rollback("notes:2.1.0", "3.3.3")
+    assert is_rollback("notes:3.3.0", "3.3.3", stated="3.5.2")
+    assert not is_rollback("notes:9", "3.3.3", stated="3.3.1")
+
+
+def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop("couchdb-0")
+    ended = run(sandbox, "scale", "--phase=before", "--replicas=3").expect(0)
+    assert "Only 2 of 3 pods are Ready" in str(ended.json["warnings"])

@@ -1,0 +1,101 @@
+"""The transitions of a scale-down. A drain that counts for too long could lose documents."""
+
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.commands.scale.phases import ScaleDown, ScaleDownPhase
+
+UNREAD = frozenset({"unread"})
+JUDGING = ScaleDown(UNREAD)
+DRAINING = JUDGING.draining({"unread", "without-volume"})
+DRAINED = DRAINING.drained(["a volume"], ["3 old shard files"])
+
+Event = Callable[[ScaleDown], ScaleDown]
+
+
+def connected(pod: str) -> Event:
+    return lambda state: state.with_connected({"stays", pod})
+
+
+@pytest.mark.parametrize(
+    ("before", "event", "phase", "ignored"),
+    [
+        pytest.param(
+            JUDGING,
+            connected("other"),
+            ScaleDownPhase.JUDGING,
+            {"unread"},
+            id="judging, another pod connects",
+        ),
+        pytest.param(
+            JUDGING,
+            connected("unread"),
+            ScaleDownPhase.JUDGING,
+            set(),
+            id="judging, an unread pod connects",
+        ),
+        pytest.param(
+            JUDGING, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}, id="judging, a wait"
+        ),
+        pytest.param(
+            DRAINING,
+            connected("other"),
+            ScaleDownPhase.DRAINING,
+            {"unread", "without-volume"},
+            id="draining, another pod connects",
+        ),
+        pytest.param(
+            DRAINING,
+            connected("without-volume"),
+            ScaleDownPhase.JUDGING,
+            {"unread"},
+            id="draining, a pod without a volume connects",
+        ),
+        pytest.param(
+            DRAINING,
+            connected("unread"),
+            ScaleDownPhase.JUDGING,
+            set(),
+            id="draining, an unread pod connects",
+        ),
+        pytest.param(
+            DRAINING,
+            lambda state: state.drained(["a volume"], []),
+            ScaleDownPhase.DRAINED,
+            {"unread"},
+            id="draining, the drain ends",
+        ),
+        pytest.param(
+            DRAINED,
+            connected("other"),
+            ScaleDownPhase.DRAINED,
+            {"unread"},
+            id="drained, another pod connects",
+        ),
+        pytest.param(
+            DRAINED,
+            connected("unread"),
+            ScaleDownPhase.DRAINED,
+            set(),
+            id="drained, an unread pod connects",
+        ),
+        pytest.param(
+            DRAINED, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}, id="drained, a wait"
+        ),
+        pytest.param(
+            DRAINED,
+            lambda state: state.draining([]),
+            ScaleDownPhase.DRAINING,
+            set(),
+            id="drained, another drain begins",
+        ),
+    ],
+)
+def test_transitions(
+    before: ScaleDown, event: Event, phase: ScaleDownPhase, ignored: set[str]
+) -> None:
+    after = event(before)
+    assert after.phase is phase
+    assert after.ignored_pods == ignored
+    assert after.volumes == ({"a volume"} if phase is ScaleDownPhase.DRAINED else set())

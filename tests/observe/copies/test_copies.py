@@ -1,0 +1,241 @@
+"""Exit code 0 says that shard copies are complete, or that they were not checked."""
+
+import pytest
+
+from couchdiscover.observe.copies import search
+from couchdiscover.observe.copies.file_settings import ADMINS_ONLY
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
+from tests.support.nodes import (
+    Make,
+    ask,
+    count_documents,
+    create_database_on,
+    create_documents,
+    has_equal_copies,
+    intercept,
+    put,
+    send_request,
+    separate,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+def behind(make: Make) -> Sandbox:
+    """couchdb-2 was away while documents were written, and CouchDB does not bring them."""
+    sandbox = form_cluster(make(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    sandbox.stop("couchdb-2")
+    write(sandbox, "orders", range(100, 140))
+    sandbox.pause_replication("couchdb-2")
+    sandbox.start("couchdb-2")
+    return sandbox
+
+
+# --- a pod that was away ---
+
+
+def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(3))
+    put(sandbox, "couchdb-0", "/orders")
+    sandbox.stop("couchdb-2")
+    if sandbox.is_real:
+        for first in range(0, 3000, 1000):
+            documents = [{"_id": f"d{number}"} for number in range(first, first + 1000)]
+            ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
+    else:
+        sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 2, 1.0
+        write(sandbox, "orders", range(40))
+    sandbox.replace("couchdb-2")
+    ended = run(sandbox, pod="couchdb-2")
+    ended.expect(0)
+    assert has_equal_copies(sandbox, "orders") is True, ended.err
+    assert (ended.json["verified"], ended.json["not_checked"]) == (["1 node", "6 shard copies"], [])
+
+
+@pytest.mark.parametrize("pod", [None, "couchdb-2"])
+def test_a_node_that_does_not_catch_up_is_no_success(make_sandbox: Make, pod: str | None) -> None:
+    ended = run(behind(make_sandbox), "--timeout=4s", pod=pod)
+    ended.expect(4)
+    assert ended.json["verified"] == []
+    assert "couchdb-2 to have complete shard copies" in ended.last_line
+
+
+def test_a_lost_push_is_started_again(make_sandbox: Make) -> None:
+    sandbox, syncs = behind(make_sandbox), list[str]()
+
+    def lose_first(_: str, request: Request) -> Response | None:
+        if request.path.endswith("/_sync_shards"):
+            syncs.append(request.path)
+            if len(syncs) == 2:
+                sandbox.resume_replication("couchdb-2")
+        return None
+
+    intercept(sandbox, lose_first)
+    assert run(sandbox, pod="couchdb-2").code == 0
+    assert syncs == ["/orders/_sync_shards"] * 2
+    assert has_equal_copies(sandbox, "orders")
+
+
+def test_a_node_that_cannot_connect_names_the_cause(make_sandbox: Make) -> None:
+    sandbox = behind(make_sandbox)
+    separate(sandbox, "couchdb-2")
+    ended = run(sandbox, "--timeout=20s", pod="couchdb-2")
+    ended.expect(4, "to connect to couchdb-0")
+
+
+@pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the credentials"])
+def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool) -> None:
+    sandbox, refusal = behind(make_sandbox), Response(401, {"error": "unauthorized"})
+    if refuses:
+        intercept(sandbox, lambda pod, _: refusal if pod in ("couchdb-0", "couchdb-1") else None)
+    else:
+        sandbox.stop("couchdb-0")
+        sandbox.stop("couchdb-1")
+    ended = run(sandbox, pod="couchdb-2")
+    ended.expect(0)
+    assert ended.json["verified"] == (["1 node"] if refuses else [])
+    assert "Not checked: couchdb-0, couchdb-1 (unavailable); 6 shard copies" in ended.last_line
+    assert ("could lack documents" in str(ended.json["warnings"])) is refuses
+
+
+def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox: Make) -> None:
+    ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2")
+    ended.expect(0)
+    assert "sync_shards" in ended.step_kinds
+    assert "not verified as complete: couchdb-2 (2 shard copies)" in ended.json["warnings"][0]
+    assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
+
+
+def test_a_refill_that_advances_does_not_time_out(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/large?q=1")
+    write(sandbox, "large", range(12))
+    sandbox.network.skip(60)
+    sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 1, 0.2
+    sandbox.lose_volume("couchdb-2")
+    ended = run(sandbox, "--timeout=15s")
+    ended.expect(0)
+    assert has_equal_copies(sandbox, "large") is True, ended.last_line
+
+
+# --- lost volumes ---
+
+
+def test_a_lost_volume_is_remembered_until_its_copies_are_verified(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search, "SAMPLE", 0)
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    sandbox.pause_replication("couchdb-2", 2)
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(20)
+    assert run(sandbox, "--no-wait-for-copies", pod="couchdb-2").code == 0
+    assert run(sandbox, "check").reason == "copies_incomplete"
+    sandbox.resume_replication("couchdb-2")
+    sandbox.network.skip(20)
+    assert run(sandbox, "check").problems == {"volume_unverified": "warning"}
+    assert run(sandbox).code == 0
+    assert run(sandbox, "check").problems == {}
+
+
+def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(3))
+    for copies in (2, 3):
+        put(sandbox, "couchdb-0", f"/n{copies}?n={copies}")
+        write(sandbox, f"n{copies}", range(8))
+        settings = {"_security": ANN_ONLY, "_revs_limit": 5000, "_purged_infos_limit": 7000}
+        for part, value in {**settings, "_local/state": {"v": 1}}.items():
+            put(sandbox, "couchdb-0", f"/n{copies}/{part}", value)
+    wait_until(lambda: of_copies(sandbox, "n3", "_security") == [ANN_ONLY] * 6)
+    for pod in reversed(sandbox.pods):
+        sandbox.replace(pod, data=False)
+        ended = run(sandbox, pod=pod)
+        ended.expect(0)
+        assert "copy_database_settings" in ended.step_kinds, ended.err
+    for copies in (2, 3):
+        database = f"n{copies}"
+        assert of_copies(sandbox, database, "_security") == [ANN_ONLY] * 2 * copies
+        assert of_copies(sandbox, database, "_revs_limit") == [5000] * 2 * copies
+        states = of_copies(sandbox, database, "_local_docs")
+        assert sum("_local/state" in str(rows) for rows in states) == copies
+        assert ask(sandbox, "couchdb-1", f"/{database}")["doc_count"] == 8
+        for pod in sandbox.pods:
+            assert ask(sandbox, pod, f"/{database}/_purged_infos_limit") == 7000
+    assert run(sandbox, "check").problems == {"copies_too_few": "warning"}  # of "n2"
+
+
+def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox: Make) -> None:
+    """Two of three volumes are lost together, so most copies have the default."""
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    put(sandbox, "couchdb-0", "/orders/_security", ANN_ONLY)
+    sandbox.network.skip(60)
+    sandbox.lose_volume("couchdb-0")
+    sandbox.lose_volume("couchdb-1")
+    sandbox.network.skip(60)
+    assert run(sandbox, "check").reason == "copies_incomplete"
+    assert run(sandbox).code == 0
+    assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 6
+
+
+def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(
+    make_sandbox: Make,
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    for (pod, path), security in zip(paths_by_pod(sandbox, "orders"), ({}, ANN_ONLY), strict=False):
+        put(sandbox, pod, f"{path}/_security", security)
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(60)
+    put(sandbox, "couchdb-2", f"{path}/_security", {})  # as with default_security = everyone
+    ended = run(sandbox, pod="couchdb-2")
+    ended.expect(0)
+    assert "different permissions: orders" in str(ended.json["warnings"])
+    assert of_copies(sandbox, "orders", "_security") == [{}, ANN_ONLY, ADMINS_ONLY]
+    assert run(sandbox, "check").problems == {"security_differs": "warning"}
+    put(sandbox, "couchdb-0", "/orders/_security", ANN_ONLY)
+    assert run(sandbox, "check").problems == {}
+
+
+def test_a_refill_keeps_what_clients_have_written_since(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    put(sandbox, "couchdb-0", "/orders/_local/old", {"v": 1})
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(60)
+    pod, path = paths_by_pod(sandbox, "orders")[2]
+    put(sandbox, pod, f"{path}/_local/new", {"v": 2})  # the other nodes were away
+    assert run(sandbox).code == 0
+    assert [ask(sandbox, pod, f"{path}/_local/{name}")["v"] for name in ("old", "new")] == [1, 2]
+
+
+def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    database = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
+    write(sandbox, database, [1])
+    sandbox.network.skip(60)
+    put(sandbox, "couchdb-0", "/later")
+    sandbox.network.skip(60)
+    assert run(sandbox, "check").problems == {
+        "copies_too_few": "warning",
+    }
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(60)
+    assert send_request(sandbox, "couchdb-0", f"/{database}/d1").status_code == 404
+    for ended in (run(sandbox, pod="couchdb-2"), run(sandbox, "check", "--for=serving")):
+        ended.expect(0)
+        assert "were lost" in str(ended.json["warnings"])
+    for command in ("run", "check", "check --wait", "rebalance", "drain --pod=couchdb-2"):
+        ended = run(sandbox, *command.split())
+        ended.expect(3, reason="shards_lost")
+    assert run(sandbox, "--accept-data-loss").code == 0
+    assert [run(sandbox, command).code for command in ("run", "check")] == [0, 0]
+    assert count_documents(sandbox, database) == {"00000000-ffffffff": {"couchdb-2": 0}}

@@ -1,0 +1,132 @@
+"""With many databases, a start is quick if nothing is behind, and thorough if something is."""
+
+import pytest
+
+from couchdiscover.observe.copies import search
+from couchdiscover_sandbox.http import Request
+from tests.support.copies import write
+from tests.support.nodes import Make, has_equal_copies, intercept, put
+from tests.support.processes import Result
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+
+DATABASES = [f"db{number:02}" for number in range(20)]
+POD, SAMPLE = "couchdb-2", 6
+"""The sample is larger than the four ranges of the system databases."""
+
+
+@pytest.fixture
+def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+    monkeypatch.setattr(search, "SAMPLE", SAMPLE)
+    monkeypatch.setattr(search, "RANGES_AT_ONCE", 2)
+    sandbox = form_cluster(make_sandbox(3))
+    for database in DATABASES:
+        sandbox.ask("couchdb-0", "PUT", f"/{database}?q=1")
+    sandbox.network.skip(60)
+    return sandbox
+
+
+def databases_read(ended: Result) -> list[str]:
+    paths = (request.path for request in ended.requests if "shards%2F" in request.path)
+    return [*dict.fromkeys(path.split("%2F")[2].partition(".")[0] for path in paths)]
+
+
+def miss_a_write_in_each(sandbox: Sandbox) -> None:
+    """CouchDB brings the write only if it is told to."""
+    sandbox.stop(POD)
+    for database in DATABASES:
+        write(sandbox, database, [0])
+    sandbox.pause_replication(POD)
+    sandbox.start(POD)
+
+
+def bring_writes_when_told(sandbox: Sandbox, seconds_a_read: float = 0.0) -> None:
+    def answer(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_sync_shards"):
+            sandbox.resume_replication(POD)
+        if request.path.startswith("/_node/_local/shards"):
+            sandbox.network.skip(seconds_a_read)
+
+    intercept(sandbox, answer)
+
+
+@pytest.mark.parametrize("pod", [POD, None])
+def test_each_run_reads_another_sample(sandbox: Sandbox, pod: str | None) -> None:
+    runs = [run(sandbox, pod=pod) for _ in range(4)]
+    assert all("outside the sample" in ended.last_line for ended in runs)
+    assert max(len(databases_read(ended)) for ended in runs) <= SAMPLE
+    assert len({tuple(databases_read(ended)) for ended in runs}) > 1
+    assert run(sandbox, "--all-copies", pod=pod).json["not_checked"] == []
+
+
+def test_two_copies_come_first(sandbox: Sandbox) -> None:
+    put(sandbox, "couchdb-0", "/pair?n=2&q=3")
+    first, *others = databases_read(run(sandbox, pod=POD))
+    assert first == "pair"
+    assert len(others) >= SAMPLE - 2
+
+
+@pytest.mark.parametrize("pod", [POD, None])
+@pytest.mark.slow
+def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None) -> None:
+    miss_a_write_in_each(sandbox)
+    bring_writes_when_told(sandbox, seconds_a_read=1)
+    ended = run(sandbox, pod=pod)
+    ended.expect(0)
+    assert ended.json["not_checked"] == []
+    assert ended.json["warnings"] == []
+    assert all(has_equal_copies(sandbox, database) for database in DATABASES)
+
+
+@pytest.mark.slow
+def test_a_search_that_advances_outlasts_the_timeout(sandbox: Sandbox) -> None:
+    miss_a_write_in_each(sandbox)
+    bring_writes_when_told(sandbox, seconds_a_read=2)
+    assert run(sandbox, "--timeout=60s", pod=POD).expect(0).json["not_checked"] == []
+
+
+@pytest.mark.parametrize("pod", [POD, None])
+@pytest.mark.slow
+def test_a_copy_that_was_found_behind_stays_behind(sandbox: Sandbox, pod: str | None) -> None:
+    """Kubernetes repeats the container. A new sample can miss the one copy that is behind."""
+    sandbox.stop(POD)
+    for database in DATABASES:
+        write(sandbox, database, [0, 1] if database == "db07" else [0])
+    sandbox.pause_replication(POD)
+    sandbox.start(POD)
+
+    def bring_one_document_each() -> None:
+        sandbox.resume_replication(POD)
+        sandbox.pause_replication(POD, documents=1)
+
+    call_after_requests(sandbox, "/_sync_shards", bring_one_document_each, 0)
+    assert [run(sandbox, "--timeout=2s", pod=pod).code for _ in range(5)] == [4] * 5
+    assert run(sandbox, "check").reason == "copies_incomplete"
+    sandbox.resume_replication(POD)
+    sandbox.replace(POD)  # the catch-up record is on the volume
+    assert run(sandbox, pod=pod).json["not_checked"] == []
+    again = run(sandbox, pod=pod)
+    assert "outside the sample" in again.last_line
+    assert again.written == set()
+
+
+def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
+    miss_a_write_in_each(sandbox)
+    for pod in sandbox.existing.values():
+        pod.initializing = True
+    sandbox.publish()
+    bring_writes_when_told(sandbox, seconds_a_read=1)
+    ended = run(sandbox, pod=POD)
+    ended.expect(0, "outside the sample")
+    assert "no time was left to read all others" in str(ended.json["warnings"])
+
+
+@pytest.mark.slow
+def test_check_advises_to_read_all_copies(sandbox: Sandbox) -> None:
+    miss_a_write_in_each(sandbox)
+    checked = run(sandbox, "check")
+    checked.expect(3, reason="copies_incomplete")
+    assert "Run `couchdiscover run --all-copies`" in checked.last_line
+    bring_writes_when_told(sandbox)
+    assert run(sandbox, "--all-copies").code == 0
+    assert run(sandbox, "check", "--all-copies").json["verified"] == ["3 nodes", "72 shard copies"]

@@ -1,0 +1,135 @@
+"""Why a copy keeps a pod out: one table for each question of ``observe/copies/states.py``."""
+
+import pytest
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.couch.file_sets import CopySet
+from couchdiscover.couch.shards import Copy, ShardFile
+from couchdiscover.observe.copies.checklist import Checklist
+from couchdiscover.observe.copies.states import (
+    Event,
+    Facts,
+    MustVerify,
+    Source,
+    judge,
+    must_verify_after,
+)
+
+NOTHING, DOCUMENTS, BOTH, REFILLED = MustVerify
+
+TRANSITIONS = {
+    # before:               NOTHING, DOCUMENTS, BOTH, REFILLED
+    Event.COULD_BE_BEHIND: (DOCUMENTS, DOCUMENTS, BOTH, REFILLED),
+    Event.IS_NEW: (BOTH, BOTH, BOTH, REFILLED),
+    Event.HAS_SETTINGS: (NOTHING, DOCUMENTS, REFILLED, REFILLED),
+    Event.MISSED_WRITES: (NOTHING, DOCUMENTS, BOTH, BOTH),
+    Event.IS_IN_USE: (NOTHING, DOCUMENTS, DOCUMENTS, DOCUMENTS),
+}
+
+WHOLE, HALF = "00000000-ffffffff", "00000000-7fffffff"
+
+
+@pytest.mark.parametrize("event", Event)
+def test_transitions(event: Event) -> None:
+    assert tuple(must_verify_after(need, event) for need in MustVerify) == TRANSITIONS[event]
+
+
+@pytest.mark.parametrize("event", Event)
+def test_sets_of_copies_follow_the_same_transitions(event: Event) -> None:
+    copies = [
+        Copy("node", ShardFile(f"db{number}", WHOLE, ".1")) for number in range(len(MustVerify))
+    ]
+    checklist = Checklist()
+    checklist.note(Event.COULD_BE_BEHIND, copies[1:2])
+    checklist.note(Event.IS_NEW, copies[2:4])
+    checklist.note(Event.HAS_SETTINGS, copies[3:4])
+    assert [*map(checklist.must_verify, copies)] == [*MustVerify]
+    checklist.note_many(event, CopySet(copies))
+    assert tuple(map(checklist.must_verify, copies)) == TRANSITIONS[event]
+    assert sum(len(checklist[need]) for need in MustVerify if need is not NOTHING) == sum(
+        need is not NOTHING for need in TRANSITIONS[event]
+    )
+
+
+def test_a_released_copy_is_not_verified_after_missed_writes() -> None:
+    first, second = (Copy("node", ShardFile(name, WHOLE, ".1")) for name in "ab")
+    checklist = Checklist()
+    checklist.note(Event.COULD_BE_BEHIND, [first, second])
+    checklist.release(first)
+    checklist.release(second)
+    checklist.note_many(Event.MISSED_WRITES, CopySet([first]))
+    assert ([*checklist.released], [*checklist.compared]) == ([second], [])
+
+
+EQUAL = Source(
+    node="peer",
+    range=WHOLE,
+    is_reachable=True,
+    has_just_answered=True,
+    has_lost_volume=False,
+    has_file=True,
+    is_unreadable=False,
+    is_verified=True,
+    was_ahead=False,
+)
+AHEAD = replace(EQUAL, is_verified=False, was_ahead=True)
+DOWN = replace(AHEAD, is_reachable=False, has_just_answered=False)
+EMPTY = replace(AHEAD, has_lost_volume=True, has_file=False)
+
+
+def facts(*sources: Source, **changes: bool) -> Facts:
+    usual = {"is_failing": False, "is_unreadable": False, "lacks_settings": False, "is_lost": False}
+    return Facts(range=WHOLE, sources=sources, **usual | changes)
+
+
+@pytest.mark.parametrize(
+    ("known", "state"),
+    [
+        pytest.param(facts(EQUAL, EQUAL), CopyState.COMPLETE, id="equal to both sources"),
+        pytest.param(facts(EQUAL, AHEAD), CopyState.INCOMPLETE, id="a source is ahead"),
+        pytest.param(
+            facts(replace(EQUAL, is_verified=False)),
+            CopyState.INCOMPLETE,
+            id="the source is not verified",
+        ),
+        pytest.param(
+            facts(EQUAL, lacks_settings=True), CopyState.INCOMPLETE, id="settings are missing"
+        ),
+        pytest.param(
+            facts(EQUAL, is_failing=True), CopyState.INCOMPLETE, id="the last read has failed"
+        ),
+        pytest.param(
+            facts(EQUAL, is_failing=True, is_unreadable=True),
+            CopyState.UNREADABLE,
+            id="the file is unreadable",
+        ),
+        pytest.param(
+            facts(EQUAL, replace(DOWN, has_just_answered=True)),
+            CopyState.INCOMPLETE,
+            id="a source has just stopped",
+        ),
+        pytest.param(facts(EQUAL, DOWN), CopyState.COMPLETE, id="one of two sources is down"),
+        pytest.param(facts(DOWN), CopyState.NOT_CHECKED, id="the only source is down"),
+        pytest.param(
+            facts(replace(AHEAD, is_unreadable=True)),
+            CopyState.NOT_CHECKED,
+            id="the only source is unreadable",
+        ),
+        pytest.param(
+            facts(replace(EQUAL, range=HALF), DOWN),
+            CopyState.NOT_CHECKED,
+            id="half of the range is compared",
+        ),
+        pytest.param(facts(EQUAL, EMPTY), CopyState.COMPLETE, id="a lost source has no file"),
+        pytest.param(
+            facts(EQUAL, replace(EMPTY, has_file=True)),
+            CopyState.INCOMPLETE,
+            id="a lost source has a file",
+        ),
+        pytest.param(facts(EMPTY, is_lost=True), CopyState.LOST, id="all copies are lost"),
+        pytest.param(facts(), CopyState.COMPLETE, id="the only copy"),
+    ],
+)
+def test_verdicts(known: Facts, state: CopyState) -> None:
+    assert judge(known) is state

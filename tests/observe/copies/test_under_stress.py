@@ -1,0 +1,239 @@
+"""Shard copies while nodes come and go, files cannot be read, and clients keep writing."""
+
+import pytest
+
+from couchdiscover.observe.copies import watch as copy_watch
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.testbed import API
+from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
+from tests.support.nodes import (
+    Make,
+    ask,
+    create_database_on,
+    create_documents,
+    intercept,
+    put,
+    send_request,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+pytestmark = pytest.mark.slow
+
+MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
+
+
+def break_files(sandbox: Sandbox, database: str, *pods: str) -> None:
+    def refuse(pod: str, request: Request) -> Response | None:
+        if pod in pods and "shards" in request.path and f"{database}." in request.path:
+            sandbox.network.sleep(1)  # so that few observations fill the time
+            return Response(500, {"error": "error", "reason": "eacces"})
+        return None
+
+    intercept(sandbox, refuse)
+
+
+def test_an_unreadable_file_of_a_peer_is_a_warning(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    break_files(sandbox, "orders", "couchdb-0")
+    ended = run(sandbox, pod="couchdb-2")
+    ended.expect(0)
+    assert "cannot read shard files: couchdb-0" in str(ended.json["warnings"])
+    ended = run(sandbox)
+    ended.expect(3, reason="copies_unreadable")
+
+
+def test_an_unreadable_only_copy_is_not_verified(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    put(sandbox, "couchdb-0", "/orders?n=1&q=1")
+    break_files(sandbox, "orders", *sandbox.pods)
+    assert [run(sandbox, command).code for command in ("check", "run")] == [3, 3]
+
+
+def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandbox: Make) -> None:
+    """One damaged file must not keep the whole node in maintenance mode."""
+    sandbox = form_cluster(make_sandbox(2))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    sandbox.pause_replication("couchdb-1", 2)
+    sandbox.lose_volume("couchdb-1")
+    sandbox.network.skip(5)
+    break_files(sandbox, "orders", "couchdb-0")
+    ended = run(sandbox, pod="couchdb-1")
+    ended.expect(0, "Not checked: 2 shard copies without another copy to compare")
+    assert "cannot read shard files: couchdb-0" in str(ended.json["warnings"])
+    assert "close_node" in ended.step_kinds, ended.err
+    assert ask(sandbox, "couchdb-1", MAINTENANCE) == "false"
+
+
+def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox: Make) -> None:
+    sandbox, syncs = form_cluster(make_sandbox(2)), list[str]()
+    put(sandbox, "couchdb-0", "/orders")
+    sandbox.stop("couchdb-1")
+    write(sandbox, "orders", range(10))
+    sandbox.pause_replication("couchdb-1")
+    sandbox.start("couchdb-1")
+    failures = [Response(500, {"error": "timeout", "reason": "busy"})] * 2
+
+    def miss(pod: str, request: Request) -> Response | None:
+        if request.path.endswith("/_sync_shards"):
+            syncs.append(pod)
+        is_due = failures and pod == "couchdb-0" and request.path == "/_membership"
+        # The very first observation misses the peer, and so does the first one after the step.
+        return failures.pop() if is_due and (len(failures) == 2 or syncs) else None
+
+    intercept(sandbox, miss)
+    run(sandbox, "--timeout=6s", pod="couchdb-1").expect(4)
+    assert failures == []
+
+
+@pytest.mark.parametrize("command", ["check --wait", "run"])
+def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) -> None:
+    """Its copies were verified before, but it has missed writes since."""
+    sandbox, observations = form_cluster(make_sandbox(3)), 0
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.network.skip(60)
+    put(sandbox, "couchdb-2", MAINTENANCE, "nolb")  # any reason for a second observation
+
+    def roll(pod: str, request: Request) -> None:
+        nonlocal observations
+        if pod != "couchdb-0" or request.path != "/_membership":
+            return
+        observations += 1
+        if observations == 2:
+            sandbox.stop("couchdb-1")
+            write(sandbox, "orders", range(100, 110))
+            sandbox.pause_replication("couchdb-1")
+            put(sandbox, "couchdb-2", MAINTENANCE, "false")
+        if observations == 5:
+            sandbox.start("couchdb-1")
+
+    intercept(sandbox, roll)
+    ended = run(sandbox, *command.split(), "--timeout=10s")
+    ended.expect(4, "couchdb-1")
+    assert "complete" in ended.last_line
+
+
+def test_checkpoints_that_lag_need_no_step(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copy_watch, "COMPARED_AT_ONCE", 1)
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.network.skip(60)
+    for pod in sandbox.pods:
+        sandbox.pause_replication(pod)
+    create_documents(sandbox, "couchdb-0", "orders")
+    assert [run(sandbox, word).code for word in ("check", "plan", "--timeout=0")] == [0, 0, 0]
+
+
+def test_the_other_copies_are_in_another_statefulset(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    name = make_sandbox(1, statefulset="zone-b", beside=sandbox).nodes["zone-b-0"].name
+    put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
+    sandbox.network.skip(60)
+    create_database_on(sandbox, {name, sandbox.nodes["couchdb-1"].name})
+    form_cluster(sandbox).lose_volume("couchdb-1")
+    sandbox.network.skip(120)
+    for command in ("run", "check"):
+        ended = run(sandbox, command)
+        ended.expect(0)
+        assert ended.json["not_checked"] == []
+
+
+def test_a_pod_with_a_new_volume_stays_out_without_the_kubernetes_api(make_sandbox: Make) -> None:
+    """Its node becomes a member within seconds, long before it has the documents."""
+    sandbox, down = form_cluster(make_sandbox(2)), Response(503, {"kind": "Status"})
+    sandbox.lose_volume("couchdb-1")
+    sandbox.network.skip(60)
+    intercept(sandbox, lambda pod, _: down if pod == API else None)
+    for pod, code in ("couchdb-0", 0), ("couchdb-1", 4):
+        credentials = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
+        port = str(sandbox.address(pod)[1])
+        ended = run(sandbox, "--timeout=3s", pod=pod, COUCHDISCOVER_PORT=port, **credentials)
+        ended.expect(code)
+
+
+def test_all_ranges_decide_on_the_permissions(make_sandbox: Make) -> None:
+    """With two copies a range has one source, and couchdb-0 has missed a revocation."""
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/orders?n=2&q=3")
+    copies = paths_by_pod(sandbox, "orders")
+    for pod, path in copies:
+        put(sandbox, pod, f"{path}/_security", {} if pod == "couchdb-0" else ANN_ONLY)
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(60)
+    assert "different permissions" in str(run(sandbox, pod="couchdb-2").json["warnings"])
+    assert of_copies(sandbox, "orders", "_security").count({}) == 2
+
+
+def test_permissions_that_a_pod_has_missed_are_reported(make_sandbox: Make) -> None:
+    """Its default could also be a revocation that the other node has missed."""
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.stop("couchdb-1")
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    send_request(sandbox, "couchdb-0", "/orders/_security", "PUT", ANN_ONLY)
+    sandbox.start("couchdb-1")
+    sandbox.network.skip(20)
+    assert "different permissions: orders" in str(run(sandbox, pod="couchdb-1").json["warnings"])
+
+
+def test_a_revocation_during_the_refill_holds(make_sandbox: Make) -> None:
+    sandbox, writes = form_cluster(make_sandbox(2)), 0
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    put(sandbox, "couchdb-0", "/orders/_security", {})
+    sandbox.lose_volume("couchdb-1")
+    sandbox.network.skip(60)
+
+    def revoke(pod: str, request: Request) -> None:
+        nonlocal writes
+        is_own = pod == "couchdb-1" and "orders." in request.path
+        if is_own and request.method == "PUT" and request.path.endswith("/_security"):
+            writes += 1
+            if writes == 1:  # right before the old permissions are written
+                put(sandbox, "couchdb-0", "/orders/_security", ANN_ONLY)
+
+    intercept(sandbox, revoke)
+    assert run(sandbox, "--no-wait-for-copies", pod="couchdb-1").code == 0
+    assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 2
+
+
+def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(
+    make_sandbox: Make,
+) -> None:
+    sandbox, path = form_cluster(make_sandbox(3)), "/orders/_local/checkpoint"
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    put(sandbox, "couchdb-0", path, {})
+    sandbox.lose_volume("couchdb-2")
+    sandbox.network.skip(60)
+    put(sandbox, "couchdb-2", MAINTENANCE, "true")
+
+    def update(pod: str, request: Request) -> None:
+        if pod == "couchdb-0" and request.path == "/_membership":
+            put(sandbox, "couchdb-1", path, ask(sandbox, "couchdb-1", path))
+
+    intercept(sandbox, update)
+    assert run(sandbox, pod="couchdb-2").code == 0
+
+
+def test_the_push_to_an_added_copy_is_lost(make_sandbox: Make) -> None:
+    """CouchDB creates the file all the same. A move after this run would wait for ever."""
+    sandbox, lost = form_cluster(make_sandbox(1)), list[str]()
+    sandbox.scale(2)
+
+    def lose_push(_pod: str, request: Request) -> Response | None:
+        if request.path != "/_users/_sync_shards" or lost:
+            return None
+        lost.append(request.path)
+        sandbox.pause_replication("couchdb-1")
+        for pod, path in paths_by_pod(sandbox, "_users"):
+            send_request(sandbox, pod, path, "PUT")
+        return Response(202, {"ok": True})
+
+    intercept(sandbox, lose_push)
+    ended = run(sandbox, "--timeout=10s")
+    ended.expect(4)
+    assert "sync_shards" in ended.step_kinds
+    sandbox.resume_replication("couchdb-1")
+    assert run(sandbox).code == 0
