@@ -134,7 +134,7 @@ def test_the_short_checks_are_enough_for_most_pages(
 @pytest.mark.slow
 def test_a_renamed_page_of_a_long_test_needs_all_checks(clone: Path) -> None:
     commit(clone, "docs/how-to/gitops.md")
-    (clone / "docs/how-to/gitops.md").rename(clone / "docs/argo.md")
+    (clone / "docs/how-to/gitops.md").rename(clone / "docs" / "argo.md")
     commit(clone)
     assert not is_only_pages(clone)
 
