@@ -15,7 +15,7 @@ from couchdiscover.observe.copies.indexes import (
 )
 from couchdiscover.output.log import LOGGER
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import Make, ask, has_equal_copies, intercept, put, send_request
+from tests.support.nodes import Make, ask, count_documents, intercept, put, send_request
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
@@ -169,7 +169,7 @@ def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(
 def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Make) -> None:
     timeline = Timeline(sandbox := indexed(make_sandbox))
     late = [f"late{number}" for number in range(8)]
-    written, lacking = list[str](), list[str]()
+    written, counts_at_edits = list[str](), list[list[int]]()
 
     def write_and_look(pod: str, request: Request) -> None:
         timeline.note(pod, request)
@@ -178,12 +178,15 @@ def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Mak
             for name in late:
                 put(sandbox, "couchdb-0", f"/db0/{name}", {})
         if request.path.endswith("/_dbs/_bulk_docs") and b'"db0"' in request.body:
-            lacking.extend([] if has_equal_copies(sandbox, "db0") else [request.path])
+            for counts in count_documents(sandbox, "db0").values():
+                counts_at_edits.append([*counts.values()])
 
     intercept(sandbox, write_and_look)
     run(sandbox, *DRAIN).expect(0)
     assert written == late
-    assert lacking == []
+    # A range without a copy on the drained pod keeps its three files.
+    assert max(map(len, counts_at_edits)) == 4
+    assert [counts for counts in counts_at_edits if len(set(counts)) > 1] == []
 
 
 def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandbox: Make) -> None:
