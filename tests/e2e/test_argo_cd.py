@@ -129,7 +129,7 @@ def take_back_a_failed_scale_down(app: Application) -> None:
     """The first hook waits in vain for a node in maintenance mode."""
     namespace, hooks = app.namespace, app.values["couchdiscover"]
     namespace.ask(LAST, MAINTENANCE, "PUT", "nolb")
-    message = app.sync_to("Failed", replicas=3, couchdiscover=hooks | {"timeout": "5s"})
+    message = app.sync_to("Failed", replicas=3, couchdiscover=hooks | {"timeout": "30s"})
     assert "backoff limit" in message
     assert "maintenance_mode" in app.follow("only an exit code")
     assert not app.operation.get("retryCount")
