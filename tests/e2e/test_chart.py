@@ -91,6 +91,7 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
     literals = [f"--from-literal={key}=new-{key.lower()}" for key in keys]
     namespace.kubectl("create", "secret", "generic", "db-couchdb", *literals)
     namespace.kubectl("delete", "pods", "--selector=app.kubernetes.io/name=couchdb")
+    cluster.succeed("rollback", "db", "1")  # after a refused rollback, Helm allows only this
     cluster.succeed(*cluster.installation())
     assert namespace.ask("db-couchdb-2", "/shop/first")["_id"] == "first"
 
