@@ -741,7 +741,7 @@ def test_too_few_pods_for_the_volumes(make_sandbox: Make) -> None:
 def test_a_backup_without_shard_maps(make_sandbox: Make, version: str) -> None:
     old = settled(make_sandbox, version=version)
     sandbox = without_maps(lambda nodes: make_sandbox(nodes, version=version), old)
-    advice = "see `files_unmapped`" if version == "3.3.3" else "Restore _dbs.couch from the same"
+    advice = "#files_unmapped" if version == "3.3.3" else "Restore _dbs.couch from the same"
     advised(sandbox, "run", 3, advice)
     for pod in sandbox.pods:
         sandbox.stop(pod)

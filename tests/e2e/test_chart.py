@@ -84,7 +84,7 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
     keys = namespace.get("secret", "db-couchdb")["data"]
     namespace.kubectl("delete", "secret", "db-couchdb")
     refused = cluster.helm(*cluster.installation())
-    assert "changes the password, the session secret and the Erlang cookie" in refused.stdout
+    assert "changes the password, session secret and Erlang cookie" in refused.stdout
     assert_failed(cluster.helm("rollback", "db", "1"), "Secret db-couchdb is missing")
     assert "db-couchdiscover-secrets" not in namespace.kubectl("get", "roles,rolebindings")
 
