@@ -43,6 +43,9 @@ versions of the document, and replicate them to each other (observed with 3.3.3 
 
 SESSION, OWN_NODE = "/_session", "/_node/_local/"
 
+_INVALID_JSON = (ValueError, RecursionError, msgspec.DecodeError)
+"""In msgspec 0.19, DecodeError is not a ValueError."""
+
 _SERVER = re.compile(r"CouchDB/([\w.+-]{1,32})")
 _SESSION_COOKIE = re.compile(r"AuthSession=([^;]+)")
 
@@ -282,7 +285,7 @@ class Connection:
                 return parse(chunks)
         except (requests.RequestException, OSError) as error:
             raise _failure_of(request, error) from error
-        except (ValueError, RecursionError) as error:
+        except _INVALID_JSON as error:
             raise self._invalid(request, error) from None
 
     def _invalid(self, request: Request, error: Exception) -> BrokenAnswer:
@@ -292,7 +295,7 @@ class Connection:
         """Returns the JSON of an answer. Raises CouchFailure if it is an error."""
         try:
             answer = msgspec.json.decode(response.content)
-        except (ValueError, RecursionError):
+        except _INVALID_JSON:
             answer = None
         status = response.status_code
         content = answer if isinstance(answer, dict) else {}
