@@ -137,7 +137,7 @@ def dist(session: nox.Session) -> None:
     """Builds all that a release publishes in dist/, and installs from there on a real cluster.
 
     If this machine cannot run a cluster, the session says why, builds no image, and ends as
-    skipped. In a GitHub workflow it fails instead, because nobody reads the log of a green check.
+    skipped. In a GitHub workflow it fails instead, so that a green check means tested.
     """
     wheel = _build_and_install(session)
     session.install(f"{wheel}[test]")

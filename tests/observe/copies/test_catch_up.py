@@ -78,7 +78,7 @@ def test_a_pod_that_returns_waits_until_it_has_caught_up(
     monkeypatch.setattr(search, "SAMPLE", 2)  # so that the samples leave some databases unread
     names = NAMES[:16]
     sandbox = miss_writes(with_databases(make_sandbox, names=names), names)
-    sandbox.network.replication.sync_rate = 1.5  # a push in the first seconds is no evidence
+    sandbox.network.replication.sync_rate = 1.5  # a push in the first seconds proves nothing
     ended = come_back(sandbox).expect(0, FOLLOWED)
     assert "sync_shards" not in ended.step_kinds
     assert [name for name in names if "d0" not in file_on(sandbox, POD, name).docs] == []
