@@ -199,6 +199,13 @@ class Node(Struct, frozen=True, eq=False):
         return self.state.finished or self.maps.keys() >= set(DEFAULT_DATABASES)
 
     @property
+    def has_seen_setup(self) -> bool:
+        """Whether it is finished because somebody has set it up. With ``single_node``, CouchDB
+        creates the system databases by itself, also on a new volume."""
+        is_blank = bool(self.maps) and self.maps.keys() <= self.blank
+        return self.finished and (self.has_verified_volume or not is_blank)
+
+    @property
     def is_in_maintenance(self) -> bool:
         """Whether clients neither read nor write its copies. Internal replication goes on."""
         return self.config.maintenance == "true"

@@ -393,7 +393,7 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
     def volumes_may_be_lost(self) -> bool:
         """Whether all volumes are empty although the StatefulSet is old enough to have had data."""
         is_old = (self.topology.age or 0.0) > OLD_STATEFULSET_SECONDS
-        return is_old and not any(node.finished or node.has_databases for node in self.nodes)
+        return is_old and not any(node.has_seen_setup or node.has_databases for node in self.nodes)
 
 
 def describe_cluster(observation: Observation) -> str:

@@ -45,6 +45,16 @@ FOUND = {
     "a new database beside a renamed node": (
         "init=0 named=0: write 0 a; run; follow; write 1 b; repair"
     ),
+    "an empty first pod before a restored one": (
+        "parallel=0 init=0: restore; set single=1; lose 0; set init=1; repair"
+    ),
+    "an empty first pod before one with data": (
+        "parallel=0 init=0: write 1 a; set init=1; delete all; wait; settle"
+    ),
+    "an empty first pod with its own system databases": (
+        "parallel=0 init=0 replicas=2 single=1: write 1 a; age; set single=0 init=1; delete all; "
+        "wait; settle"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program."""

@@ -51,6 +51,11 @@ TOO_FEW_COPIES = (
     "`couchdiscover rebalance`."
 )
 
+PASSED_OVER = (
+    "Empty pods have become Ready outside this cluster: {}. Their clients miss its databases. "
+    "Delete these pods to restart them, or run `couchdiscover run` in a Job."
+)
+
 UNFINISHED = "whether it has all settings and connections"
 """What is not checked if a member becomes Ready at the timeout."""
 
@@ -113,10 +118,24 @@ def forbids_writes(observation: Observation) -> bool:
 def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[RunStep]:
     """Lets the pod become Ready. Its node is called verified only if nothing is wrong with it."""
     done = success(observation, _describe_own_node(observation), problems)
+    if pods := _passed_over_pods(observation):
+        done = replace(done, warnings=[*done.warnings, PASSED_OVER.format(join_names(pods))])
     has_problem = any(observation.own_pod in problem.subjects for problem in problems)
     if has_problem or not observation.is_in_main_cluster:
         return replace(done, verified=verified_copies(observation))
     return done
+
+
+def _passed_over_pods(observation: Observation) -> list[str]:
+    """Returns the empty pods that no run is going to add. With ``OrderedReady``, the runs of
+    earlier pods can have ended before this node could answer them."""
+    topology, own = observation.topology, observation.node(observation.own_pod)
+    if own is None or not topology.starts_in_order:
+        return []
+    earlier_pods = topology.pod_names[: topology.pod_names.index(own.pod)]
+    members = observation.cluster_of(own).nodes
+    outside = (node for node in observation.nodes if node not in members)
+    return [node.pod for node in outside if node.pod in earlier_pods and not node.has_databases]
 
 
 def _wait_for_earlier_cluster(observation: Observation) -> Wait | None:
@@ -159,7 +178,7 @@ def _are_all_empty(observation: Observation) -> bool:
     """Whether no node can serve a database. Files without any shard map do not count: a member
     can have created them on a lost volume."""
     return not any(
-        node.finished or (node.has_databases and node.maps) for node in observation.nodes
+        node.has_seen_setup or (node.has_databases and node.maps) for node in observation.nodes
     )
 
 

@@ -27,6 +27,7 @@ ORDERS = database("orders", 0, 1, 2)
 DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
 OLD_MAP = database("a", "nonode@nohost")
 RENAMED = node(0, maps=[OLD_MAP], files=[OLD_MAP.file(RANGE)])
+BLANK = frozenset({"_users", "_replicator"})
 ONE_COPY = Config({}, single_node=True)
 IN_MAINTENANCE = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
 
@@ -72,6 +73,16 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
     "the first pod of an old StatefulSet is empty": (
         observation(node(0), own_pod=0, absent=(1, 2), age=86400.0),
         "waits",
+        "waits",
+    ),
+    "the same, with the system databases that single_node has created": (
+        observation(member(0, blank=BLANK), own_pod=0, absent=(1, 2), age=86400.0),
+        "waits",
+        "waits",
+    ),
+    "it has the data, and an empty pod became Ready before it": (
+        observation(node(0), member(1, maps=[database("a", 1)]), size=2, own_pod=1),
+        "starts, warns",
         "waits",
     ),
     "the first pod is empty, and a cluster must exist": (
@@ -217,7 +228,7 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
     "the same, but the other node has only empty system databases": (
         observation(
             node(0, config=ONE_COPY, maps=[database("a", 0)]),
-            member(1, blank=frozenset({"_users", "_replicator"})),
+            member(1, blank=BLANK),
             own_pod=0,
         ),
         "starts, warns",

@@ -20,7 +20,7 @@ ADVICE_ROUNDS = 6
 """How many messages an operator follows before giving up."""
 
 NEEDS_A_PERSON = {
-    "two_clusters": {Limit.TWO_CLUSTERS},
+    "two_clusters": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_RENAMED},
     "databases_diverged": {Limit.TWO_CLUSTERS},
     "members_unknown": {Limit.HOOK_KILLS_COUCHDB},
     "volume_unidentified": {Limit.TWO_CLUSTERS},
@@ -71,6 +71,7 @@ class Actions:
         self.cluster.publish()
         self.cluster.network.skip(2)
         self.cluster.control()
+        self._note_split_users()
 
     def _after_removal(self, pod: str) -> None:
         """Applications do not pause while a pod is replaced."""
@@ -94,6 +95,17 @@ class Actions:
         values = {node.config.get("couch_peruser", "enable") for node in nodes if node.running}
         if "false" in values and "true" not in values:
             self.limits.add(Limit.PERUSER_DISABLED)
+
+    def _note_split_users(self) -> None:
+        """With ``single_node``, CouchDB spreads a new ``_users`` over all names that it lists."""
+        cluster = self.cluster
+        present = {NO_NAME, *(cluster.node(pod).name for pod in cluster.existing)}
+        for pod in filter(cluster.is_running, cluster.existing):
+            shard_map = self.clients.ask(pod, "GET", "/_node/_local/_dbs/_users")
+            names = {*shard_map["by_node"]} if shard_map else set()
+            is_split = cluster.node(pod).name in names and not names <= present
+            if is_split and cluster.templates[pod].single:
+                self.limits.add(Limit.SINGLE_NODE_RENAMED)
 
     def _note_creation(self, pod: str) -> None:
         """A client that creates a database on a node apart from the data begins a second

@@ -11,12 +11,14 @@ class Limit(Enum):
 
     PEERS_DOWN = "becomes Ready while its peers are down"
     NEW_STATEFULSET = "cannot recognize a new StatefulSet on old volumes"
+    PASSED_OVER = "an empty first pod then stays outside the cluster"
     FIRST_POD_ALONE = "the first pod can become Ready alone"
     TWO_CLUSTERS = "It does not merge"
     RENAMED_VOLUME = "clients must wait until it has finished"
     NO_WAIT_FOR_COPIES = "A pod does not wait for its copies"
     READY_WITH_A_WARNING = "A member also becomes Ready, with a warning, if"
     SINGLE_NODE_MEMBER = "creates its own `_users`"
+    SINGLE_NODE_RENAMED = "puts a part of a new `_users` on its old name"
     NEW_COOKIE = "needs a restart of all pods at once"
     PARTITION = "While members cannot reach each other"
     HOOK_KILLS_COUCHDB = "each refusal kills CouchDB"
@@ -29,6 +31,7 @@ class Limit(Enum):
 WORDS = {
     Limit.PEERS_DOWN: ["(unavailable)"],
     Limit.FIRST_POD_ALONE: ["other pods could have a cluster"],
+    Limit.PASSED_OVER: ["Ready outside this cluster"],
     Limit.TWO_CLUSTERS: ["could hide", "CouchDB ignores copies"],
     Limit.RENAMED_VOLUME: ["databases readable"],
     Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],

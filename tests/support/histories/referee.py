@@ -1,6 +1,7 @@
 """Runs the commands of a history, and judges each result as a user would."""
 
 import math
+import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from unittest.mock import patch
@@ -10,7 +11,7 @@ from couchdiscover.net.deadline import Deadline
 from tests.support.guard import Guard
 from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
-from tests.support.histories.limits import Limit, names, said
+from tests.support.histories.limits import WORDS, Limit, names, said
 from tests.support.processes import Result
 from tests.support.promises import Promises
 from tests.support.runs import run
@@ -127,6 +128,8 @@ class Referee:
         """The admitted pods must be one service, unless the result names a limit."""
         if result.code != 0 or names(result, SEPARATE):
             return
+        for passed_over in _passed_over_pods(result):
+            self.logs.pop(passed_over, None)  # it is not admitted before its next run
         if result.steps and result.json["command"] == "run" and not _has_left_work(result):
             self.expect(not self.command("run", pod).changed, "changes twice", result)
             self.last = result
@@ -190,3 +193,10 @@ class Referee:
 def _has_left_work(result: Result) -> bool:
     """Whether a result says that another run has something to do."""
     return "imed out" in said(result) or "`couchdiscover run" in said(result)
+
+
+def _passed_over_pods(result: Result) -> list[str]:
+    """Returns the pods that a result names because of ``Limit.PASSED_OVER``."""
+    words = WORDS[Limit.PASSED_OVER][0]
+    warnings = (text for text in result.json["warnings"] if words in text)
+    return re.findall(r"couchdb-\d", " ".join(warnings))
