@@ -106,17 +106,19 @@ class ProgressDisplay:
 
     def repeat(self) -> None:
         """Logs the last progress if it is due, except on a terminal. Any thread may call it."""
-        if terminal_output() is not None:
-            return
         with self._mutex:
             line, now = self._line, self._now()
-            if line is not None and now >= self._due_at.get(line.title, math.inf):
+            due_at = self._due_at.get(line.title, math.inf) if line else self._reading_due_at
+            # The time comes first: each request calls this, and asking for a terminal is slow.
+            if now < due_at or terminal_output() is not None:
+                return
+            if line is None:
+                self._reading_due_at = now + LINE_SECONDS
+                LOGGER.info(STILL_READING)
+            else:
                 self._due_at[line.title] = now + LINE_SECONDS
                 self._shown.add(line.title)
                 LOGGER.info(str(line))
-            elif line is None and now >= self._reading_due_at:
-                self._reading_due_at = now + LINE_SECONDS
-                LOGGER.info(STILL_READING)
 
     def _finish(self, line: _Line) -> None:
         """Logs the final numbers of work that was shown."""
