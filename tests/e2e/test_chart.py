@@ -105,7 +105,6 @@ def test_a_first_installation_is_corrected(namespace: Namespace, cluster: Cluste
     cluster.succeed(*cluster.installation())
 
 
-@pytest.mark.timeout(1800)
 def official_values(cluster: ClusterRelease, folder: Path) -> Path:
     """Writes the values of a release with another name, and with its own Secret."""
     values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]

@@ -9,13 +9,13 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run import steps as run_steps
 from couchdiscover.commands.run.apply import apply_steps
 from couchdiscover.commands.run.plan import plan_statefulset
+from couchdiscover.commands.run.readiness import OwnNode, forbids_writes, may_start
 from couchdiscover.commands.run.repair.apply import create_checksum_marker
 from couchdiscover.commands.run.repair.plan import (
     begin_refill_maintenance,
     create_checksum_markers,
     write_catch_up_records,
 )
-from couchdiscover.commands.run.start import OwnNode, forbids_writes, may_start
 from couchdiscover.commands.run.steps import RunStep
 from couchdiscover.couch.answers import CouchFailure, SetupState
 from couchdiscover.couch.reader import NodeReader

@@ -1,7 +1,7 @@
 """What is left to do until all nodes are one cluster: enable, add, finish, repair. Pure.
 
 ``run`` applies the first stage and observes again, ``plan`` prints the steps of all stages, and
-``check --wait`` waits until no stage is left. In a pod, ``start.py`` decides.
+``check --wait`` waits until no stage is left. In a pod, ``readiness.py`` decides.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -13,7 +13,7 @@ from couchdiscover.cluster.nodes import SECRET, Config, MaintenanceOwner, Member
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.adopt.plan import AdoptionRecord, remaining_adoption
 from couchdiscover.commands.run.plan import plan_statefulset, remaining_stages
-from couchdiscover.commands.run.start import may_start
+from couchdiscover.commands.run.readiness import may_start
 from couchdiscover.commands.run.steps import (
     AddNode,
     EnableCluster,

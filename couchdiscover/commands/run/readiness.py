@@ -1,6 +1,7 @@
 """May this pod become Ready? Kubernetes sends clients to the pod when ``run`` exits with 0. Pure.
 
-In a pod, each exit code 0 comes from ``may_start``. tests/commands/run/test_start.py has its table.
+In a pod, each exit code 0 comes from ``may_start``. tests/commands/run/test_readiness.py has its
+table.
 """
 
 from collections.abc import Sequence

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Config, MaintenanceOwner, Unavailability, UnavailableNode
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.commands.run.start import OwnNode, may_start
+from couchdiscover.commands.run.readiness import OwnNode, may_start
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
 from couchdiscover.settings import ClusterState

@@ -1,0 +1,72 @@
+"""``plan``, and ``--dry-run``: every step that ``run`` would take, and none is taken."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.support.nodes import Make, finish_setup
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+
+def steps(ended: Result) -> list[dict[str, object]]:
+    """What is done to which node; each step has a reason."""
+    assert all(step["message"] for step in ended.json["steps"])
+    return [{**step, "message": None} for step in ended.json["steps"]]
+
+
+def scaled_up(make: Make) -> Sandbox:
+    sandbox = form_cluster(make(1))
+    sandbox.scale(3)
+    return sandbox
+
+
+def finished_too_early(make: Make) -> Sandbox:
+    sandbox = make(3)
+    finish_setup(sandbox, "couchdb-1")
+    return sandbox
+
+
+def restarted(make: Make) -> Sandbox:
+    sandbox = form_cluster(make(3, secret=False))
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    return sandbox
+
+
+@pytest.mark.parametrize(
+    "situation",
+    [
+        lambda make: make(1),
+        lambda make: make(3, secret=False),
+        scaled_up,
+        finished_too_early,
+        restarted,
+    ],
+    ids=["one", "without a secret", "scaled up", "finished too early", "restarted"],
+)
+def test_run_does_what_was_told(make_sandbox: Make, situation: Callable[[Make], Sandbox]) -> None:
+    sandbox = situation(make_sandbox)
+    told = run(sandbox, "plan")
+    told.expect(3, result="incomplete", written=set())
+    assert steps(run(sandbox, "run", "--dry-run")) == steps(told) != []
+    assert steps(run(sandbox)) == steps(told)
+    nothing = run(sandbox, "plan")
+    nothing.expect(0, result="done", steps=[])
+
+
+def test_in_a_pod_it_is_that_pods_plan(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(3)
+    assert run(sandbox, "plan", pod="couchdb-1").steps == ["add_node couchdb-1"]
+    assert len(run(sandbox, "plan", "--scope", "statefulset", pod="couchdb-1").steps) == 3
+
+
+def test_it_looks_once(make_sandbox: Make) -> None:
+    """Though there would be something to wait for."""
+    sandbox = make_sandbox(3)
+    sandbox.stop("couchdb-1")
+    ended = run(sandbox, "plan")
+    ended.expect(3, written=set())
+    assert "couchdb-1" in ended.json["message"]
+    assert ended.json["elapsed_seconds"] < 10
