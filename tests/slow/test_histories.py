@@ -55,6 +55,14 @@ FOUND = {
         "parallel=0 init=0 replicas=2 single=1: write 1 a; age; set single=0 init=1; delete all; "
         "wait; settle"
     ),
+    "a rollout brings the secret during the setup": (
+        "init=0 secret=0 named=0: run; follow; set init=1; repair"
+    ),
+    "a member without a pod before the setup": "parallel=0 init=0 cookie=0: set init=1; repair",
+    "the same after a lost volume": "replicas=1 parallel=0 cookie=0: replicas 2; lose 0; repair",
+    "two new pods that were joined by hand": (
+        "replicas=1 named=0: replicas 3; follow; add_member 1 2; delete 1"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program."""

@@ -127,7 +127,7 @@ class Guard:
                 errors = [self._check_map(node, shard_map) for shard_map in maps]
                 return " ".join(filter(None, errors)) if maps else UNNECESSARY
             case ["_cluster_setup"] if request.json()["action"] == "finish_cluster":
-                if node.members != {self.sandbox.nodes[pod].name for pod in self.sandbox.pods}:
+                if not self._lists_all_pods(node):
                     return f"finishes a cluster of {sorted(node.members)}"
                 return UNNECESSARY if node.state == "cluster_finished" else ""
             case ["_cluster_setup"]:
@@ -152,6 +152,12 @@ class Guard:
             case [database] if request.method == "PUT":
                 return UNNECESSARY if database in node.dbs.live else ""
         return "couchdiscover must not send this"
+
+    def _lists_all_pods(self, node: Node) -> bool:
+        """With ``OrderedReady``, a member's pod need not exist at the moment."""
+        pods, nodes = self.sandbox.pods, self.sandbox.nodes
+        existing = {nodes[pod].name for pod in pods if pod in nodes}
+        return existing <= node.members and len(node.members) == len(pods)
 
     def _check_member(self, node: Node, name: str, request: Request) -> str:
         if request.method == "DELETE":

@@ -27,6 +27,7 @@ from couchdiscover.diagnose.problems import PROBLEMS
 from couchdiscover_sandbox.couchdb import Node, Volume
 from couchdiscover_sandbox.couchdb.documents import Document, merge
 from couchdiscover_sandbox.couchdb.listings import SETTINGS
+from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.couchdb.volume import AUTH_DESIGN, File, ShardMap, has_hash
 from tests.support.moved import BeforeMove
 from tests.support.processes import Result
@@ -289,7 +290,7 @@ def _is_new(node: Node) -> bool:
     """Whether a node is alone, and has no more than the system databases that it has created."""
     documents = (name for file in node.volume.shards.values() for name in file.docs)
     has_data = any(not name.startswith("_") for name in (*node.volume.dbs.docs, *documents))
-    return len(node.members) == 1 and not has_data
+    return node.members <= {node.name, NO_NAME} and not has_data
 
 
 def _merged_maps(sources: Mapping[str, _Content]) -> dict[str, Document]:

@@ -300,6 +300,9 @@ def _may_copy_all_settings(observation: Observation) -> bool:
     was_finished = has_system_database or any(node.kept_uuid for node in observation.nodes)
     if was_finished or any(node.has_former_credentials for node in observation.nodes):
         return False
+    secrets = {node.config.identity.get(SECRET) for node in observation.nodes}
+    if observation.topology.secret_intended and len(secrets) > 1:
+        return False  # a rollout has brought only some pods the secret that the user wants
     return not compare_administrators(observation.nodes, observation.user)
 
 
