@@ -63,9 +63,15 @@ FOUND = {
     "two new pods that were joined by hand": (
         "replicas=1 named=0: replicas 3; follow; add_member 1 2; delete 1"
     ),
+    "a second cluster while the first is down": (
+        "replicas=1 init=0: write 0 a; age; replicas 2; evict 0; write 1 b; set init=1"
+    ),
+    "a volume that is behind notes a new volume": (
+        ": set hook=1; separate 1; write 1 b; lose 2; delete 0"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
-"""Histories that have shown a fault of the program."""
+"""Histories that have shown a fault of the program, or of the referee."""
 
 
 @pytest.mark.parametrize("case", FOUND)

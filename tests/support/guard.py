@@ -112,6 +112,8 @@ class Guard:
                 return self._check_setting(node, section, key, request)
             case ["_node", "_local", "_dbs", "_local", "couchdiscover-behind"]:
                 return ""
+            case ["_node", "_local", "_dbs", "_local", "couchdiscover"] if _is_verified(node):
+                return ""  # it only notes the other nodes' volumes, and can be behind meanwhile
             case ["_node", "_local", "_dbs", "_local", _]:  # the volume marker
                 return self._check_marker(node)
             case ["_node", "_local", "_dbs", "_revs_limit"]:  # tests whether the volume has room
@@ -270,6 +272,11 @@ class Guard:
             if file and any(not doc_id.startswith("_design/") for doc_id in file.live)
         }
         return bool(filled) and node.name not in filled
+
+
+def _is_verified(node: Node) -> bool:
+    """Whether its volume marker says that a run has verified the volume."""
+    return bool(node.dbs.local.get("couchdiscover", {}).get("at"))
 
 
 def _is_cordoned(node: Node, by: Node) -> bool:

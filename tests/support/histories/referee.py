@@ -155,11 +155,13 @@ class Referee:
         self.expect(stored <= clients.served(pod) or is_excused, "lacks documents", result)
 
     def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
-        if names(result, [Limit.RENAMED_VOLUME]) and databases.intersection(DATABASES):
+        has_data = bool(databases.intersection(DATABASES))
+        if names(result, [Limit.RENAMED_VOLUME]) and has_data:
             return True
         is_member = len(self._cluster.node(pod).members) > 1 and bool(databases)
         is_new = Limit.NEW_STATEFULSET in self.limits
-        return names(result, [Limit.PEERS_DOWN]) and (is_member or is_new)
+        is_second_cluster = Limit.TWO_CLUSTERS in self.limits and has_data
+        return names(result, [Limit.PEERS_DOWN]) and (is_member or is_new or is_second_cluster)
 
     def _admitted_pods(self) -> list[str]:
         """Returns the Ready pods whose runs have named no limit."""
