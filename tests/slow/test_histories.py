@@ -69,6 +69,11 @@ FOUND = {
     "a volume that is behind notes a new volume": (
         ": set hook=1; separate 1; write 1 b; lose 2; delete 0"
     ),
+    "the only copy of _users is lost": "replicas=1: user 0; replicas 3; lose 0; repair",
+    "a pod starts during an adoption": "secret=0: write 0 a; restore 0; repair",
+    "a database on the name of an unnamed node": (
+        "init=0 named=0: write 0 a; set n=1 replicas=3; set named=1; delete 2; write 1 b; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

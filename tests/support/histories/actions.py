@@ -118,7 +118,8 @@ class Actions:
             connected = {pod}
         if (self.clients.pods_with_data() | {cluster.pods[0]}) - connected:
             self.limits.add(Limit.TWO_CLUSTERS)
-        if not node.members <= {cluster.node(other).name for other in cluster.existing}:
+        reachable = {cluster.node(other).name for other in cluster.existing} - {NO_NAME}
+        if not node.members <= {node.name, *reachable}:
             self.limits.add(Limit.RENAMED_VOLUME)
 
     # --- the operator changes the StatefulSet ---

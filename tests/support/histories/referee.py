@@ -152,7 +152,8 @@ class Referee:
         self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
         is_told = names(result, [Limit.PEERS_DOWN, *UNREADABLE])
         is_excused = is_told or Limit.PARTITION in self.limits
-        self.expect(stored <= clients.served(pod) or is_excused, "lacks documents", result)
+        lacking = stored - clients.served(pod)
+        self.expect(not lacking or is_excused, "lacks documents", result, detail=str(lacking))
 
     def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
         has_data = bool(databases.intersection(DATABASES))

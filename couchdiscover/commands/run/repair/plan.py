@@ -244,14 +244,15 @@ def delete_catch_up_records(observation: Observation) -> list[repair_steps.Write
 
 def spread_system_databases(observation: Observation, coordinator: Node) -> Stage[RepairStep]:
     """Adds copies to each empty system database that is on only one node, as after a scale-up from
-    one node."""
+    one node. On a lost volume it only looks empty, and cannot be read during the refill."""
     steps = list[RepairStep]()
     nodes = observation.joined_nodes
     members = sorted(node.name for node in nodes)
     copies = min(coordinator.config.copies, len(members))
     if copies < 2 or coordinator.config.placement:
         return Stage(steps)
-    blank = frozenset().union(*(node.blank for node in nodes))
+    kept = (node for node in nodes if node.name not in lost_volumes(observation))
+    blank = frozenset().union(*(node.blank for node in kept))
     for name in sorted(observation.maps.keys() & blank):
         shard_map = observation.maps[name]
         has_single = any(len(names) < 2 for names in shard_map.by_range.values())
