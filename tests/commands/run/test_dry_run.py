@@ -11,7 +11,7 @@ from tests.support.sandbox import Sandbox
 
 
 def steps(ended: Result) -> list[dict[str, object]]:
-    """Returns the steps with their targets. Asserts that each step has a reason."""
+    """Returns the steps without their messages. Asserts that each step has a message."""
     assert all(step["message"] for step in ended.json["steps"])
     return [{**step, "message": None} for step in ended.json["steps"]]
 
