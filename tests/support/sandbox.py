@@ -21,6 +21,7 @@ class Sandbox(sandbox.Sandbox):
 
     api_kind = KubernetesApi
     api: KubernetesApi
+    _is_rolling_out = False
 
     def __init__(self, *arguments: Any, token: str | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -59,7 +60,7 @@ class Sandbox(sandbox.Sandbox):
         del self._volumes[pod]
 
     def edit_statefulset(self, part: str, **fields: object) -> None:
-        """Sets fields in the ``metadata`` or the ``spec`` that the API returns."""
+        """Sets fields in the ``metadata``, ``spec`` or ``status`` that the API returns."""
         names = self.deployment
         statefulset = self.api.get("StatefulSet", names.namespace, names.statefulset)
         statefulset[part].update(fields)
@@ -71,6 +72,16 @@ class Sandbox(sandbox.Sandbox):
         statefulset = self.api.get("StatefulSet", names.namespace, names.statefulset)
         statefulset["spec"]["template"]["spec"]["containers"][0].update(fields)
         self.api.put(statefulset)
+
+    def set_rollout(self, *, is_running: bool) -> None:
+        """Makes the StatefulSet's status show a rollout, or its end. It replaces no pod."""
+        self._is_rolling_out = is_running
+        self.publish()
+
+    def _publish_status(self) -> None:
+        super()._publish_status()
+        if self._is_rolling_out:
+            self.edit_statefulset("status", updateRevision="newer", updatedReplicas=1)
 
     def slow_down_maps(self, seconds: float = 1.0) -> None:
         """Has a node that lacks several shard maps get one after the other, with these pauses."""

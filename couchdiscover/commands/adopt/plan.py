@@ -170,7 +170,8 @@ def remaining_adoption(
     writer = observation.first_node
     update = _update_shard_maps(observation, record, writer)
     sync = _equalize_copies(observation, record, writer)
-    if update or record.begun:
+    is_adopting = bool(update) or record.begun
+    if is_adopting:
         yield run_plan.delete_duplicates(observation)
         yield run_plan.add_nodes(observation, coordinator)
         yield run_plan.introduce_members(observation)
@@ -186,12 +187,14 @@ def remaining_adoption(
             }
         )
         yield update
-        yield from run_plan.sync_settings(observation, coordinator)
     yield sync
     yield from complete_copies(observation, coordinator)
     if postponed := observation.copies.postponed:
         reason = f"Not all shard copies are compared yet ({postponed:,} left)."
         yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, postponed)))
+    if is_adopting:
+        # After the copies: this waits for a rollout, whose pods would start without documents.
+        yield from run_plan.sync_settings(observation, coordinator)
     if record.begun:
         yield run_plan.enable_peruser(observation)
     yield restart_peruser(observation)

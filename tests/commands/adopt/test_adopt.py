@@ -19,10 +19,12 @@ from tests.support.nodes import (
     has_equal_copies,
     put,
     send_request,
+    stop_pods,
 )
 from tests.support.runs import call_after_requests, form_cluster, run, start
 from tests.support.sandbox import Sandbox
 from tests.support.shard_files import start_on_volumes
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -157,6 +159,23 @@ def test_snapshots_of_different_moments(make_sandbox: Make) -> None:
             send_request(sandbox, pod, f"/three/{name}").status_code for name in ("d1", "d2", "new")
         ]
         assert found == [404, 404, 200], pod
+
+
+def test_a_rollout_does_not_keep_copies_unequal(newest_or_real: Make) -> None:
+    """The settings must wait for the end of the rollout, but its pods need the documents first."""
+    sandbox = make_cluster(newest_or_real, 3, ["three"])
+    wait_until(lambda: has_equal_copies(sandbox, "three"))
+    older = sandbox.volume("couchdb-0")
+    put(sandbox, "couchdb-0", "/three/new?w=3", {})
+    volumes = [older, *(sandbox.volume(pod) for pod in sandbox.pods[1:])]
+    stop_pods(sandbox, *sandbox.pods)
+    restored = start_on_volumes(newest_or_real, volumes, [0, 1, 2])
+    restored.set_rollout(is_running=True)
+    run(restored, "adopt", "--timeout=15s").expect(4, "The rollout of StatefulSet couchdb")
+    assert has_equal_copies(restored, "three")
+    restored.set_rollout(is_running=False)
+    run(restored, "adopt").expect(0)
+    run(restored, "check").expect(0)
 
 
 def test_reads_during_the_adoption(make_sandbox: Make) -> None:

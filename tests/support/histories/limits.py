@@ -33,7 +33,7 @@ WORDS = {
     Limit.FIRST_POD_ALONE: ["other pods could have a cluster"],
     Limit.PASSED_OVER: ["Ready outside this cluster"],
     Limit.TWO_CLUSTERS: ["could hide", "CouchDB ignores copies"],
-    Limit.RENAMED_VOLUME: ["databases readable", "adoption of volumes is not finished"],
+    Limit.RENAMED_VOLUME: ["databases readable"],
     Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],
     Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read"],
     Limit.LAST_COPY: ["all volumes"],
