@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from couchdiscover.output.listing import describe_size
 from couchdiscover.output.log import LOGGER, Output, terminal_output
-from couchdiscover.output.progress import BYTES, Progress, Work
+from couchdiscover.output.progress import BYTES, SECONDS, Progress, Work
 
 if TYPE_CHECKING:
     import rich.progress
@@ -77,6 +77,8 @@ class ProgressDisplay:
 
     def _line_of(self, progress: Progress) -> _Line:
         left, total, unit = math.ceil(progress.left), progress.total or 0, progress.unit
+        if not self._heading and unit == SECONDS:
+            return _Line(progress.work.value, f"{left:,} s left")
         if not self._heading:
             numbers = f"{total - left:,} of {total:,} {unit} done, {left:,} left"
             return _Line(progress.work.value, numbers)

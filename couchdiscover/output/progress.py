@@ -15,6 +15,9 @@ Item = TypeVar("Item")
 BYTES = "bytes"
 """The unit of a progress that is shown as a size."""
 
+SECONDS = "s"
+"""The unit of a wait. The user sees only how long it can still take."""
+
 
 class Work(Enum):
     """The kinds of work that can take long. The value is the title in the log."""

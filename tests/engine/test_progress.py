@@ -9,7 +9,7 @@ from couchdiscover.engine.watchdog import Watchdog
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
 from couchdiscover.output.display import ProgressDisplay
-from couchdiscover.output.progress import Progress, Work
+from couchdiscover.output.progress import SECONDS, Progress, Work
 from couchdiscover.output.redaction import Redactor
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
@@ -42,6 +42,16 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
         assert "━" in text
     else:
         assert text.count("Copying") == 6  # after 2 s, then every 10 s
+
+
+def test_a_wait_shows_the_seconds_that_are_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stderr", output := io.StringIO())
+    log.set_up("INFO", Redactor(), as_json=False)
+    seconds = 0.0
+    display = ProgressDisplay(lambda: seconds)
+    for seconds in range(13):
+        display.show(Progress(Work.INDEXING, 65 - seconds, 65, SECONDS))
+    assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
 
 
 def test_a_long_observation_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:

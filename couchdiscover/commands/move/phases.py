@@ -23,7 +23,7 @@ from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
 from couchdiscover.engine.verdicts import Stage, Wait
 from couchdiscover.kube.topology import Topology
-from couchdiscover.output.progress import Progress, Work
+from couchdiscover.output.progress import SECONDS, Progress, Work
 
 REQUEST_SECONDS = 60.0
 """Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
@@ -205,7 +205,7 @@ def _is_moving(observation: Observation, copy: Copy) -> bool:
 
 def countdown(seconds: float) -> Progress:
     """Returns the progress of a wait for old requests that has so many seconds left."""
-    return Progress(Work.OLD_REQUESTS, seconds, int(REQUEST_SECONDS), "s")
+    return Progress(Work.OLD_REQUESTS, seconds, int(REQUEST_SECONDS), SECONDS)
 
 
 def wait_for_requests(seconds_since_change: float) -> Wait | None:

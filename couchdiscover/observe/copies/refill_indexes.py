@@ -28,7 +28,7 @@ from couchdiscover.observe.copies.indexes import (
 )
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.listing import join_names
-from couchdiscover.output.progress import Progress, ReportProgress, Work
+from couchdiscover.output.progress import SECONDS, Progress, ReportProgress, Work
 
 BUILDS = 3
 """The builds of one index that a pod waits for. CouchDB repeats a failing build without an end, and
@@ -189,4 +189,4 @@ class _NodeWait:
             self._report(Progress(Work.BUILDING, left, total, "changes"))
         else:
             seconds = max(0.0, self._advanced_at + INDEX_SECONDS - now) if self._unbuilt else 0.0
-            self._report(Progress(Work.INDEXING, seconds, int(INDEX_SECONDS), "s"))
+            self._report(Progress(Work.INDEXING, seconds, int(INDEX_SECONDS), SECONDS))

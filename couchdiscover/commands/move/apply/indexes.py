@@ -28,7 +28,7 @@ from couchdiscover.observe.copies.indexes import (
     is_long,
     read_designs,
 )
-from couchdiscover.output.progress import Progress, Work
+from couchdiscover.output.progress import SECONDS, Progress, Work
 
 ASKED_AT_ONCE = 10
 """Databases that are asked for their indexes before the answers are judged."""
@@ -126,7 +126,7 @@ class IndexWatch:
             seconds = self.seconds_left(filled_at)
             if self._builds or seconds <= 0 or not unbuilt:
                 return None
-            self._work.report(Progress(Work.INDEXING, seconds, int(INDEX_SECONDS), "s"))
+            self._work.report(Progress(Work.INDEXING, seconds, int(INDEX_SECONDS), SECONDS))
             return self._work.pending((copy.node for copy in unbuilt), BUILD, seconds)
 
         self._work.wait(poll)
