@@ -18,6 +18,7 @@ from ipaddress import IPv6Address
 from pathlib import Path
 
 from couchdiscover_sandbox.couchdb.config import Sections
+from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.errors import SandboxError
 from couchdiscover_sandbox.loopback import Addresses, is_free
 
@@ -82,7 +83,8 @@ class RealNode:
 
     Its configuration is the release's default with the settings in ``ini``. ``home`` gives it
     another release than the network's. With ``certificate``, a PEM file with key and chain, it
-    serves https at ``port``. ``arguments`` are more lines of vm.args. Raises NoReleaseError.
+    serves https at ``port``. ``arguments`` are more lines of vm.args. With the name ``NO_NAME``,
+    it starts without a name. Raises NoReleaseError.
     """
 
     def __init__(
@@ -105,7 +107,7 @@ class RealNode:
         self.host = name.partition("@")[2]
         self.address = address
         self.port = port
-        self.folder = network.folder / self.host
+        self.folder = network.folder / (address if name == NO_NAME else self.host)
         self.data = self.folder / "data"
         self.log = self.folder / "couchdb.log"
         self._cookie = cookie
@@ -299,7 +301,7 @@ class RealNode:
         (self.folder / "node.ini").write_text(_ini(fixed))
         arguments = [
             *self._release_arguments(),
-            f"-name {self.name}",
+            *([] if self.name == NO_NAME else [f"-name {self.name}"]),
             f"-setcookie {self._cookie}",
             "-start_epmd false",
             f"-erl_epmd_port {self.network.port}",

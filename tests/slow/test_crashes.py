@@ -15,6 +15,7 @@ from tests.support.shard_files import (
     edit_map,
     make_cluster,
     name_wrong_node,
+    renamed_beside_empty_pods,
     restore_files_of_deleted,
     split,
     split_on_one_node,
@@ -124,6 +125,7 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
     "drain": (balanced, "drain --replicas=3", None),
     "rebalance, CouchDB copies": (larger, "rebalance", None),
     "drain, CouchDB copies": (balanced, "drain --replicas=3", None),
+    "adopt, beside empty pods": (renamed_beside_empty_pods, "adopt", None),
 }
 """A function that prepares the sandbox, the command, and the pod in which it runs."""
 

@@ -8,9 +8,10 @@ import pytest
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.guard import DRAWS
-from tests.support.nodes import Make, create_documents, finish_setup, put
+from tests.support.nodes import ANN, USER, Make, create_documents, finish_setup, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.shard_files import renamed_beside_empty_pods
 
 MOST_CASES = 10 * DRAWS
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
@@ -53,6 +54,16 @@ def one_finished_alone(make_sandbox: Make) -> Sandbox:
     sandbox.scale(3)
     finish_setup(sandbox, "couchdb-2")
     put(sandbox, "couchdb-2", "/orders")
+    return sandbox
+
+
+def users_lost(make_sandbox: Make) -> Sandbox:
+    """The only copy of ``_users`` was on the first pod."""
+    sandbox = form_cluster(make_sandbox(1))
+    put(sandbox, "couchdb-0", ANN, USER)
+    sandbox.scale(3)
+    form_cluster(sandbox).network.skip(60)
+    sandbox.lose_volume("couchdb-0")
     return sandbox
 
 
@@ -101,6 +112,11 @@ CASES: list[tuple[Callable[[Make], Sandbox], str, str | None]] = [
     (joined, "rebalance --dry-run", None),
     (joined, "drain --replicas=3", None),
     (drained, "drain --replicas=3", None),
+    (renamed_beside_empty_pods, "run", "couchdb-1"),
+    (renamed_beside_empty_pods, "run", "couchdb-0"),
+    (renamed_beside_empty_pods, "adopt", None),
+    (users_lost, "run", "couchdb-0"),
+    (users_lost, "run", None),
 ]
 
 

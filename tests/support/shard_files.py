@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.couchdb.volume import File, has_hash
 from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.nodes import (
@@ -119,6 +120,15 @@ def name_wrong_node(sandbox: Sandbox, wrong: str = DEAD) -> str:
     sandbox.network.skip(60)  # otherwise CouchDB still replicates the documents
     name_owners(sandbox, name, [wrong])
     return name
+
+
+def renamed_beside_empty_pods(make: Make) -> Sandbox:
+    """Returns three pods. The first has the volume of an unnamed node, the others are empty."""
+    unnamed = form_cluster(make(1, pod_options={"couchdb-0": {"name": NO_NAME}}))
+    create_documents(unnamed, "couchdb-0", "orders")
+    volume = unnamed.volume("couchdb-0")
+    unnamed.close()
+    return make(3, volumes={"couchdb-0": volume})
 
 
 def start_on_volumes(

@@ -3,12 +3,22 @@ and each message leads to a healthy cluster with all documents."""
 
 import pytest
 
+from couchdiscover.commands.run.readiness import PASSED_OVER
 from tests.support.histories.actions import Actions, parse_settings
 from tests.support.histories.cluster import Cluster, FirstManifest
-from tests.support.nodes import Make, put, send_request
+from tests.support.nodes import (
+    Make,
+    make_statefulset_old,
+    put,
+    send_request,
+    start_in_order,
+    start_pod,
+    stop_pods,
+)
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.situations import finish_alone
+from tests.support.waiting import wait_until
 
 FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"
 UNNAMED = {FIRST: {"name": "nonode@nohost"}}
@@ -26,11 +36,13 @@ def unnamed_with_orders(make: Make, **options: object) -> Sandbox:
     return sandbox
 
 
-def test_an_empty_pod_stays_out_beside_a_renamed_volume(make_sandbox: Make) -> None:
+def test_an_empty_pod_stays_out_beside_a_renamed_volume(newest_or_real: Make) -> None:
     """It would answer 404, and an application would create the database again."""
-    sandbox = make_sandbox(3, volumes={FIRST: unnamed_with_orders(make_sandbox).volume(FIRST)})
-    run(sandbox, pod=FIRST).expect(0, changed=set())
-    run(sandbox, pod=SECOND).expect(6, BOTH_WAYS, changed=set())
+    unnamed = unnamed_with_orders(newest_or_real)
+    unnamed.stop(FIRST)
+    sandbox = newest_or_real(3, volumes={FIRST: unnamed.volume(FIRST)})
+    run(sandbox, pod=FIRST).expect(0, changed=set(), steps=[])
+    run(sandbox, pod=SECOND).expect(6, BOTH_WAYS, changed=set(), steps=[])
     run(sandbox, "adopt").expect(0)
     run(sandbox, pod=SECOND).expect(0)
     assert send_request(sandbox, SECOND, "/orders/first").ok
@@ -86,6 +98,31 @@ def test_an_empty_node_keeps_a_member_that_could_have_the_data(make_sandbox: Mak
     sandbox = make_sandbox(1)
     put(sandbox, FIRST, "/_node/_local/_nodes/couchdb@couchdb-0.couchdb.old.svc.cluster.local", {})
     run(sandbox, pod=FIRST).expect(6, reason="members_unknown")
+
+
+def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real: Make) -> None:
+    """The StatefulSet is new, and only its second volume has data."""
+    sandbox = start_in_order(newest_or_real(2))
+    finish_alone(sandbox, SECOND)
+    stop_pods(sandbox, SECOND)
+    run(sandbox, pod=FIRST).expect(0, "have not joined yet: couchdb-1")
+    start_pod(sandbox, SECOND)
+    warnings = run(sandbox, pod=SECOND).expect(0).json["warnings"]
+    assert PASSED_OVER.format(FIRST) in warnings
+    sandbox.restart(FIRST)
+    run(sandbox, pod=FIRST).expect(0)
+    assert send_request(sandbox, FIRST, f"/orders/of-{SECOND}").ok
+
+
+def test_system_databases_of_single_node_are_not_data(newest_or_real: Make) -> None:
+    """CouchDB has created them on the first pod's new volume. The second pod could have data."""
+    first = newest_or_real(1, ini=SINGLE)
+    wait_until(lambda: send_request(first, FIRST, "/_replicator").ok)
+    first.stop(FIRST)
+    volumes = {FIRST: first.volume(FIRST)}
+    sandbox = start_in_order(newest_or_real(1, replicas=2, volumes=volumes))
+    make_statefulset_old(sandbox)
+    run(sandbox, "--timeout=4s", pod=FIRST).expect(4, "could have a cluster")
 
 
 def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:

@@ -7,6 +7,7 @@ import pytest
 from tests.support.nodes import (
     QUICK,
     Make,
+    ask,
     assert_ready,
     create_documents,
     has_equal_copies,
@@ -74,6 +75,17 @@ def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make
         assert ended.last_line.count("Erlang cookie") == ended.last_line.count("9100") == 1
         assert "couchdb-2" in ended.last_line
         assert "couchdb-0" not in ended.last_line
+
+
+def test_finishing_keeps_the_secret_that_a_rollout_brings(newest_or_real: Make) -> None:
+    """``finish_cluster`` would copy the old secret of the first pod to the pod with the new one."""
+    sandbox, secret = newest_or_real(2), "another-secret-of-the-test"
+    sandbox.rotate(secret=secret)
+    sandbox.restart("couchdb-1")
+    assert "finish_cluster" in run(sandbox, pod="couchdb-1").expect(0).step_kinds
+    assert ask(sandbox, "couchdb-1", "/_node/_local/_config/chttpd_auth/secret") == secret
+    sandbox.restart("couchdb-0")
+    assert_ready(form_cluster(sandbox))
 
 
 def test_nodes_get_a_host_name_after_their_first_start(make_sandbox: Make) -> None:

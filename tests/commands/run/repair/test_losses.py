@@ -4,7 +4,9 @@ import pytest
 
 from couchdiscover_sandbox.http import Response, Wire
 from tests.support.nodes import (
+    ANN,
     QUICK,
+    USER,
     Make,
     ask,
     assert_ready,
@@ -52,6 +54,22 @@ def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | 
         ended.expect(0)
         assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
     assert_recovered(sandbox)
+
+
+def test_the_only_copy_of_the_users_is_lost(newest_or_real: Make) -> None:
+    """After a scale-up from one node. ``run`` must not mistake the lost copy for an empty one."""
+    sandbox = form_cluster(newest_or_real(1))
+    put(sandbox, "couchdb-0", ANN, USER)
+    sandbox.scale(3)
+    form_cluster(sandbox).network.skip(60)
+    sandbox.lose_volume("couchdb-0")
+    run(sandbox, pod="couchdb-0").expect(0)
+    run(sandbox).expect(3, "_users", reason="shards_lost")
+    run(sandbox, "--accept-data-loss").expect(0)
+    form_cluster(sandbox)
+    assert has_equal_copies(sandbox, "_users")
+    put(sandbox, "couchdb-1", ANN, USER)
+    run(sandbox, "check").expect(0)
 
 
 def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None:
