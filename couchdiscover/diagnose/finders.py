@@ -110,6 +110,13 @@ def how_to_name(observation: Observation) -> str:
     return "Move -name from the mounted vm.args to ERL_FLAGS, with the pod's host name"
 
 
+def before_deleting_members(observation: Observation) -> str:
+    """Returns what must change before members can be deleted for good. CouchDB adds the names of
+    the seed list at each start, and a postStart hook that fails kills CouchDB."""
+    seeds = "Remove them from `[cluster] seedlist`"
+    return f"{seeds}, remove the postStart hook for now" if observation.topology.has_hook else seeds
+
+
 def name_without_host(observation: Observation) -> Subjects:
     """Pods whose node names contain an IP address or a loopback host. A loopback host stays the
     same in a new pod, so it harms no single node."""

@@ -312,9 +312,10 @@ PROBLEMS = (
     Problem(
         ProblemKey.MEMBERS_UNKNOWN,
         finders.members_unknown,
-        "Members have no pod and do not answer: {}. Remove them from `[cluster] seedlist`, and "
-        "restart the pods. Then delete their documents in /_node/_local/_nodes.",
+        "Members have no pod and do not answer: {}. {fix}, and restart the pods. Then delete their "
+        "documents in /_node/_local/_nodes.",
         BLOCKS_EXCEPT_ADOPT,
+        fix=finders.before_deleting_members,
     ),
     Problem(
         ProblemKey.VOLUMES_EMPTY,

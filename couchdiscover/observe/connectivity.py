@@ -119,11 +119,15 @@ def likeliest_cause(topology: Topology, node: Node) -> str:
     # Kubernetes cluster has a Service ``kubernetes``.
     if pod is not None and not _resolves(host) and _resolves("kubernetes.default.svc"):
         return f"host name {host} does not resolve. Set NODENAME or -name to {pod.host_name}"
+    # A rollout cannot bring a new cookie: it waits for the new pods, which wait for the old ones.
     if topology.lacks_cookie:
-        return "no Erlang cookie, or -setcookie given twice. Set COUCHDB_ERLANG_COOKIE"
+        return (
+            "no Erlang cookie, or -setcookie given twice. Set COUCHDB_ERLANG_COOKIE, and restart "
+            "all pods at once"
+        )
     return (
-        "unknown reason. Use the same Erlang cookie (COUCHDB_ERLANG_COOKIE or -setcookie) and TLS "
-        "settings (-proto_dist) for all nodes, and open ports 4369 and 9100 between them"
+        "unknown reason. Open ports 4369 and 9100, and use the same Erlang cookie and TLS settings "
+        "(-proto_dist). If you have changed these, restart all pods at once"
     )
 
 

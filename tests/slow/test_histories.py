@@ -74,6 +74,21 @@ FOUND = {
     "a database on the name of an unnamed node": (
         "init=0 named=0: write 0 a; set n=1 replicas=3; set named=1; delete 2; write 1 b; repair"
     ),
+    "new pods that have never connected": (
+        "replicas=1 hook=1 cookie=0: write 0 a; age; replicas 3; wait; write 0 b; write 1 b; repair"
+    ),
+    "a second cluster that has only users": (
+        "replicas=1 init=0: write 0 a; age; replicas 2; evict 0; create_users 1; user 1; set init=1"
+    ),
+    "the cookie and the replicas in one change": (
+        "replicas=1 cookie=0: write 0 a; age; set cookie=1 replicas=3; settle"
+    ),
+    "single nodes that were joined by hand": "single=1: add_member 0 1; repair",
+    "unknown members and a hook": "init=0 hook=1: restore 1; set init=1; repair",
+    "the same after a new name": "replicas=1 hook=1 named=0: replicas 2; follow; restore 0; repair",
+    "couch_peruser is off before the first run": (
+        "replicas=1 init=0 peruser=1: replicas 2; evict 0; set init=1; wait; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

@@ -112,7 +112,9 @@ class Guard:
                 return self._check_setting(node, section, key, request)
             case ["_node", "_local", "_dbs", "_local", "couchdiscover-behind"]:
                 return ""
-            case ["_node", "_local", "_dbs", "_local", "couchdiscover"] if _is_verified(node):
+            case ["_node", "_local", "_dbs", "_local", "couchdiscover"] if _keeps_marker(
+                node, request
+            ):
                 return ""  # it only notes the other nodes' volumes, and can be behind meanwhile
             case ["_node", "_local", "_dbs", "_local", _]:  # the volume marker
                 return self._check_marker(node)
@@ -274,9 +276,12 @@ class Guard:
         return bool(filled) and node.name not in filled
 
 
-def _is_verified(node: Node) -> bool:
-    """Whether its volume marker says that a run has verified the volume."""
-    return bool(node.dbs.local.get("couchdiscover", {}).get("at"))
+def _keeps_marker(node: Node, request: Request) -> bool:
+    """Whether a volume marker says, before and after a write, that a run has verified this volume
+    for this node."""
+    old, new = node.dbs.local.get("couchdiscover", {}), request.json()
+    is_verified = bool(old.get("at")) and old["node"] == node.name
+    return is_verified and (old["node"], old["uuid"]) == (new["node"], new["uuid"])
 
 
 def _is_cordoned(node: Node, by: Node) -> bool:

@@ -95,7 +95,7 @@ def may_start(seen: Observation | OwnNode, timed_out: Wait | None = None) -> Ver
 
     # 3. The pod is Ready when nothing is left to do for its node. A node that was in the cluster
     # before this run waits for no connection: it was told to connect to all members.
-    was_member = seen.is_in_main_cluster and seen.own_pod not in seen.memory.added
+    was_member = _is_member(seen) and seen.own_pod not in seen.memory.added
     left = next_stage(remaining_stages(seen, await_connections=not was_member), problems)
     if isinstance(left, Apply):
         return left
@@ -125,6 +125,23 @@ def _start(observation: Observation, problems: Sequence[FoundProblem]) -> Done[R
     if has_problem or not observation.is_in_main_cluster:
         return replace(done, verified=verified_copies(observation))
     return done
+
+
+def _is_member(observation: Observation) -> bool:
+    """Whether this pod's node has joined the main cluster.
+
+    A run that fails leaves a new node in the list of members, and with the shard maps. So a node
+    without a verified volume must also reach each range that an answering member has.
+    """
+    node = observation.node(observation.own_pod)
+    if node is None or not observation.is_in_main_cluster:
+        return False
+    answering = node.members & observation.names
+
+    def is_out_of_reach(owners: Sequence[str]) -> bool:
+        return node.connected.isdisjoint(owners) and not answering.isdisjoint(owners)
+
+    return node.has_verified_volume or not observation.maps.files_where(is_out_of_reach)
 
 
 def _passed_over_pods(observation: Observation) -> list[str]:
@@ -248,7 +265,7 @@ def _after_timeout(
     if _wait_for_joins(observation) and not any(remaining_stages(observation)):
         return Done(_describe_own_node(observation), [*warnings, TOO_FEW_COPIES])
     # A node that lists the members, but has never reached one, knows no database.
-    is_member = observation.is_in_main_cluster and node.finished
+    is_member = _is_member(observation) and node.finished
     if is_member and not (node.is_standalone and observation.expects_several):
         return Done(
             f"{node.pod} becomes Ready after the timeout.", warnings, not_checked=[UNFINISHED]

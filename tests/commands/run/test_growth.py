@@ -125,6 +125,23 @@ def test_system_databases_of_single_node_are_not_data(newest_or_real: Make) -> N
     run(sandbox, "--timeout=4s", pod=FIRST).expect(4, "could have a cluster")
 
 
+def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> None:
+    """The cookie and the replicas change together. The first run makes the node a member, and
+    Kubernetes repeats it."""
+    sandbox = form_cluster(newest_or_real(1))
+    put(sandbox, FIRST, "/orders")
+    put(sandbox, FIRST, "/orders/first", {})
+    sandbox.rotate(cookie="another-cookie-of-the-test")
+    sandbox.scale(2)
+    as_a_hook = ("--no-wait-for-copies", "--timeout=30s")  # shard maps are copied after 20 s
+    for _ in range(2):
+        run(sandbox, *as_a_hook, pod=SECOND).expect(4, "restart all pods at once")
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    run(sandbox, pod=SECOND).expect(0)
+    assert send_request(sandbox, SECOND, "/orders/first").ok
+
+
 def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, pod_options={FIRST: {"name": "couchdb@127.0.0.1"}})
     mount = {"name": "flags", "mountPath": "/opt/couchdb/etc/vm.args", "subPath": "vm.args"}

@@ -3,9 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import Config, MaintenanceOwner, Unavailability, UnavailableNode
+from couchdiscover.cluster.nodes import (
+    Config,
+    MaintenanceOwner,
+    Unavailability,
+    UnavailableNode,
+)
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.readiness import OwnNode, may_start
+from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Confirm, Done, Refuse, Verdict, Wait
 from couchdiscover.settings import ClusterState
@@ -27,6 +33,9 @@ ORDERS = database("orders", 0, 1, 2)
 DENIED = UnavailableNode("Wrong password", kind=Unavailability.DENIED)
 OLD_MAP = database("a", "nonode@nohost")
 RENAMED = node(0, maps=[OLD_MAP], files=[OLD_MAP.file(RANGE)])
+ON_FIRST = database("a", 0)
+CUT_OFF = member(1, 0, maps=[ON_FIRST], connected=names(1))
+VERIFIED = VolumeMarker(CUT_OFF.name, CUT_OFF.uuid, {}, at="2026-01-01T00:00:00Z")
 BLANK = frozenset({"_users", "_replicator"})
 ONE_COPY = Config({}, single_node=True)
 IN_MAINTENANCE = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
@@ -156,6 +165,21 @@ CASES: dict[str, tuple[Observation | OwnNode, str, str]] = {
             member(0, 1, connected=names(0)), member(1, 0), size=2, own_pod=1, added={"couchdb-1"}
         ),
         "waits",
+        "starts, warns",
+    ),
+    "an earlier run has added it, and it does not reach the data": (
+        observation(member(0, 1, maps=[ON_FIRST]), CUT_OFF, size=2, own_pod=1),
+        "waits",
+        "waits",
+    ),
+    "the same with a verified volume": (
+        observation(
+            member(0, 1, maps=[ON_FIRST]),
+            replace(CUT_OFF, volume_marker=VERIFIED),
+            size=2,
+            own_pod=1,
+        ),
+        "starts, warns",
         "starts, warns",
     ),
     "its copies are incomplete": (

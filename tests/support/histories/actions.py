@@ -5,6 +5,8 @@ action that is impossible does nothing, so a history can be shortened by leaving
 """
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 from couchdiscover_sandbox.couchdb.member import NO_NAME
@@ -22,9 +24,10 @@ ADVICE_ROUNDS = 6
 NEEDS_A_PERSON = {
     "two_clusters": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_RENAMED},
     "databases_diverged": {Limit.TWO_CLUSTERS},
-    "members_unknown": {Limit.HOOK_KILLS_COUCHDB},
+    "members_stale": {Limit.EDITED_MEMBERS},
+    "members_unknown": {Limit.EDITED_MEMBERS},
     "volume_unidentified": {Limit.TWO_CLUSTERS},
-    "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER},
+    "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER, Limit.EDITED_MEMBERS},
     "shards_lost": {Limit.LAST_COPY, Limit.RENAMED_VOLUME},
 }
 """Problems that no command solves, each with the limits of which one must apply."""
@@ -58,7 +61,8 @@ class Actions:
         self.limits.add(Limit.NEW_STATEFULSET)
         self._most_replicas = cluster.replicas
         self._is_old = False
-        cluster.run_in_pod = self.referee.run_in_pod
+        cluster.run_in_pod = self._run_in_pod
+        cluster.before_loss = self._note_loss
         cluster.after_removal = self._after_removal
         cluster.control()
 
@@ -73,16 +77,22 @@ class Actions:
         self.cluster.control()
         self._note_split_users()
 
+    def _run_in_pod(self, pod: str, seconds: float) -> bool:
+        self._note_peruser()
+        return self.referee.run_in_pod(pod, seconds)
+
     def _after_removal(self, pod: str) -> None:
         """Applications do not pause while a pod is replaced."""
         self.referee.logs.pop(pod, None)
-        if not self.cluster.has_old_volume(pod):
-            self.limits.add(Limit.LAST_COPY)
         nodes = map(self.cluster.node, self.cluster.existing)
         if self.cluster.template.single and any(len(node.members) > 1 for node in nodes):
             self.limits.add(Limit.SINGLE_NODE_MEMBER)
         for other in self.cluster.ready_pods[:1]:
             self.clients.write(other, "a")
+
+    def _note_loss(self, pod: str) -> None:
+        if self.clients.has_last_copy(pod):
+            self.limits.add(Limit.LAST_COPY)
 
     def _apply(self, template: Template | None = None, replicas: int | None = None) -> None:
         self.cluster.apply(template, replicas)
@@ -111,12 +121,9 @@ class Actions:
         """A client that creates a database on a node apart from the data begins a second
         cluster."""
         cluster, node = self.cluster, self.cluster.node(pod)
-        connected = {
-            other for other in cluster.existing if cluster.node(other).name in node.connected
-        }
-        if node.name == NO_NAME:
-            connected = {pod}
-        if (self.clients.pods_with_data() | {cluster.pods[0]}) - connected:
+        known = node.connected | node.members
+        peers = {other for other in cluster.pods if cluster.name_of(other) in known - {NO_NAME}}
+        if (self.clients.pods_with_data() | {cluster.pods[0]}) - {pod, *peers}:
             self.limits.add(Limit.TWO_CLUSTERS)
         reachable = {cluster.node(other).name for other in cluster.existing} - {NO_NAME}
         if not node.members <= {node.name, *reachable}:
@@ -305,7 +312,8 @@ class Actions:
         elif "`couchdiscover adopt`" in text:
             self._follow_cookie_advice(said(self.adopt()))
         elif match := re.search(r"(?:such pods|do not answer): (.*?)\. .*delete their doc", text):
-            self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
+            with self._without_hook(is_advised="remove the postStart hook" in text):
+                self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
         elif match := re.search(r"Scale back to (\d)", text):
             self._apply(replicas=int(match[1]))
         else:
@@ -320,7 +328,7 @@ class Actions:
     def _follow_cookie_advice(self, text: str) -> bool:
         """``Limit.NEW_COOKIE``"""
         cookies = {node.cookie for node in map(self.cluster.node, self.cluster.existing)}
-        if "Erlang cookie" not in text or len(cookies) < 2:
+        if "restart all pods at once" not in text or len(cookies) < 2:
             return False
         self.delete("all")
         return True
@@ -335,19 +343,26 @@ class Actions:
         self._apply(replicas=before)
 
     def _create_again(self, text: str) -> None:
-        template = self.cluster.template
         if "podManagementPolicy: Parallel" in text:
             self.parallel()
-        if "without the postStart hook" in text:
+        with self._without_hook(is_advised="without the postStart hook" in text):
+            self.wait()
+            if "postStart" in text and "Stop all clients" not in text:
+                for pod in self.cluster.ready_pods:
+                    self.clients.ask(pod, "PUT", "/a")
+            if "`couchdiscover adopt`" in text:
+                self.adopt()
+
+    @contextmanager
+    def _without_hook(self, *, is_advised: bool) -> Iterator[None]:
+        """Restarts the pods without their postStart hook, and adds it again afterwards."""
+        template = self.cluster.template
+        if is_advised:
             self._apply(replace(template, init=0))
             for pod in self.cluster.unready_pods:
                 self.cluster.remove(pod)
-        self.wait()
-        if "postStart" in text and "Stop all clients" not in text:
-            for pod in self.cluster.ready_pods:
-                self.clients.ask(pod, "PUT", "/a")
-        if "`couchdiscover adopt`" in text:
-            self.adopt()
+            self.wait()
+        yield
         self._apply(template)
 
     def repair(self) -> None:
@@ -368,8 +383,6 @@ class Actions:
                 self.referee.expect(self.check().code == 0, "check disagrees", result)
                 self.referee.judge_new_users(result)
                 return
-            if self._needs_a_person():
-                return
             if not self.follow() and "Run the command again" not in said(result):
                 break
         self.referee.expect(self._needs_a_person(), f"stuck ({result.reason})", result)
@@ -377,12 +390,7 @@ class Actions:
     def _needs_a_person(self) -> bool:
         """Whether a result names a problem that a limit excuses."""
         reasons = {result.reason for result in self._latest_results() if result.reason}
-        if reasons and Limit.EDITED_MEMBERS in self.limits:
-            return True
-        limits = self.limits | (
-            {Limit.HOOK_KILLS_COUCHDB} if self.cluster.template.has_hook else set()
-        )
-        return any(NEEDS_A_PERSON.get(reason, set()) & limits for reason in reasons)
+        return any(NEEDS_A_PERSON.get(reason, set()) & self.limits for reason in reasons)
 
     def _latest_results(self) -> list[Result]:
         """Returns the results of the pods that stay out, and then the last result."""

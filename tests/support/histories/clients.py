@@ -2,11 +2,13 @@
 
 import json
 from base64 import b64encode
+from collections.abc import Iterable
 from typing import Any
 
 from couchdiscover_sandbox.couchdb import Volume
 from couchdiscover_sandbox.couchdb.config import verify
 from couchdiscover_sandbox.couchdb.peruser import USER_PREFIX, database_of
+from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.following import Documents
 from tests.support.histories.cluster import Cluster
@@ -70,18 +72,26 @@ class Clients:
 
     def stored(self) -> Documents:
         """Returns the documents on the volumes of the expected pods, also if these do not exist."""
-        documents: Documents = set()
-        for volume in self._volumes().values():
-            for path, file in volume.shards.items():
-                database = path.split("/")[2].partition(".")[0]
-                if database in DATABASES:
-                    documents |= {(database, name) for name in file.live}
-        return documents - self._deleted
+        return _documents_on(self._volumes().values()) - self._deleted
+
+    def available(self) -> Documents:
+        """Returns the documents on the volumes of the running pods."""
+        volumes = self._volumes()
+        running = filter(self._cluster.is_running, volumes)
+        return _documents_on(volumes[pod] for pod in running) - self._deleted
 
     def pods_with_data(self) -> set[str]:
         """Returns the expected pods whose volumes have more than their own empty system
         databases."""
         return {pod for pod, volume in self._volumes().items() if _has_data(volume)}
+
+    def has_last_copy(self, pod: str) -> bool:
+        """Whether a pod's volume has a shard file that no other volume has with all documents."""
+        others = [volume for other, volume in self._volumes().items() if other != pod]
+        files = self._cluster.node(pod).volume.shards
+        return not all(
+            any(_contains(other, path, file) for other in others) for path, file in files.items()
+        )
 
     def _volumes(self) -> dict[str, Volume]:
         cluster = self._cluster
@@ -91,6 +101,20 @@ class Clients:
             for pod, volume in volumes.items()
             if pod in cluster.pods and isinstance(volume, Volume)
         }
+
+
+def _documents_on(volumes: Iterable[Volume]) -> Documents:
+    documents: Documents = set()
+    for volume in volumes:
+        for path, file in volume.shards.items():
+            database = path.split("/")[2].partition(".")[0]
+            if database in DATABASES:
+                documents |= {(database, name) for name in file.live}
+    return documents
+
+
+def _contains(volume: Volume, path: str, file: File) -> bool:
+    return path in volume.shards and file.docs.keys() <= volume.shards[path].docs.keys()
 
 
 def _has_data(volume: Volume) -> bool:

@@ -83,6 +83,7 @@ class Cluster(Sandbox):
         self.unschedulable = set[str]()
         """Pods that stay Pending."""
         self._cuts = set[tuple[str, str]]()
+        self.before_loss: Callable[[str], None] = lambda _: None
         self.after_removal: Callable[[str], None] = lambda _: None
         self.network.moment = 0.0
         self.network.simulated = nullcontext  # type: ignore[assignment, method-assign]
@@ -108,6 +109,14 @@ class Cluster(Sandbox):
         """Whether a pod exists, and its CouchDB runs."""
         return pod in self.nodes and self.nodes[pod].running
 
+    def has_address(self, pod: str) -> bool:
+        """Whether a pod exists, and is not Pending."""
+        return pod in self.existing and pod not in self.unschedulable
+
+    def name_of(self, pod: str) -> str:
+        """Returns the name of a pod's node. A pod that does not exist will have the usual name."""
+        return self.node(pod).name if pod in self.existing else f"couchdb@{self._host(pod)}"
+
     # --- the operator's requests ---
 
     def apply(self, template: Template | None = None, replicas: int | None = None) -> None:
@@ -126,6 +135,8 @@ class Cluster(Sandbox):
         self._stop(pod)
         if keeps_volume and self.first.persistent:
             self._volumes[pod] = self._take_volume(pod)
+        else:
+            self.before_loss(pod)
         self._delete(pod)
         self.publish()
         self.network.skip(5)

@@ -10,7 +10,8 @@ class Limit(Enum):
     """What couchdiscover does not promise."""
 
     PEERS_DOWN = "becomes Ready while its peers are down"
-    NEW_STATEFULSET = "cannot recognize a new StatefulSet on old volumes"
+    NEW_STATEFULSET = "In a StatefulSet's first hour"
+    UNSEEN_CLUSTER = "other pods can join the second cluster"
     PASSED_OVER = "an empty first pod then stays outside the cluster"
     FIRST_POD_ALONE = "the first pod can become Ready alone"
     TWO_CLUSTERS = "It does not merge"
@@ -21,7 +22,6 @@ class Limit(Enum):
     SINGLE_NODE_RENAMED = "puts a part of a new `_users` on its old name"
     NEW_COOKIE = "needs a restart of all pods at once"
     PARTITION = "While members cannot reach each other"
-    HOOK_KILLS_COUCHDB = "each refusal kills CouchDB"
     LAST_COPY = "Only a backup brings back"
     NEW_SECRET = "Sessions can fail during the rollout of a new"
     PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"
@@ -35,8 +35,8 @@ WORDS = {
     Limit.TWO_CLUSTERS: ["could hide", "CouchDB ignores copies"],
     Limit.RENAMED_VOLUME: ["databases readable"],
     Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],
-    Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read"],
-    Limit.LAST_COPY: ["all volumes"],
+    Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read shard files"],
+    Limit.LAST_COPY: ["missing from all volumes"],
     Limit.PERUSER_DISABLED: ["`[couch_peruser] enable` is false"],
 }
 """The words with which a result tells the user that a limit applies."""

@@ -19,6 +19,8 @@ from tests.support.runs import run
 SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
 """With these limits, the pods do not have the same databases."""
 
+CAUSES_OF_TWO_CLUSTERS = {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER, Limit.SINGLE_NODE_RENAMED}
+
 UNREADABLE = (
     Limit.RENAMED_VOLUME,
     Limit.LAST_COPY,
@@ -69,8 +71,7 @@ class Referee:
         cluster.publish()
         self.last = result
         print(f"  {command} in {pod or 'a Job'}: {result.code} {said(result)} {result.steps}")  # noqa: T201
-        harmful = [write for write in guard.harmful if not self._is_excused(write)]
-        self.expect(not harmful, "harmful write", result, detail=str(harmful))
+        self.expect(not guard.harmful, "harmful write", result, detail=str(guard.harmful))
         for other in served.keys() & cluster.ready_pods if result.changed else ():
             if not served[other] <= clients.served(other):
                 cluster.network.skip(60)  # CouchDB could just be filling an empty copy
@@ -81,10 +82,6 @@ class Referee:
         """Raises AssertionError if a result has a fault."""
         kind = f"{fault}: {result.json['command']} ends with {result.code}"
         assert is_true, f"{kind}\n{said(result)}\n{detail}"
-
-    def _is_excused(self, harmful_write: str) -> bool:
-        """A database that a client has created before an adoption can keep an old node name."""
-        return Limit.RENAMED_VOLUME in self.limits and "contains unknown nodes" in harmful_write
 
     def _variables(self, pod: str | None) -> dict[str, str]:
         cluster = self._cluster
@@ -126,7 +123,7 @@ class Referee:
 
     def _judge(self, result: Result, pod: str | None) -> None:
         """The admitted pods must be one service, unless the result names a limit."""
-        if result.code != 0 or names(result, SEPARATE):
+        if result.code != 0 or self._are_separate(result):
             return
         for passed_over in _passed_over_pods(result):
             self.logs.pop(passed_over, None)  # it is not admitted before its next run
@@ -140,6 +137,12 @@ class Referee:
         elif Limit.EDITED_MEMBERS not in self.limits:
             self._judge_members(result, self._admitted_pods())
 
+    def _are_separate(self, result: Result) -> bool:
+        """A result that names two clusters counts only if the history has really made two."""
+        has_two_clusters = bool(self.limits & CAUSES_OF_TWO_CLUSTERS)
+        is_told = has_two_clusters and names(result, [Limit.TWO_CLUSTERS])
+        return is_told or names(result, [Limit.FIRST_POD_ALONE])
+
     def _judge_node(self, result: Result, pod: str) -> None:
         clients = self._clients
         self.expect(self._cluster.is_running(pod), "not running", result)
@@ -150,19 +153,30 @@ class Referee:
         databases = set(listed)
         has_all = databases >= {database for database, _ in stored}
         self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
-        is_told = names(result, [Limit.PEERS_DOWN, *UNREADABLE])
-        is_excused = is_told or Limit.PARTITION in self.limits
-        lacking = stored - clients.served(pod)
+        is_excused = names(result, UNREADABLE) or Limit.PARTITION in self.limits
+        promised = clients.available() if names(result, [Limit.PEERS_DOWN]) else stored
+        lacking = promised - clients.served(pod)
         self.expect(not lacking or is_excused, "lacks documents", result, detail=str(lacking))
 
     def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
         has_data = bool(databases.intersection(DATABASES))
         if names(result, [Limit.RENAMED_VOLUME]) and has_data:
             return True
-        is_member = len(self._cluster.node(pod).members) > 1 and bool(databases)
-        is_new = Limit.NEW_STATEFULSET in self.limits
-        is_second_cluster = Limit.TWO_CLUSTERS in self.limits and has_data
-        return names(result, [Limit.PEERS_DOWN]) and (is_member or is_new or is_second_cluster)
+        return names(result, [Limit.PEERS_DOWN]) and bool(self._limit_while_down(pod, databases))
+
+    def _limit_while_down(self, pod: str, databases: set[str]) -> Limit | None:
+        """Returns why a pod may lack the databases of pods that are down."""
+        cluster, with_data = self._cluster, self._clients.pods_with_data()
+        members = cluster.node(pod).members
+        peers = {other for other in cluster.pods if cluster.name_of(other) in members}
+        down = {other for other in with_data if not cluster.is_running(other)}
+        if databases and down & peers:
+            return Limit.PEERS_DOWN
+        if Limit.NEW_STATEFULSET in self.limits and not any(map(cluster.has_address, down)):
+            return Limit.NEW_STATEFULSET
+        if Limit.TWO_CLUSTERS in self.limits and (peers - down) & with_data:
+            return Limit.UNSEEN_CLUSTER
+        return None
 
     def _admitted_pods(self) -> list[str]:
         """Returns the Ready pods whose runs have named no limit."""
