@@ -192,12 +192,12 @@ def remaining_adoption(
     if postponed := observation.copies.postponed:
         reason = f"Not all shard copies are compared yet ({postponed:,} left)."
         yield Stage(wait=Wait(reason=reason, progress=Progress(Work.QUEUING, postponed)))
-    if is_adopting:
-        # After the copies: this waits for a rollout, whose pods would start without documents.
-        yield from run_plan.sync_settings(observation, coordinator)
     if record.begun:
         yield run_plan.enable_peruser(observation)
     yield restart_peruser(observation)
+    if is_adopting:
+        # This comes late because it waits for a rollout, whose pods become Ready meanwhile.
+        yield from run_plan.sync_settings(observation, coordinator)
     yield _start_replications(observation, record, writer)
 
 
