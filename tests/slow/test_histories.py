@@ -89,6 +89,18 @@ FOUND = {
     "couch_peruser is off before the first run": (
         "replicas=1 init=0 peruser=1: replicas 2; evict 0; set init=1; wait; repair"
     ),
+    "a lost volume after a scale-down": "replicas=2: stop 1; replicas 1; lose 0; repair",
+    "a restore without the only volume with data": (
+        "replicas=1 init=0: late; replicas 3; kill 3; restore 0; repair"
+    ),
+    "a dead member of a single node": (
+        "parallel=0 init=0 named=0 single=1: write 0 a; replicas 4; add_member 3 dead; "
+        "set init=1; repair"
+    ),
+    "users, an adoption and a rollout": "peruser=1 n=2: write 0 a; restore 1; write 2 b; repair",
+    "the same for a node that grows": (
+        "replicas=1 parallel=0 peruser=1 named=0: write 0 a; replicas 3; follow; restore; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

@@ -133,9 +133,9 @@ def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> N
     put(sandbox, FIRST, "/orders/first", {})
     sandbox.rotate(cookie="another-cookie-of-the-test")
     sandbox.scale(2)
-    as_a_hook = ("--no-wait-for-copies", "--timeout=30s")  # shard maps are copied after 20 s
-    for _ in range(2):
-        run(sandbox, *as_a_hook, pod=SECOND).expect(4, "restart all pods at once")
+    for timeout in ("10s", "30s"):  # a member would get the shard maps after 20 s
+        ended = run(sandbox, "--no-wait-for-copies", f"--timeout={timeout}", pod=SECOND)
+        ended.expect(4, "restart all pods at once")
     for pod in sandbox.pods:
         sandbox.restart(pod)
     run(sandbox, pod=SECOND).expect(0)

@@ -13,7 +13,7 @@ from couchdiscover_sandbox.couchdb.member import NO_NAME
 from tests.support.guard import run_and_kill
 from tests.support.histories.clients import Clients
 from tests.support.histories.cluster import PERUSER_SECONDS, Cluster, Template
-from tests.support.histories.limits import Limit, said
+from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, Limit, said
 from tests.support.histories.referee import Referee
 from tests.support.nodes import DEAD, make_statefulset_old
 from tests.support.processes import Result
@@ -22,12 +22,12 @@ ADVICE_ROUNDS = 6
 """How many messages an operator follows before giving up."""
 
 NEEDS_A_PERSON = {
-    "two_clusters": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_RENAMED},
-    "databases_diverged": {Limit.TWO_CLUSTERS},
+    "two_clusters": CAUSES_OF_TWO_CLUSTERS,
+    "databases_diverged": {Limit.TWO_CLUSTERS, Limit.LAST_COPY},
     "members_stale": {Limit.EDITED_MEMBERS},
     "members_unknown": {Limit.EDITED_MEMBERS},
     "volume_unidentified": {Limit.TWO_CLUSTERS},
-    "shard_maps_conflicting": {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER, Limit.EDITED_MEMBERS},
+    "shard_maps_conflicting": CAUSES_OF_TWO_CLUSTERS,
     "shards_lost": {Limit.LAST_COPY, Limit.RENAMED_VOLUME},
 }
 """Problems that no command solves, each with the limits of which one must apply."""
@@ -93,6 +93,8 @@ class Actions:
     def _note_loss(self, pod: str) -> None:
         if self.clients.has_last_copy(pod):
             self.limits.add(Limit.LAST_COPY)
+            if self.clients.has_departed_data():
+                self.limits.add(Limit.UNDRAINED)
 
     def _apply(self, template: Template | None = None, replicas: int | None = None) -> None:
         self.cluster.apply(template, replicas)

@@ -93,6 +93,12 @@ class Clients:
             any(_contains(other, path, file) for other in others) for path, file in files.items()
         )
 
+    def has_departed_data(self) -> bool:
+        """Whether a scale-down has left a volume with data."""
+        cluster = self._cluster
+        departed = (volume for pod, volume in cluster._volumes.items() if pod not in cluster.pods)
+        return any(isinstance(volume, Volume) and _has_data(volume) for volume in departed)
+
     def _volumes(self) -> dict[str, Volume]:
         cluster = self._cluster
         volumes = cluster._volumes | {pod: cluster.node(pod).volume for pod in cluster.existing}

@@ -25,8 +25,18 @@ class Limit(Enum):
     LAST_COPY = "Only a backup brings back"
     NEW_SECRET = "Sessions can fail during the rollout of a new"
     PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"
+    UNDRAINED = "If the remaining volumes are then lost"
     EDITED_MEMBERS = "does not undo changes that you make in `_nodes`"
 
+
+CAUSES_OF_TWO_CLUSTERS = {
+    Limit.TWO_CLUSTERS,
+    Limit.SINGLE_NODE_MEMBER,
+    Limit.SINGLE_NODE_RENAMED,
+    Limit.UNDRAINED,
+    Limit.EDITED_MEMBERS,
+}
+"""After these, the pods can have different databases with one name."""
 
 WORDS = {
     Limit.PEERS_DOWN: ["(unavailable)"],

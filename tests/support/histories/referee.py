@@ -11,15 +11,13 @@ from couchdiscover.net.deadline import Deadline
 from tests.support.guard import Guard
 from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
-from tests.support.histories.limits import WORDS, Limit, names, said
+from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, WORDS, Limit, names, said
 from tests.support.processes import Result
 from tests.support.promises import Promises
 from tests.support.runs import run
 
 SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
 """With these limits, the pods do not have the same databases."""
-
-CAUSES_OF_TWO_CLUSTERS = {Limit.TWO_CLUSTERS, Limit.SINGLE_NODE_MEMBER, Limit.SINGLE_NODE_RENAMED}
 
 UNREADABLE = (
     Limit.RENAMED_VOLUME,
