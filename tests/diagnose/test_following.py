@@ -237,7 +237,7 @@ def test_ports_are_opened(make_sandbox: Make) -> None:
     sandbox = settled(make_sandbox)
     sandbox.scale(4)
     separate(sandbox, "couchdb-3")
-    advised(sandbox, "run", 4, "open ports 4369 and 9100")
+    advised(sandbox, "run", 4, "Open ports 4369 and 9100")
     reconnect(sandbox, "couchdb-3")
     assert_healthy(sandbox)
 
