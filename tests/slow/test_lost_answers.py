@@ -8,10 +8,10 @@ import pytest
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.guard import DRAWS
-from tests.support.nodes import ANN, USER, Make, create_documents, finish_setup, put
+from tests.support.nodes import Make, create_documents, finish_setup, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.support.shard_files import renamed_beside_empty_pods
+from tests.support.shard_files import renamed_beside_empty_pods, users_lost
 
 MOST_CASES = 10 * DRAWS
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
@@ -54,16 +54,6 @@ def one_finished_alone(make_sandbox: Make) -> Sandbox:
     sandbox.scale(3)
     finish_setup(sandbox, "couchdb-2")
     put(sandbox, "couchdb-2", "/orders")
-    return sandbox
-
-
-def users_lost(make_sandbox: Make) -> Sandbox:
-    """The only copy of ``_users`` was on the first pod."""
-    sandbox = form_cluster(make_sandbox(1))
-    put(sandbox, "couchdb-0", ANN, USER)
-    sandbox.scale(3)
-    form_cluster(sandbox).network.skip(60)
-    sandbox.lose_volume("couchdb-0")
     return sandbox
 
 

@@ -7,8 +7,10 @@ from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.couchdb.volume import File, has_hash
 from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.nodes import (
+    ANN,
     DEAD,
     DOCUMENTS,
+    USER,
     Make,
     ask,
     create_database_on,
@@ -129,6 +131,16 @@ def renamed_beside_empty_pods(make: Make) -> Sandbox:
     volume = unnamed.volume("couchdb-0")
     unnamed.close()
     return make(3, volumes={"couchdb-0": volume})
+
+
+def users_lost(make: Make) -> Sandbox:
+    """Returns a cluster that has grown from one node, and has lost the only copy of ``_users``."""
+    sandbox = form_cluster(make(1))
+    put(sandbox, "couchdb-0", ANN, USER)
+    sandbox.scale(3)
+    form_cluster(sandbox).network.skip(60)
+    sandbox.lose_volume("couchdb-0")
+    return sandbox
 
 
 def start_on_volumes(

@@ -22,6 +22,7 @@ from tests.support.nodes import (
 )
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.shard_files import users_lost
 
 pytestmark = pytest.mark.slow
 
@@ -58,11 +59,7 @@ def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | 
 
 def test_the_only_copy_of_the_users_is_lost(newest_or_real: Make) -> None:
     """After a scale-up from one node. ``run`` must not mistake the lost copy for an empty one."""
-    sandbox = form_cluster(newest_or_real(1))
-    put(sandbox, "couchdb-0", ANN, USER)
-    sandbox.scale(3)
-    form_cluster(sandbox).network.skip(60)
-    sandbox.lose_volume("couchdb-0")
+    sandbox = users_lost(newest_or_real)
     run(sandbox, pod="couchdb-0").expect(0)
     run(sandbox).expect(3, "_users", reason="shards_lost")
     run(sandbox, "--accept-data-loss").expect(0)
