@@ -1,6 +1,6 @@
 """What was observed of all expected pods at one time, and which nodes belong together."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from typing import NamedTuple
 
@@ -318,6 +318,15 @@ class Observation(Struct, frozen=True, eq=False, dict=True):
             if pod.name in self.unavailable
             and (self.own_pod is None or pod.addresses or pod.may_be_unlisted)
         }
+
+    def unjoined_pods(self, members: Collection[str]) -> list[str]:
+        """Returns the expected pods that do not take part in a cluster of these node names yet.
+
+        A member whose pod has no address does not count, because no node can connect to it.
+        """
+        listed = {self.pods.get(name) for name in members}
+        not_started = self.unavailable.keys() - self.unseen_pods.keys()
+        return [pod for pod in self.topology.pod_names if pod not in listed - not_started]
 
     @cached_property
     def coordinator(self) -> Node | None:

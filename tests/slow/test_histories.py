@@ -101,6 +101,8 @@ FOUND = {
     "the same for a node that grows": (
         "replicas=1 parallel=0 peruser=1 named=0: write 0 a; replicas 3; follow; restore; repair"
     ),
+    "members without pods and a hook": "parallel=0 init=0 hook=1 cookie=0: set init=1; repair",
+    "a snapshot from before the first user": ": write 0 a; evict 1; user 0; restore; repair",
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

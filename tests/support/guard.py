@@ -261,7 +261,11 @@ class Guard:
             real = {name for name in names if not name.endswith("@255.255.255.255")}
             if unknown := real - self._nodes.keys():
                 return f"contains unknown nodes {unknown}"
-            if empty := [name for name in real if self._lacks(self._nodes[name], path)]:
+            empty = [name for name in real if self._lacks(self._nodes[name], path)]
+            if {*old.get("by_range", {}).get(hash_range, ())}.isdisjoint(self._nodes):
+                # A snapshot can be older than the first user, and have only _design/_auth.
+                empty = [name for name in empty if not _has_any_document(self._nodes[name], path)]
+            if empty:
                 return f"contains {empty}, which have no documents of {path}"
         return ""
 
@@ -274,6 +278,11 @@ class Guard:
             if file and any(not doc_id.startswith("_design/") for doc_id in file.live)
         }
         return bool(filled) and node.name not in filled
+
+
+def _has_any_document(node: Node, path: str) -> bool:
+    file = node.volume.file(path)
+    return file is not None and bool(file.docs)
 
 
 def _keeps_marker(node: Node, request: Request) -> bool:

@@ -265,7 +265,7 @@ def set_zones(observation: Observation, coordinator: Node) -> SetupStage:
 
 
 def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
-    """Finishes the cluster through the coordinator, once all expected nodes are members.
+    """Finishes the cluster through the coordinator, once all expected pods have joined.
 
     Before that, a run in a pod has nothing left to do: a later pod finishes the cluster.
     A single node is finished by enabling it.
@@ -273,8 +273,7 @@ def finish_cluster(observation: Observation, coordinator: Node) -> SetupStage:
     if coordinator.state is SetupState.SINGLE_DISABLED and not observation.expects_several:
         return Stage()
     names = coordinator.members | {node.name for node in observation.target_nodes}
-    joined = {observation.pods.get(name) for name in names}
-    if observation.own_pod is not None and not joined.issuperset(observation.topology.pod_names):
+    if observation.own_pod is not None and observation.unjoined_pods(names):
         return Stage()
     if unmapped_databases(observation):  # a new _users would hide the one that has files
         return Stage()

@@ -11,7 +11,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import CopyState
-from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.plan import remaining_stages, success
 from couchdiscover.commands.run.steps import RunStep
@@ -188,7 +187,7 @@ def _wait_for_joins(observation: Observation) -> Wait | None:
     node = observation.node(observation.own_pod)
     is_empty = _are_all_empty(observation)
     may_wait = observation.topology.starts_together and not observation.policy.start_alone
-    missing = _unjoined_pods(observation, node) if node and is_empty and may_wait else ()
+    missing = observation.unjoined_pods(node.members) if node and is_empty and may_wait else ()
     return Wait(dict.fromkeys(missing, "to join the cluster")) if missing else None
 
 
@@ -198,11 +197,6 @@ def _are_all_empty(observation: Observation) -> bool:
     return not any(
         node.has_seen_setup or (node.has_databases and node.maps) for node in observation.nodes
     )
-
-
-def _unjoined_pods(observation: Observation, node: Node | None) -> list[str]:
-    joined = {observation.pods.get(name) for name in node.members} if node else set()
-    return [pod for pod in observation.topology.pod_names if pod not in joined]
 
 
 def _describe_unread_copy(observation: Observation) -> str:
@@ -302,7 +296,7 @@ def _timeout_warning(wait: Wait) -> str:
 def _describe_own_node(observation: Observation) -> str:
     node = observation.node(observation.own_pod)
     if node is None or not observation.cluster_of(node).finished:
-        missing = join_names(_unjoined_pods(observation, node))
+        missing = join_names(observation.unjoined_pods(node.members if node else ()))
         return f"{observation.own_pod} can become Ready, but the cluster is not finished" + (
             f". These pods have not joined yet: {missing}." if missing else "."
         )
