@@ -120,14 +120,16 @@ def likeliest_cause(topology: Topology, node: Node) -> str:
     if pod is not None and not _resolves(host) and _resolves("kubernetes.default.svc"):
         return f"host name {host} does not resolve. Set NODENAME or -name to {pod.host_name}"
     # A rollout cannot bring a new cookie: it waits for the new pods, which wait for the old ones.
+    restart = "restart all pods at once"
+    if topology.volume(node.config.folder).persistent is False:
+        restart = f"{restart}. This loses their data, so make a backup first"
     if topology.lacks_cookie:
         return (
-            "no Erlang cookie, or -setcookie given twice. Set COUCHDB_ERLANG_COOKIE, and restart "
-            "all pods at once"
+            f"no Erlang cookie, or -setcookie given twice. Set COUCHDB_ERLANG_COOKIE, and {restart}"
         )
     return (
         "unknown reason. Open ports 4369 and 9100, and use the same Erlang cookie and TLS settings "
-        "(-proto_dist). If you have changed these, restart all pods at once"
+        f"(-proto_dist). If you have changed these, {restart}"
     )
 
 
