@@ -121,8 +121,7 @@ def finish(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
 
 def repair(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:
     """Completes the shard copies of members that were away or have lost their volumes."""
-    if _is_finished(observation):
-        yield from repair_plan.complete_copies(observation, coordinator)
+    yield from repair_plan.complete_copies(observation, coordinator)
     yield repair_plan.end_refill_maintenance(observation)
 
 

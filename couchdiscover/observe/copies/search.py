@@ -382,12 +382,13 @@ def _still_older(readers: Readers, references: Mapping[Copy, Sequence[Reading]])
     }
 
 
-def finished_members(observation: Observation) -> NodeNames:
-    """Returns the members of finished clusters with several nodes."""
+def nodes_with_peers(observation: Observation) -> NodeNames:
+    """Returns the members of clusters with several nodes. Clients can create databases before a
+    cluster is finished."""
     return frozenset(
         node.name
         for cluster in observation.clusters
-        if cluster.finished and len(cluster.names) > 1
+        if len(cluster.names) > 1
         for node in cluster.nodes
     )
 
@@ -401,7 +402,7 @@ def _nodes_to_search(observation: Observation, depth: Depth) -> NodeNames:
             if node.name in observation.prior
             and not (node.volume_marker and node.volume_marker.node == node.name)
         )
-    return finished_members(observation) & {node.name for node in nodes}
+    return nodes_with_peers(observation) & {node.name for node in nodes}
 
 
 def _may_search_long(readers: Readers) -> bool:

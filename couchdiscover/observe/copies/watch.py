@@ -39,7 +39,7 @@ from couchdiscover.observe.copies.search import (
     Findings,
     Search,
     SearchScope,
-    finished_members,
+    nodes_with_peers,
     seconds_per_observation,
 )
 from couchdiscover.observe.copies.states import Event, MustVerify, judge
@@ -106,7 +106,7 @@ class CopyWatch(Struct, dict=True):
     _last_maps: ShardMaps = field(default_factory=ShardMaps)
 
     def read(self, readers: Readers, depth: Depth) -> Copies:
-        """Searches the copies of finished members for evidence that they are incomplete, and
+        """Searches the copies of members for evidence that they are incomplete, and
         verifies those. The search begins again if more nodes answer, or if one was away."""
         readers = replace(readers.with_relays(), connections=CONNECTIONS)
         self._note_missed_writes(readers)
@@ -225,7 +225,7 @@ class CopyWatch(Struct, dict=True):
 
     def _note_files(self, observation: Observation, depth: Depth) -> None:
         """Notes what needs no request, and what a sample could miss."""
-        members, new, behind = finished_members(observation), CopySet(), CopySet()
+        members, new, behind = nodes_with_peers(observation), CopySet(), CopySet()
         for node in (node for node in observation.nodes if node.name in members):
             mapped = observation.mapped_on(node.name) - observation.new_files
             is_lost = node.name in lost_volumes(observation)

@@ -8,6 +8,10 @@ from tests.support.histories.actions import Actions, parse_settings
 from tests.support.histories.cluster import Cluster, FirstManifest
 from tests.support.nodes import (
     Make,
+    ask,
+    assert_ready,
+    create_documents,
+    has_equal_copies,
     make_statefulset_old,
     put,
     send_request,
@@ -17,7 +21,7 @@ from tests.support.nodes import (
 )
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.support.situations import finish_alone
+from tests.support.situations import add_member, finish_alone
 from tests.support.waiting import wait_until
 
 FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"
@@ -140,6 +144,57 @@ def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> N
         sandbox.restart(pod)
     run(sandbox, pod=SECOND).expect(0)
     assert send_request(sandbox, SECOND, "/orders/first").ok
+
+
+@pytest.mark.parametrize("persistent", [1, 0], ids=["PVCs", "emptyDir"])
+def test_the_advice_to_restart_names_a_loss_of_data(persistent: int) -> None:
+    with Cluster(FirstManifest(replicas=1, cookie=0, persistent=persistent)) as cluster:
+        actions = Actions(cluster)
+        actions.play("replicas 2")
+        message = actions.referee.logs[SECOND].json["message"]
+    assert "restart all pods at once" in message
+    assert ("This loses their data" in message) == (not persistent)
+
+
+def joined_by_hand(make: Make) -> Sandbox:
+    """Returns three members with a database, whose setup nobody has finished."""
+    sandbox = start_in_order(make(3))
+    names = {sandbox.nodes[pod].name for pod in sandbox.pods}
+
+    def members(pod: str) -> set[str]:
+        return {*ask(sandbox, pod, "/_membership")["cluster_nodes"]}
+
+    for pod in (SECOND, THIRD):
+        add_member(sandbox, FIRST, sandbox.nodes[pod].name)
+    wait_until(lambda: all(members(pod) == names for pod in sandbox.pods))
+    create_documents(sandbox, FIRST, "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    return sandbox
+
+
+def test_the_last_member_to_start_finishes_the_cluster(newest_or_real: Make) -> None:
+    """CouchDB finishes it only when all members are connected, and Kubernetes starts the next pod
+    only when this one is Ready."""
+    sandbox = joined_by_hand(newest_or_real)
+    stop_pods(sandbox, SECOND, THIRD)
+    run(sandbox, pod=FIRST).expect(0, "not joined yet: couchdb-1, couchdb-2.", steps=[])
+    start_pod(sandbox, SECOND)
+    run(sandbox, pod=SECOND).expect(0, "not joined yet: couchdb-2.")
+    start_pod(sandbox, THIRD)
+    run(sandbox, pod=THIRD).expect(0, "is a member of the cluster (3 members)")
+    assert_ready(sandbox)
+
+
+def test_a_member_catches_up_before_the_cluster_is_finished(make_sandbox: Make) -> None:
+    sandbox = joined_by_hand(make_sandbox)
+    stop_pods(sandbox, SECOND, THIRD)
+    put(sandbox, FIRST, "/orders/missed", {})
+    start_pod(sandbox, SECOND)
+    sandbox.pause_replication(SECOND)
+    run(sandbox, "--timeout=20s", pod=SECOND).expect(4, "complete shard copies")
+    sandbox.resume_replication(SECOND)
+    run(sandbox, pod=SECOND).expect(0, "not finished")
+    assert any("missed" in file.live for file in sandbox.node(SECOND).volume.shards.values())
 
 
 def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:

@@ -28,7 +28,7 @@ NEEDS_A_PERSON = {
     "members_unknown": {Limit.EDITED_MEMBERS},
     "volume_unidentified": {Limit.TWO_CLUSTERS},
     "shard_maps_conflicting": CAUSES_OF_TWO_CLUSTERS,
-    "shards_lost": {Limit.LAST_COPY, Limit.RENAMED_VOLUME},
+    "shards_lost": {Limit.LAST_COPY},
 }
 """Problems that no command solves, each with the limits of which one must apply."""
 
@@ -311,6 +311,9 @@ class Actions:
             self._adopt_with_fewer_pods(int(match[1]))
         elif "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
             self._create_again(text)
+        elif created := self._created_after_restore(text):
+            for database in created:
+                self.clients.delete(self.cluster.ready_pods[0], database)
         elif "`couchdiscover adopt`" in text:
             self._follow_cookie_advice(said(self.adopt()))
         elif match := re.search(r"(?:such pods|do not answer): (.*?)\. .*delete their doc", text):
@@ -321,6 +324,13 @@ class Actions:
         else:
             return self._follow_cookie_advice(text)
         return True
+
+    def _created_after_restore(self, text: str) -> list[str]:
+        """Returns the incomplete databases that a message says to delete."""
+        match = re.search(r"missing from all volumes: (.*?)\. .*created after a restore", text)
+        if not match or Limit.RENAMED_VOLUME not in self.limits or not self.cluster.ready_pods:
+            return []
+        return re.findall(r"[\w-]+", match[1])
 
     def _delete_members(self, names: list[str]) -> None:
         for pod in filter(self.cluster.is_running, self.cluster.pods):
