@@ -213,6 +213,14 @@ def lost_volumes(observation: Observation) -> Mapping[str, str]:
     }
 
 
+def abandoned_names(observation: Observation) -> NodeNames:
+    """Returns the names in the shard maps from which no document can come any more. They are not
+    members, and no pod can have their volumes."""
+    if observation.unavailable or not observation.dead_names:
+        return frozenset()
+    return observation.dead_names.difference(pods_by_old_name(observation))
+
+
 class DuplicatedVolumes(NamedTuple):
     """The pods that have the copy of a volume, and those that have the original. Each has the name
     of the other node."""

@@ -103,6 +103,9 @@ FOUND = {
     ),
     "members without pods and a hook": "parallel=0 init=0 hook=1 cookie=0: set init=1; repair",
     "a snapshot from before the first user": ": write 0 a; evict 1; user 0; restore; repair",
+    "the other copy is on a deleted member": (
+        ": write 0 a; add_member 1 dead; recreate 0 a 2; lose 2; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

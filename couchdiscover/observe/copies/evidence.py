@@ -10,7 +10,7 @@ from functools import partial
 from couchdiscover.cluster.copy_states import CopyState, CopyStates
 from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer
-from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.diagnose.volumes import abandoned_names, lost_volumes
 from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.outages import Outages
 from couchdiscover.observe.copies.states import Facts, Source, cover, on_kept_volumes
@@ -31,6 +31,7 @@ class Evidence:
         self._without_settings = without_settings
         self._failing, self._unreadable = outages.failing, CopySet(outages.unreadable)
         self._lost = lost_volumes(observation)
+        self._abandoned = abandoned_names(observation)
         self._files = {node.name: node.files for node in observation.nodes}
 
     def facts_of(self, copy: Copy) -> Facts:
@@ -58,9 +59,8 @@ class Evidence:
     def _facts(self, node: str, group: FileGroup) -> Facts:
         copy = Copy(node, group.file)
         near = self._observation.copies_near(copy.file)
-        sources = tuple(
-            self._source(Transfer(other, copy), group) for other in near if other.node != node
-        )
+        others = (other for other in near if other.node not in (node, *self._abandoned))
+        sources = tuple(self._source(Transfer(other, copy), group) for other in others)
         # CouchDB can create and fill a file after the node has listed its files.
         has_file = group.is_in(self._files.get(node, FileSet()))
         has_file |= any(source.is_verified for source in sources)

@@ -316,10 +316,10 @@ class Actions:
                 self.clients.delete(self.cluster.ready_pods[0], database)
         elif "`couchdiscover adopt`" in text:
             self._follow_cookie_advice(said(self.adopt()))
-        elif match := re.search(r"(?:such pods|do not answer): (.*?)\. .*delete their doc", text):
+        elif match := re.search(r"(?:such pods|answer|nodes): (.*?)\. .*delete their doc", text):
             with self._without_hook(is_advised="remove the postStart hook" in text):
                 self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
-        elif match := re.search(r"Scale back to (\d)", text):
+        elif match := re.search(r"Scale back to (\d)\b", text):
             self._apply(replicas=int(match[1]))
         else:
             return self._follow_cookie_advice(text)

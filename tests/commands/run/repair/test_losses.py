@@ -10,6 +10,7 @@ from tests.support.nodes import (
     Make,
     ask,
     assert_ready,
+    create_database_on,
     create_documents,
     has_equal_copies,
     intercept,
@@ -23,6 +24,7 @@ from tests.support.nodes import (
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.shard_files import users_lost
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -67,6 +69,25 @@ def test_the_only_copy_of_the_users_is_lost(newest_or_real: Make) -> None:
     assert has_equal_copies(sandbox, "_users")
     put(sandbox, "couchdb-1", ANN, USER)
     run(sandbox, "check").expect(0)
+
+
+def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real: Make) -> None:
+    """Nothing can refill the lost copy, so another ``run`` would not help."""
+    sandbox = form_cluster(newest_or_real(3))
+    kept, gone = (sandbox.nodes[pod].name for pod in sandbox.pods[1:])
+    database = create_database_on(sandbox, {kept, gone})
+    put(sandbox, "couchdb-0", f"/{database}/first", {})
+    sandbox.network.skip(60)
+    sandbox.scale(2)
+    sandbox.lose_volume("couchdb-1")
+    advice = "If they are gone for good, delete their documents in _nodes."
+    run(sandbox, "--timeout=10s", pod="couchdb-1").expect(4, advice)
+    remove_member(sandbox, "couchdb-0", gone)
+    wait_until(lambda: gone not in ask(sandbox, "couchdb-1", "/_membership")["cluster_nodes"])
+    run(sandbox, pod="couchdb-1").expect(0)
+    run(sandbox).expect(3, database, reason="shards_lost")
+    run(sandbox, "--accept-data-loss").expect(0)
+    run(sandbox).expect(0)
 
 
 def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None:
