@@ -776,3 +776,26 @@ def copies_too_few(observation: Observation) -> Subjects:
 
 def _members(observation: Observation) -> list[Node]:
     return [node for node in observation.nodes if node.finished and not node.is_standalone]
+
+
+def started_without_users(observation: Observation, node: Node) -> bool:
+    """Whether a node is new in a cluster that uses ``couch_peruser``. On any other node, the user
+    has disabled it."""
+    if node.name not in observation.prior:
+        return observation.wants_peruser
+    if node.has_verified_volume:
+        return False
+    # Its volume was lost, or another run has added it. But before the first run, no volume is
+    # verified, however old it is. Then only a node without an application's data counts as new.
+    enabled = [other for other in observation.nodes if other.config.peruser == "true"]
+    if SYSTEM_DATABASES.issuperset(node.files.databases):
+        return bool(enabled)
+    return any(other.has_verified_volume for other in enabled)
+
+
+def peruser_left_disabled(observation: Observation) -> Subjects:
+    """Pods on which ``couch_peruser`` is disabled, and ``run`` is not going to enable it."""
+    disabled = (node for node in observation.nodes if node.config.peruser == "false")
+    return without_details(
+        node.pod for node in disabled if not started_without_users(observation, node)
+    )

@@ -129,6 +129,12 @@ class FoundProblem(Struct, frozen=True):
 KNOWN_STATUS = {"ok", "maintenance_mode", "nolb", "seeding"}
 """The answers of ``/_up`` that need no problem of their own."""
 
+PERUSER_DISABLED = (
+    "`[couch_peruser] enable` is false: {}. CouchDB sets this if it starts without `_users`. To "
+    'create a database for each user, send "true" to /_node/_local/_config/couch_peruser/enable '
+    "there."
+)
+
 FIXED_BY_SYNC = {ProblemKey.SETTINGS_DIFFER, ProblemKey.SESSION_SECRET_MISSING}
 """Problems that ``run`` fixes, unless ``--sync-settings`` is off."""
 
@@ -797,11 +803,10 @@ PROBLEMS = (
     Problem(
         ProblemKey.PERUSER_DISABLED,
         pods_where(lambda node: node.config.peruser == "false"),
-        "`[couch_peruser] enable` is false: {}. CouchDB sets this if it starts without `_users`. "
-        'To create a database for each user, send "true" to /_node/_local/_config/couch_peruser/'
-        "enable there.",
-        INFORMS,
+        PERUSER_DISABLED,
+        INFORMS_CHECK,
     ),
+    Problem(ProblemKey.PERUSER_DISABLED, finders.peruser_left_disabled, PERUSER_DISABLED, INFORMS),
     Problem(
         ProblemKey.MOVES_UNFINISHED,
         lambda observation: without_details(

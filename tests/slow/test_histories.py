@@ -106,6 +106,17 @@ FOUND = {
     "the other copy is on a deleted member": (
         ": write 0 a; add_member 1 dead; recreate 0 a 2; lose 2; repair"
     ),
+    "only an empty pod remains after a scale-down": (
+        "replicas=2 parallel=0: write 0 a; age; restore 0; set n=1 replicas=3; replicas 1; wait; "
+        "repair"
+    ),
+    "couch_peruser on a node that another run has added": (
+        "peruser=1 single=1: evict 0; lose 0; follow; wait; repair"
+    ),
+    "the same after a killed Job": (
+        "replicas=1 init=0 peruser=1: fauxton 0 finish_cluster; write 0 a; replicas 3; wait; "
+        "kill 2; settle"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

@@ -16,6 +16,7 @@ from couchdiscover.commands.run.repair import plan as repair_plan
 from couchdiscover.commands.run.steps import RunStep
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.diagnose.coverage import verified_nodes
+from couchdiscover.diagnose.finders import started_without_users
 from couchdiscover.diagnose.identity import (
     Repair,
     compare_administrators,
@@ -360,22 +361,9 @@ def enable_peruser(observation: Observation) -> SetupStage:
         [
             run_steps.EnablePeruser(node.pod)
             for node in observation.verifiable_nodes
-            if node.config.peruser == "false" and _started_without_users(observation, node)
+            if node.config.peruser == "false" and started_without_users(observation, node)
         ]
     )
-
-
-def _started_without_users(observation: Observation, node: Node) -> bool:
-    """Whether a node is new in a cluster that uses ``couch_peruser``. On any other node, the user
-    has disabled it."""
-    if node.name not in observation.prior:
-        return observation.wants_peruser
-    if node.has_verified_volume:
-        return False
-    # Its volume was lost, or an earlier run has added it. But before the first run, no volume is
-    # verified, however old it is.
-    verified = (other for other in observation.nodes if other.has_verified_volume)
-    return any(other.config.peruser == "true" for other in verified)
 
 
 def sync_settings(observation: Observation, coordinator: Node) -> Iterator[SetupStage]:

@@ -174,14 +174,16 @@ def test_peruser_is_enabled_on_a_node_that_joins_late(make_sandbox: Make, pod: s
     sandbox.scale(3)
     sandbox.network.skip(60)
     assert ask(sandbox, "couchdb-2", PERUSER) == "false"
-    run(sandbox, pod=pod).expect(0)
+    warnings = run(sandbox, pod=pod).expect(0).json["warnings"]
     assert ask(sandbox, "couchdb-2", PERUSER) == "true"
+    assert "couch_peruser" not in str(warnings), "nothing is left for the user to do"
 
 
 def test_a_rollout_may_disable_peruser_before_the_first_run(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(2, ini={"couch_peruser": {"enable": "false"}}))
     for pod in sandbox.pods:
         del sandbox.node(pod).dbs.local["couchdiscover"]  # the volume marker
+    put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", PERUSER, "true")
     run(sandbox, pod="couchdb-1").expect(0, steps=[])
 

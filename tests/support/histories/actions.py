@@ -98,6 +98,8 @@ class Actions:
 
     def _apply(self, template: Template | None = None, replicas: int | None = None) -> None:
         self.cluster.apply(template, replicas)
+        if self.clients.has_departed_data() and not self.clients.pods_with_data():
+            self.limits.add(Limit.UNDRAINED)
         self._most_replicas = max(self._most_replicas, self.cluster.replicas)
         if self._is_old:
             make_statefulset_old(self.cluster)

@@ -25,7 +25,7 @@ class Limit(Enum):
     LAST_COPY = "Only a backup brings back"
     NEW_SECRET = "Sessions can fail during the rollout of a new"
     PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"
-    UNDRAINED = "If the remaining volumes are then lost"
+    UNDRAINED = "If the remaining volumes are empty or get lost"
     EDITED_MEMBERS = "does not undo changes that you make in `_nodes`"
 
 

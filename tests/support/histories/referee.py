@@ -172,6 +172,8 @@ class Referee:
             return Limit.PEERS_DOWN
         if Limit.NEW_STATEFULSET in self.limits and not any(map(cluster.has_address, down)):
             return Limit.NEW_STATEFULSET
+        if Limit.UNDRAINED in self.limits and databases and down:
+            return Limit.UNDRAINED
         if Limit.TWO_CLUSTERS in self.limits and (peers - down) & with_data:
             return Limit.UNSEEN_CLUSTER
         return None
