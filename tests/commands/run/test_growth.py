@@ -4,6 +4,7 @@ and each message leads to a healthy cluster with all documents."""
 import pytest
 
 from couchdiscover.commands.run.readiness import PASSED_OVER
+from tests.support.guard import run_and_kill
 from tests.support.histories.actions import Actions, parse_settings
 from tests.support.histories.cluster import Cluster, FirstManifest
 from tests.support.nodes import (
@@ -129,14 +130,20 @@ def test_system_databases_of_single_node_are_not_data(newest_or_real: Make) -> N
     run(sandbox, "--timeout=4s", pod=FIRST).expect(4, "could have a cluster")
 
 
-def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> None:
-    """The cookie and the replicas change together. The first run makes the node a member, and
-    Kubernetes repeats it."""
-    sandbox = form_cluster(newest_or_real(1))
+def grown_with_another_cookie(make: Make) -> Sandbox:
+    """Returns a node with data, and a new node that cannot connect to it."""
+    sandbox = form_cluster(make(1))
     put(sandbox, FIRST, "/orders")
     put(sandbox, FIRST, "/orders/first", {})
     sandbox.rotate(cookie="another-cookie-of-the-test")
     sandbox.scale(2)
+    return sandbox
+
+
+def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> None:
+    """The cookie and the replicas change together. The first run makes the node a member, and
+    Kubernetes repeats it."""
+    sandbox = grown_with_another_cookie(newest_or_real)
     for timeout in ("10s", "30s"):  # a member would get the shard maps after 20 s
         ended = run(sandbox, "--no-wait-for-copies", f"--timeout={timeout}", pod=SECOND)
         ended.expect(4, "restart all pods at once")
@@ -144,6 +151,17 @@ def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> N
         sandbox.restart(pod)
     run(sandbox, pod=SECOND).expect(0)
     assert send_request(sandbox, SECOND, "/orders/first").ok
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("write", [1, 2, 3])
+def test_a_killed_run_does_not_admit_a_pod_that_never_connected(
+    make_sandbox: Make, write: int
+) -> None:
+    sandbox = grown_with_another_cookie(make_sandbox)
+    assert not run_and_kill(sandbox, write, "--no-wait-for-copies", pod=SECOND).harmful
+    for _ in range(2):
+        run(sandbox, "--no-wait-for-copies", "--timeout=30s", pod=SECOND).expect(4)
 
 
 @pytest.mark.parametrize("persistent", [1, 0], ids=["PVCs", "emptyDir"])
