@@ -117,6 +117,9 @@ FOUND = {
         "replicas=1 init=0 peruser=1: fauxton 0 finish_cluster; write 0 a; replicas 3; wait; "
         "kill 2; settle"
     ),
+    "a database on a name that has left no trace": (
+        "replicas=1 named=0: write 0 a; replicas 3; follow; restore; write 0 b; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

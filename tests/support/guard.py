@@ -259,10 +259,13 @@ class Guard:
         for hash_range, names in document["by_range"].items():  # type: ignore[attr-defined]
             path = f"shards/{hash_range}/{document['_id']}{suffix}"
             real = {name for name in names if not name.endswith("@255.255.255.255")}
-            if unknown := real - self._nodes.keys():
+            before = {*old.get("by_range", {}).get(hash_range, ())}
+            # A member that does not answer keeps its place, because it could have the documents.
+            if unknown := real - self._nodes.keys() - (before & node.members):
                 return f"contains unknown nodes {unknown}"
-            empty = [name for name in real if self._lacks(self._nodes[name], path)]
-            if {*old.get("by_range", {}).get(hash_range, ())}.isdisjoint(self._nodes):
+            present = real & self._nodes.keys()
+            empty = [name for name in present if self._lacks(self._nodes[name], path)]
+            if before.isdisjoint(self._nodes):
                 # A snapshot can be older than the first user, and have only _design/_auth.
                 empty = [name for name in empty if not _has_any_document(self._nodes[name], path)]
             if empty:
