@@ -124,6 +124,8 @@ def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
     """Returns which nodes of a group get a setting from which node, without ``keys``."""
     members = _prior_members(observation, group)
+    if not any(key in node.config.identity for node in members):
+        members = group  # only nodes that join have a value
     preferred_source = observation.policy.sync_settings_from
     lacking = {node.pod for node in group if key not in node.config.identity}
     if key == UUID and preferred_source in lacking:

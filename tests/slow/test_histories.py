@@ -120,6 +120,10 @@ FOUND = {
     "a database on a name that has left no trace": (
         "replicas=1 named=0: write 0 a; replicas 3; follow; restore; write 0 b; repair"
     ),
+    "only a node that joins has a secret": "init=0 secret=0: fauxton 1 finish_cluster; late",
+    "unknown members, old names and a hook": (
+        "init=0 named=0: write 0 a; set init=1; follow; restore; set hook=1; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

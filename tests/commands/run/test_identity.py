@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.nodes import Make, ask, pretend_uptime, put
+from tests.support.nodes import Make, ask, finish_setup, pretend_uptime, put, send_request
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
@@ -51,6 +51,15 @@ def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox: Make)
     pretend_uptime(sandbox, ["couchdb-2"])
     assert run(sandbox).written == {"couchdb-0", "couchdb-1"}
     assert {ask(sandbox, pod, SECRET) for pod in sandbox.pods} == {"secret-of-couchdb-2"}
+
+
+def test_a_node_that_joins_gives_its_secret_if_no_member_has_one(newest_or_real: Make) -> None:
+    """Somebody has finished the second node alone, and ``run`` sets a secret on the first."""
+    sandbox = newest_or_real(3, secret=False)
+    finish_setup(sandbox, "couchdb-1")
+    send_request(sandbox, "couchdb-1", SECRET, "DELETE")  # as after a restart
+    form_cluster(sandbox)
+    assert len({ask(sandbox, pod, SECRET) for pod in sandbox.pods}) == 1
 
 
 def test_the_settings_of_a_node_that_joins_do_not_count(make_sandbox: Make) -> None:

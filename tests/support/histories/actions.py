@@ -313,14 +313,14 @@ class Actions:
             self._adopt_with_fewer_pods(int(match[1]))
         elif "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
             self._create_again(text)
+        elif match := re.search(r"(?:such pods|answer|nodes): (.*?)\. .*delete their doc", text):
+            with self._without_hook(is_advised="remove the postStart hook" in text):
+                self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
         elif created := self._created_after_restore(text):
             for database in created:
                 self.clients.delete(self.cluster.ready_pods[0], database)
         elif "`couchdiscover adopt`" in text:
             self._follow_cookie_advice(said(self.adopt()))
-        elif match := re.search(r"(?:such pods|answer|nodes): (.*?)\. .*delete their doc", text):
-            with self._without_hook(is_advised="remove the postStart hook" in text):
-                self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
         elif match := re.search(r"Scale back to (\d)\b", text):
             self._apply(replicas=int(match[1]))
         else:
