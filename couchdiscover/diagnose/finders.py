@@ -529,9 +529,11 @@ def node_name_changed(observation: Observation) -> Subjects:
     a rolling change of NODENAME, which must stop at its first pod."""
     mapped, renamed = observation.mapped.keys(), renamed_pods(observation)
     old_names = {name for name in volumes.pods_by_old_name(observation) if not is_local(name)}
+    # A renamed node without files gets its new name into the maps if a client creates a database.
+    known = {name for node in observation.nodes if node.pod in renamed for name in node.members}
 
     def is_former_peer(node: Node) -> bool:
-        has_kept_name = node.pod not in renamed and node.name in mapped
+        has_kept_name = node.pod not in renamed and node.name in mapped & known
         return has_kept_name and not old_names.isdisjoint(node.members - {node.name})
 
     if not any(map(is_former_peer, observation.nodes)):

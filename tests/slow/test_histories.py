@@ -124,6 +124,10 @@ FOUND = {
     "unknown members, old names and a hook": (
         "init=0 named=0: write 0 a; set init=1; follow; restore; set hook=1; repair"
     ),
+    "the only copy was never created": ": write 0 a; evict 1; recreate 0 b 1; restore 1; repair",
+    "a database on a renamed node without files": (
+        "replicas=2: replicas 3; restore; write 2 a; repair"
+    ),
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

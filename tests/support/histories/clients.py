@@ -86,9 +86,12 @@ class Clients:
         return {pod for pod, volume in self._volumes().items() if _has_data(volume)}
 
     def has_last_copy(self, pod: str) -> bool:
-        """Whether a pod's volume has a shard file that no other volume has with all documents."""
+        """Whether a pod's volume has a shard file that no other volume has with all documents.
+        A node that was down when a database was created has its copies, but no files yet."""
         others = [volume for other, volume in self._volumes().items() if other != pod]
-        files = self._cluster.node(pod).volume.shards
+        node = self._cluster.node(pod)
+        files = {path: File() for volume in others for path in _paths_of(node.name, volume)}
+        files |= node.volume.shards
         return not all(
             any(_contains(other, path, file) for other in others) for path, file in files.items()
         )
@@ -117,6 +120,16 @@ def _documents_on(volumes: Iterable[Volume]) -> Documents:
             if database in DATABASES:
                 documents |= {(database, name) for name in file.live}
     return documents
+
+
+def _paths_of(name: str, volume: Volume) -> list[str]:
+    """Returns the files that a node should have, according to the shard maps on a volume."""
+    return [
+        shards.path(hash_range)
+        for shards in volume.maps()
+        for hash_range, names in shards.by_range.items()
+        if name in names
+    ]
 
 
 def _contains(volume: Volume, path: str, file: File) -> bool:
