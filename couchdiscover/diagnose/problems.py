@@ -129,12 +129,6 @@ class FoundProblem(Struct, frozen=True):
 KNOWN_STATUS = {"ok", "maintenance_mode", "nolb", "seeding"}
 """The answers of ``/_up`` that need no problem of their own."""
 
-PERUSER_DISABLED = (
-    "`[couch_peruser] enable` is false: {}. CouchDB sets this if it starts without `_users`. To "
-    'create a database for each user, send "true" to /_node/_local/_config/couch_peruser/enable '
-    "there."
-)
-
 FIXED_BY_SYNC = {ProblemKey.SETTINGS_DIFFER, ProblemKey.SESSION_SECRET_MISSING}
 """Problems that ``run`` fixes, unless ``--sync-settings`` is off."""
 
@@ -802,11 +796,19 @@ PROBLEMS = (
     ),
     Problem(
         ProblemKey.PERUSER_DISABLED,
+        finders.peruser_left_disabled,
+        "`[couch_peruser] enable` is false: {}. CouchDB sets this if it starts without `_users`. "
+        'To create a database for each user, send "true" to /_node/_local/_config/couch_peruser/'
+        "enable there.",
+        INFORMS,
+    ),
+    Problem(
+        ProblemKey.PERUSER_DISABLED,
         pods_where(lambda node: node.config.peruser == "false"),
-        PERUSER_DISABLED,
+        "`[couch_peruser] enable` is false on new nodes: {}. Some users get no database. Run "
+        "`couchdiscover run` to enable it.",
         INFORMS_CHECK,
     ),
-    Problem(ProblemKey.PERUSER_DISABLED, finders.peruser_left_disabled, PERUSER_DISABLED, INFORMS),
     Problem(
         ProblemKey.MOVES_UNFINISHED,
         lambda observation: without_details(

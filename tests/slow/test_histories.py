@@ -128,6 +128,10 @@ FOUND = {
     "a database on a renamed node without files": (
         "replicas=2: replicas 3; restore; write 2 a; repair"
     ),
+    "more unnamed nodes than a message names": (
+        "replicas=1 init=0 named=0: run; replicas 4; set init=1; follow; repair"
+    ),
+    "a database between two restores": ": write 0 a; restore; recreate 2 a 1; restore 0; repair",
     "a late node and a new user": "replicas=2 init=0 peruser=1: run; replicas 3; late; settle",
 }
 """Histories that have shown a fault of the program, or of the referee."""

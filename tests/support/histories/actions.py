@@ -300,14 +300,7 @@ class Actions:
         return any(self._follow(said(result)) for result in self._latest_results())
 
     def _follow(self, text: str) -> bool:
-        changes = dict[str, int]()
-        for words, settings in SETTINGS_BY_ADVICE.items():
-            changes |= settings if words in text else {}
-        if changes:
-            self._apply(replace(self.cluster.template, **changes))
-            named = re.findall(r"couchdb-(\d)\b", text) if "elete these pods" in text else []
-            for number in sorted({*named, *(pod[-1] for pod in self.cluster.unready_pods)}):
-                self.delete(number)
+        if self._change_settings(text):
             return True
         if match := re.search(r"Scale to (\d) replicas?, run `couchdiscover adopt`", text):
             self._adopt_with_fewer_pods(int(match[1]))
@@ -320,11 +313,26 @@ class Actions:
             for database in created:
                 self.clients.delete(self.cluster.ready_pods[0], database)
         elif "`couchdiscover adopt`" in text:
-            self._follow_cookie_advice(said(self.adopt()))
+            answer = said(self.adopt())
+            if not self._change_settings(answer):
+                self._follow_cookie_advice(answer)
         elif match := re.search(r"Scale back to (\d)\b", text):
             self._apply(replicas=int(match[1]))
         else:
             return self._follow_cookie_advice(text)
+        return True
+
+    def _change_settings(self, text: str) -> bool:
+        """Returns whether a message names settings to change."""
+        changes = dict[str, int]()
+        for words, settings in SETTINGS_BY_ADVICE.items():
+            changes |= settings if words in text else {}
+        if not changes:
+            return False
+        self._apply(replace(self.cluster.template, **changes))
+        named = re.findall(r"couchdb-(\d)\b", text) if "elete these pods" in text else []
+        for number in sorted({*named, *(pod[-1] for pod in self.cluster.unready_pods)}):
+            self.delete(number)
         return True
 
     def _created_after_restore(self, text: str) -> list[str]:

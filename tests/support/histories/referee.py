@@ -152,6 +152,8 @@ class Referee:
         has_all = databases >= {database for database, _ in stored}
         self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
         is_excused = names(result, UNREADABLE) or Limit.PARTITION in self.limits
+        if Limit.RENAMED_VOLUME in self.limits:  # a database can be on a name without a trace
+            is_excused |= "Members do not answer" in said(result)
         promised = clients.available() if names(result, [Limit.PEERS_DOWN]) else stored
         lacking = promised - clients.served(pod)
         self.expect(not lacking or is_excused, "lacks documents", result, detail=str(lacking))
