@@ -21,6 +21,7 @@ from couchdiscover.commands.adopt.steps import (
 from couchdiscover.commands.run import plan as run_plan
 from couchdiscover.commands.run.repair.plan import (
     complete_copies,
+    copy_stalled_maps,
     create_checksum_markers,
     restart_peruser,
     write_volume_markers,
@@ -178,6 +179,7 @@ def remaining_adoption(
         yield run_plan.wait_for_connections(observation)
         retired = volumes.retired_names(observation)
         yield run_plan.remove_old_names([writer], retired, volumes.new_names(observation))
+        yield Stage(copy_stalled_maps(observation))
         # Otherwise an update could bring a database back that was deleted on the other nodes.
         yield waiting_for(
             {

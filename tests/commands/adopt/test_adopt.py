@@ -451,3 +451,13 @@ def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> No
     sandbox.intercept = intercept
     ended = run(sandbox, "adopt", *QUICK)
     assert "couchdb-2 to have complete shard copies" in ended.last_line
+
+
+def test_shard_maps_are_copied_if_replication_is_stuck(make_sandbox: Make) -> None:
+    """CouchDB 3.3.1 can leave a node without them for minutes."""
+    original = make_cluster(make_sandbox, 2)
+    volumes = [original.volume(pod) for pod in original.pods]
+    sandbox = start_on_volumes(make_sandbox, volumes, [0, 1, None])
+    sandbox.slow_down_maps(1e6)
+    assert "copy_shard_maps" in run(sandbox, "adopt", "--timeout=60s").expect(0).step_kinds
+    assert_readable(sandbox)
