@@ -59,7 +59,8 @@ class Evidence:
     def _facts(self, node: str, group: FileGroup) -> Facts:
         copy = Copy(node, group.file)
         near = self._observation.copies_near(copy.file)
-        others = (other for other in near if other.node not in (node, *self._abandoned))
+        ignored = self._abandoned | {node}
+        others = (other for other in near if other.node not in ignored)
         sources = tuple(self._source(Transfer(other, copy), group) for other in others)
         # CouchDB can create and fill a file after the node has listed its files.
         has_file = group.is_in(self._files.get(node, FileSet()))

@@ -175,7 +175,7 @@ def test_the_advice_to_restart_names_a_loss_of_data(persistent: int) -> None:
 
 
 def joined_by_hand(make: Make) -> Sandbox:
-    """Returns three members with a database, whose setup nobody has finished."""
+    """Returns a cluster of three nodes that has a database. Its setup is not finished."""
     sandbox = start_in_order(make(3))
     names = {sandbox.nodes[pod].name for pod in sandbox.pods}
 
