@@ -132,7 +132,7 @@ def test_the_volumes_of_the_official_chart(
     assert_failed(cluster.helm(*cluster.installation(*values)), "is not from this chart")
     assert namespace.get("service", "db-couchdb") == service
     cluster.succeed("rollback", "db", "1")
-    run_block(namespace, README, "kubectl create -f")
+    run_block(namespace, README, "kubectl get pvc")
     assert_failed(cluster.helm(*cluster.installation(*values)), "has left PVCs of this release")
     cluster.succeed("uninstall", "db")
 

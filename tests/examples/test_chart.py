@@ -11,7 +11,15 @@ import yaml
 
 from couchdiscover import __version__
 from tests.support.examples import EXAMPLES, container
-from tests.support.helm import CHART, CLUSTER_CHART, UUID, example_chart, helm, render
+from tests.support.helm import (
+    CHART,
+    CLUSTER_CHART,
+    UUID,
+    assert_failed,
+    example_chart,
+    helm,
+    render,
+)
 from tests.support.jobs import play, play_module, pod_of
 from tests.support.nodes import Make, assert_ready
 from tests.support.validation import validate, violations
@@ -155,6 +163,23 @@ def test_invalid_values(value: str) -> None:
     ended = helm("template", "db", str(CHART), f"--set={value}")
     assert ended.returncode == 1
     assert value.partition("=")[0] in ended.stdout
+
+
+def test_the_example_refuses_a_key_that_helm_reads_as_false(example: Path, tmp_path: Path) -> None:
+    values = tmp_path / "values.yaml"
+    values.write_text("couchdb: {couchdbConfig: {cluster: {n: 2}}}")
+    ended = helm("template", "db", str(example), f"--set={UUID}", f"--values={values}")
+    assert_failed(ended, "cluster.false would be ignored.*Put the key in quotes")
+
+    values.write_text('couchdb: {couchdbConfig: {cluster: {"n": 2}}}')
+    assert render(example, UUID, f"--values={values}")
+
+
+@pytest.mark.parametrize("tag", ["3", "3.3"])
+def test_a_tag_that_helm_reads_as_a_number(example: Path, tmp_path: Path, tag: str) -> None:
+    (tmp_path / "values.yaml").write_text(f"couchdb:\n  image:\n    tag: {tag}\n")
+    pod = pod_of(render(example, UUID, f"--values={tmp_path}/values.yaml")[f"Job/{BEFORE}"])
+    assert f"--couchdb-version={tag}" in container(pod, "couchdiscover")["args"]
 
 
 def test_the_schema_has_all_values() -> None:

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import yaml
 from couchdiscover_sandbox.image import parse_ini
 from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.examples import ROOT, container, find
-from tests.support.helm import CLUSTER_CHART, example_values, helm, render
+from tests.support.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
 from tests.support.jobs import play, play_module, pod_of, rules_of
 from tests.support.nodes import Make, ask
 from tests.support.scaling import put_claim
@@ -102,6 +103,21 @@ def test_the_config(tmp_path: Path) -> None:
         "couchdb": {"max_document_size": "50000000"},
         "log": {},
     }
+
+
+@pytest.mark.parametrize(
+    ("section", "key"),
+    [*(("cluster", key) for key in ("n", "y", "no", "yes", "off", "on")), ("off", "level")],
+)
+def test_keys_that_helm_reads_as_booleans(tmp_path: Path, section: str, key: str) -> None:
+    values = tmp_path / "values.yaml"
+    values.write_text(f"config:\n  {section}:\n    {key}: 2\n")
+    ended = helm("template", "db", str(CLUSTER_CHART), f"--values={values}")
+    assert_failed(ended, "would be ignored.*Put the key in quotes")
+
+    values.write_text(f'config:\n  "{section}":\n    "{key}": 2\n')
+    config_map = render(CLUSTER_CHART, f"--values={values}")["ConfigMap/db-couchdb"]
+    assert parse_ini(config_map["data"]["chart.ini"]) == {section: {key: "2"}}
 
 
 def test_an_existing_secret() -> None:
@@ -244,6 +260,25 @@ def test_the_examples_in_the_readme(tmp_path: Path) -> None:
     assert {"ExternalSecret/my-secret", "HTTPRoute/db-couchdb", "PodMonitor/db-couchdb"} < names
 
 
+@pytest.mark.parametrize(
+    ("kubectl", "is_uninstalled"),
+    [
+        pytest.param("echo Retain", True, id="the PVCs stay"),
+        pytest.param('[ "$2" != pvc ]', False, id="no volumes"),
+        pytest.param("echo Delete", False, id="Kubernetes would delete the PVCs"),
+        pytest.param('[ "$2" != statefulset ]', False, id="the policy is unknown"),
+    ],
+)
+def test_a_release_is_uninstalled_only_if_its_data_stays(
+    kubectl: str, is_uninstalled: bool
+) -> None:
+    section = (CLUSTER_CHART / "README.md").read_text().partition("## Existing volumes")[2]
+    step = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[0]
+    script = f'kubectl() {{ {kubectl}; }}; helm() {{ echo "helm $*"; }}\n{step}'
+    ended = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False)
+    assert ("helm uninstall" in ended.stdout) is is_uninstalled
+
+
 @pytest.mark.parametrize("has_hooks", [True, False])
 def test_the_rehearsal_passes(tmp_path: Path, has_hooks: bool) -> None:
     """With default values, and without hooks."""
@@ -284,7 +319,13 @@ def test_the_test_says_how_to_follow_its_advice(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize(
     ("image", "version"),
-    [("couchdb:3.3.3", "3.3.3"), ("a:5000/couchdb:3.4@sha256:0f", "3.4"), ("a:5000/db", "latest")],
+    [
+        ("couchdb:3.3.3", "3.3.3"),
+        ("a:5000/couchdb:3.4@sha256:0f", "3.4"),
+        ("a:5000/db", "latest"),
+        ("couchdb@sha256:0f", "latest"),
+        ("budibase/couchdb:v3.3.3-sqs-v2.1.1", "v3.3.3-sqs-v2.1.1"),
+    ],
 )
 def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) -> None:
     pod = pod_of(render(CLUSTER_CHART, f"image={image}")[BEFORE])
@@ -364,7 +405,10 @@ def test_the_hooks_in_the_sandbox(make_sandbox: Make) -> None:
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
     sandbox.api.remove("StatefulSet", "default", "db-couchdb")
-    assert "Use 4 replicas first, or delete the PVCs" in play(sandbox, objects, BEFORE).last_line
+    assert (
+        "Use 4 replicas first. If their pods were drained"
+        in play(sandbox, objects, BEFORE).last_line
+    )
 
 
 def test_the_examples_for_gitops() -> None:

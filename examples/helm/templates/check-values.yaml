@@ -3,6 +3,14 @@
 {{- fail (printf "These values would be ignored: %s. Move the values of the official chart under `couchdb:`." (keys . | sortAlpha | join ", ")) }}
 {{- end }}
 
+{{- range $section, $values := .Values.couchdb.couchdbConfig }}
+{{- range $key, $value := $values }}
+{{- if and (or (has $section (list "true" "false")) (has $key (list "true" "false"))) (not (kindIs "invalid" $value)) }}
+{{- fail (printf "couchdb.couchdbConfig.%s.%s would be ignored. Helm reads keys such as n, y, no and on as false or true. Put the key in quotes, as in \"n\": 2." $section $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- if .Values.couchdb.createAdminSecret }}
 {{- fail "The official chart would render random secrets. Set couchdb.createAdminSecret=false, and name your Secret in couchdb.extraSecretName." }}
 {{- end }}
