@@ -21,7 +21,11 @@ class FailureLog(Struct):
         else:
             is_real = not self.deadline.cuts_short
         if is_real:
-            self._last = Failure(f"ask {pod}", str(failure))
+            self.keep(Failure.to_ask(pod, failure))
+
+    def keep(self, failure: Failure) -> None:
+        """Remembers a failure that has made a node unavailable, even a 404."""
+        self._last = failure
 
     def take(self) -> Failure | None:
         """Returns the last failure since the previous call."""

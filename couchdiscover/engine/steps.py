@@ -133,6 +133,7 @@ class Outcome(Struct, frozen=True):
     ``failure`` says why it failed, and is empty if it succeeded. ``final`` is true if another try
     cannot help. ``changed`` is false if there was nothing to change, because another run was
     faster. ``answered`` is false if ``run`` got no answer, so the step could still take effect.
+    ``status`` is as in ``CouchFailure``.
     """
 
     step: Step
@@ -140,3 +141,4 @@ class Outcome(Struct, frozen=True):
     final: bool = False
     changed: bool = True
     answered: bool = True
+    status: int = 0

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN
 from couchdiscover.output.listing import LONGEST
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
@@ -132,3 +133,46 @@ def test_a_member_without_its_role_binding_stays_out(make_sandbox: Make) -> None
     sandbox = form_cluster(make_sandbox(3))
     sandbox.api.forbid("*", "*")
     run(sandbox, pod="couchdb-2").expect(5, "Forbidden")
+
+
+@pytest.mark.parametrize(
+    ("command", "path", "status"),
+    [
+        ("run", "_dbs/_all_docs", 400),
+        ("run", "/_membership", 404),
+        ("run --ensure-db=orders2", "/orders2", 400),
+        ("rebalance", "/_bulk_docs", 413),
+        ("rebalance", "/_bulk_docs", 404),
+        ("rebalance", "/_bulk_docs", 500),
+    ],
+)
+def test_another_try_is_advised_only_if_it_can_help(
+    make_sandbox: Make, command: str, path: str, status: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(4)
+    form_cluster(sandbox)
+
+    def reject(_: str, request: Request) -> Response | None:
+        is_meant = path in request.path and (command != "rebalance" or "shards" in request.path)
+        return Response(status, {"error": "refused", "reason": "always"}) if is_meant else None
+
+    intercept(sandbox, reject)
+    message = run(sandbox, *command.split(), "--timeout=60s").expect(4).json["message"]
+    assert f"returned {status}" in message
+    assert message.endswith(TRY_AGAIN if status == 500 else CORRECT_FIRST)
+
+
+def test_one_rejection_is_not_the_reason_of_a_timeout(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    answers = iter([Response(400, {"error": "refused", "reason": "once"})])
+
+    def reject_once(_: str, request: Request) -> Response | None:
+        if (request.method, request.path) != ("PUT", "/orders"):
+            return None
+        sandbox.stop("couchdb-2")
+        return next(answers, None)
+
+    intercept(sandbox, reject_once)
+    run(sandbox, "--ensure-db=orders", "--timeout=20s").expect(4, TRY_AGAIN)

@@ -60,3 +60,22 @@ def test_writes_to_a_cluster(make_sandbox: Make) -> None:
     send(sandbox, "POST", "/_cluster_setup", {"action": "finish_cluster"})
     send(sandbox, "PUT", "/_users")
     assert [text.rpartition(": ")[2] for text in guard.unnecessary] == [UNNECESSARY] * 4
+
+
+def test_shard_maps_may_only_be_copied(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    put(sandbox, "couchdb-0", "/orders")
+    put(sandbox, "couchdb-0", f"{MAPS}/orders", ask(sandbox, "couchdb-0", f"{MAPS}/orders"))
+    shard_map = ask(sandbox, "couchdb-0", f"{MAPS}/orders?revs=true")
+    without_history = {key: shard_map[key] for key in shard_map.keys() - {"_revisions"}}
+    guard = Guard(sandbox)
+    for document in (
+        shard_map,
+        shard_map | {"by_range": {}},
+        without_history,
+        without_history | {"_rev": "9-a"},
+    ):
+        send(sandbox, "POST", f"{MAPS}/_bulk_docs", {"docs": [document], "new_edits": False})
+    errors = ["it changes revision", "it changes revision", "no member has"]
+    for error, harmful in zip(errors, guard.harmful, strict=True):
+        assert error in harmful

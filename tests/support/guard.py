@@ -3,11 +3,12 @@
 import os
 import random
 from collections.abc import Callable
+from typing import Any
 from urllib.parse import unquote
 
 from couchdiscover.observe.copies.file_settings import ADMINS_ONLY
 from couchdiscover_sandbox.couchdb import Node
-from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import API, Proceed
 from tests.support.runs import run
@@ -125,7 +126,7 @@ class Guard:
                 paths = map(shards.path, shards.by_range) if shards else ()
                 return "the database has documents" if any(map(node_has(node), paths)) else ""
             case ["_node", "_local", "_dbs", _] if request.json().get("new_edits") is False:
-                return ""  # copies the shard maps of other members, as replication does
+                return self._check_copied_maps(node, request.json()["docs"])
             case ["_node", "_local", "_dbs", _]:
                 maps = request.json().get("docs", [request.json()])
                 errors = [self._check_map(node, shard_map) for shard_map in maps]
@@ -272,6 +273,21 @@ class Guard:
                 return f"contains {empty}, which have no documents of {path}"
         return ""
 
+    def _check_copied_maps(self, node: Node, documents: list[dict[str, Any]]) -> str:
+        """A node may get what replication would bring: revisions that another member has, with
+        their content and their history. Without the history, a revision would be a conflict."""
+        members = [other for other in self._nodes.values() if other.name in node.members]
+        for document in documents:
+            name, revision = document["_id"], document["_rev"]
+            known = [found for member in members if (found := member.dbs.get(name))]
+            leaves = [leaf for found in known for leaf in found.leaves if revision in leaf.names]
+            if not leaves:
+                return f"no member has revision {revision} of {name}"
+            # If only an ancestor has this name, the map has changed since it was read.
+            if not all(_is_copy(document, leaf) for leaf in leaves if leaf.name == revision):
+                return f"it changes revision {revision} of {name}"
+        return ""
+
     def _lacks(self, node: Node, path: str) -> bool:
         """Whether a node has no documents of a file, while another node has some."""
         files = {name: holder.volume.file(path) for name, holder in self._nodes.items()}
@@ -281,6 +297,13 @@ class Guard:
             if file and any(not doc_id.startswith("_design/") for doc_id in file.live)
         }
         return bool(filled) and node.name not in filled
+
+
+def _is_copy(document: dict[str, Any], leaf: Revision) -> bool:
+    body = {key: value for key, value in document.items() if not key.startswith("_")}
+    history = document.get("_revisions", {}).get("ids", [leaf.digest])
+    is_same = (body, document.get("_deleted", False)) == (leaf.body, leaf.deleted)
+    return is_same and history == [leaf.digest, *leaf.ancestors]
 
 
 def _has_any_document(node: Node, path: str) -> bool:

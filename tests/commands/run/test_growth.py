@@ -169,9 +169,9 @@ def test_the_advice_to_restart_names_a_loss_of_data(persistent: int) -> None:
     with Cluster(FirstManifest(replicas=1, cookie=0, persistent=persistent)) as cluster:
         actions = Actions(cluster)
         actions.play("replicas 2")
-        message = actions.referee.logs[SECOND].json["message"]
-    assert "restart all pods at once" in message
-    assert ("This loses their data" in message) == (not persistent)
+        ended = actions.referee.logs[SECOND]
+    assert "restart all pods at once" in ended.json["message"]
+    assert ("A replaced pod loses its data" in " ".join(ended.json["warnings"])) == (not persistent)
 
 
 def joined_by_hand(make: Make) -> Sandbox:
@@ -219,7 +219,7 @@ def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, pod_options={FIRST: {"name": "couchdb@127.0.0.1"}})
     mount = {"name": "flags", "mountPath": "/opt/couchdb/etc/vm.args", "subPath": "vm.args"}
     sandbox.edit_container(volumeMounts=[mount])
-    run(sandbox).expect(6, "Move -name from the mounted vm.args to ERL_FLAGS")
+    run(sandbox).expect(6, "Unset NODENAME. Move -name from vm.args to ERL_FLAGS")
 
 
 @pytest.mark.parametrize("pod", [None, SECOND], ids=["a Job", "a pod"])

@@ -77,6 +77,28 @@ def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make
         assert "couchdb-0" not in ended.last_line
 
 
+def test_a_new_cookie_stops_the_rollout_until_all_pods_restart(newest_or_real: Make) -> None:
+    """With five nodes, the first new pod cannot reach some ranges. Then the steps of
+    docs/how-to/rotation.md follow, which are also a cold start."""
+    sandbox = form_cluster(newest_or_real(5))
+    sandbox.edit_statefulset("spec", podManagementPolicy="Parallel")
+    put(sandbox, "couchdb-0", "/orders?q=8")
+    for number in range(20):
+        put(sandbox, "couchdb-0", f"/orders/{number}", {})
+    form_cluster(sandbox)
+    sandbox.rotate(cookie="another-cookie-of-the-test")
+    sandbox.restart("couchdb-4")
+    run(sandbox, "--timeout=15s", pod="couchdb-4").expect(4, "restart all pods at once")
+    stop_pods(sandbox, *sandbox.pods)
+    for pod in sandbox.pods:
+        start_pod(sandbox, pod)
+        sandbox.restart(pod)
+    for running in [start(sandbox, pod=pod) for pod in sandbox.pods]:
+        running.wait().expect(0)
+    for pod in sandbox.pods:
+        assert len(ask(sandbox, pod, "/orders/_all_docs")["rows"]) == 20
+
+
 def test_finishing_keeps_the_secret_that_a_rollout_brings(newest_or_real: Make) -> None:
     """``finish_cluster`` would copy the old secret of the first pod to the pod with the new one."""
     sandbox, secret = newest_or_real(2), "another-secret-of-the-test"

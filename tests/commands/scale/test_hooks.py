@@ -205,10 +205,26 @@ def test_the_name_is_that_of_another_release(make_sandbox: Make) -> None:
         ("couchdb:3.5.2", "3.4.3", False),
         ("couchdb:3.5.2", "3", False),
         ("couchdb:3.5.2", "latest", False),
+        ("notes:v2.0.0", "v2.1.0", False),
     ],
 )
 def test_which_tags_are_a_rollback(image: str, version: str, expected: bool) -> None:
     assert is_rollback(image, version) is expected
+
+
+OLD_TAGS = ["3.3", "3.3.3", "3.3.3@sha256:0f", "3.3.3-debian-12-r5", "3.3.3-ubi"]
+OLD_TAGS += ["v3.3.3", "v3.3.3-sqs-v2.1.1"]  # budibase/couchdb
+NEW_TAGS = ["latest", "3", "3-nouveau", "3.4.3", "3.5", "3.5.1", "3.5.2.1", "3.5.1-nouveau"]
+NEW_TAGS += ["3.5.1@sha256:0f", "3.4.3-debian-12-r7", "v3.5.1"]
+
+
+@pytest.mark.parametrize("name", ["couchdb", "apache/couchdb", "registry:5000/bitnami/couchdb"])
+def test_the_tags_of_real_images(name: str) -> None:
+    tags = [*OLD_TAGS, *NEW_TAGS]
+    found = {(old, new) for old in tags for new in tags if is_rollback(f"{name}:{old}", new)}
+    assert found == {(present, coming) for present in NEW_TAGS for coming in OLD_TAGS}
+    for image in (name, f"{name}@sha256:0f"):
+        assert [tag for tag in tags if is_rollback(image, tag)] == OLD_TAGS
 
 
 def test_a_rollback_that_would_hide_documents(make_sandbox: Make) -> None:
