@@ -33,7 +33,7 @@ couchdb:
       cluster_start_period: 60 # if `_users` does not exist by then, CouchDB disables databases for each user
 
   # The chart's own Secret gets a new password at every upgrade. Name yours in extraSecretName, or
-  # templates/before.yaml creates one.
+  # templates/credentials.yaml creates one.
   createAdminSecret: false
 
   image:

@@ -122,7 +122,7 @@ def add_generated(manifests: Manifests) -> None:
     for job in manifests.find("Job"):
         namespace = job["metadata"]["namespace"]
         for container in spec_of(job, JobSpec).template.spec.containers:
-            if "couchdiscover.credentials" not in " ".join([*container.command, *container.args]):
+            if "couchdiscover.credentials" not in container.args:
                 continue
             wanted = {variable.name: variable.value for variable in container.env}
             keys = [wanted.get(variable, default) for variable, default in _KEYS.items()]

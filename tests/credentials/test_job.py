@@ -8,7 +8,6 @@ import pytest
 
 from couchdiscover.credentials import job as credentials
 from couchdiscover.credentials.job import main
-from couchdiscover.kube import client
 from couchdiscover.net.runtime import Runtime
 from couchdiscover_sandbox.http import Answer, Handler, Request, Response, Wire
 from tests.support.examples import container, documents, find
@@ -85,20 +84,6 @@ def test_unread_pvcs_are_not_taken_for_none(make_sandbox: Make) -> None:
     sandbox.api.forbid("list", "persistentvolumeclaims")
     assert create(sandbox) == 5
     assert {request.method for request in sandbox.api.requests} == {"GET"}
-
-
-@pytest.mark.slow
-def test_only_a_missing_object_needs_the_permission_to_create_it(
-    make_sandbox: Make, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    sandbox = make_sandbox(0)
-    assert create(sandbox) == 0
-    sandbox.api.forbid("create", "*")
-    assert create(sandbox) == 0
-    sandbox.api.remove("ConfigMap", "default", "uuid")
-    monkeypatch.setattr(client, "DENIAL_SECONDS", 0.3)
-    assert create(sandbox) == 5
-    assert "create configmaps/uuid" in capsys.readouterr().err.splitlines()[-1]
 
 
 def test_the_uuid_is_created_in_any_case(

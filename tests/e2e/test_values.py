@@ -74,7 +74,7 @@ def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: Cluste
     def hook_waits() -> bool:
         time.sleep(1)
         with suppress(AssertionError):  # the hook has not started yet
-            return "Secret from-vault" in namespace.kubectl("logs", "job/db-couchdiscover-before")
+            return "Secret from-vault" in namespace.kubectl("logs", "job/db-couchdiscover-secrets")
         return False
 
     with ThreadPoolExecutor(1) as pool:

@@ -71,16 +71,15 @@ def test_when_the_hooks_run(example: Path) -> None:
     }
     first = "pre-install,pre-upgrade,pre-rollback"
     kinds = ("ServiceAccount", "Role", "RoleBinding", "Job")
-    creator = [f"Role/{SECRETS}", f"RoleBinding/{SECRETS}"]
     assert {name: annotations["helm.sh/hook"] for name, annotations in hooks.items()} == {
-        **{f"{kind}/{BEFORE}": first for kind in kinds},
-        **dict.fromkeys(creator, first),
+        **{f"{kind}/{name}": first for kind in kinds for name in (SECRETS, BEFORE)},
         f"Job/{AFTER}": "post-install,post-upgrade,post-rollback",
         "Pod/db-couchdiscover-test": "test",
     }
     policies = {name: hook["helm.sh/hook-delete-policy"] for name, hook in hooks.items()}
-    others = {name: policy for name, policy in policies.items() if policy != KEEP}
-    assert others == dict.fromkeys(creator, f"{KEEP},hook-succeeded")
+    assert {name: policy for name, policy in policies.items() if policy != KEEP} == {
+        f"{kind}/{SECRETS}": f"{KEEP},hook-succeeded" for kind in kinds[:3]
+    }
 
 
 def test_the_jobs_in_the_sandbox(example: Path, make_sandbox: Make) -> None:
@@ -117,7 +116,7 @@ def test_the_example_renders_nothing_random(example: Path, make_sandbox: Make) -
     objects, sandbox = render(example, UUID), make_sandbox(0)
     assert objects == render(example, UUID)
     assert not [name for name in objects if name.startswith("Secret/")]
-    assert play_module(sandbox, objects, f"Job/{BEFORE}")[0] == 0
+    assert play_module(sandbox, objects, f"Job/{SECRETS}")[0] == 0
     variables = container(pod_of(objects["StatefulSet/db-couchdb"]), "couchdb")["env"]
     keys = {
         entry["valueFrom"]["secretKeyRef"]["key"] for entry in variables if "valueFrom" in entry
@@ -138,7 +137,7 @@ def test_the_example_names_the_value_to_set(example: Path, value: str, advice: s
     assert refused.returncode == 1
     assert f"Set {advice}" in refused.stdout
     objects = render(example, UUID, value, advice)
-    assert (f"Role/{SECRETS}" in objects) == ("from-vault" not in value)
+    assert (f"Job/{SECRETS}" in objects) == ("from-vault" not in value)
 
 
 def test_the_example_refuses_the_values_of_the_official_chart(example: Path) -> None:

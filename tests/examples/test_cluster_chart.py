@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow  # they download Helm
 STATEFULSET, BEFORE = "StatefulSet/db-couchdb", "Job/db-couchdiscover-before"
 
 UUID = f"config.couchdb.uuid={'ab' * 16}"
-CREATOR = "db-couchdiscover-secrets"
+SECRETS = "Job/db-couchdiscover-secrets"
 
 EXAMPLE_VALUES = sorted(path.stem for path in (ROOT / "examples" / "values").iterdir())
 
@@ -125,7 +125,7 @@ def test_an_existing_secret() -> None:
     assert set(re.findall(r'"secretKeyRef": {"name": "([^"]*)"', json.dumps(objects))) == {
         "from-vault"
     }
-    rules = rules_of(objects, "db-couchdiscover-before")
+    rules = rules_of(objects, "db-couchdiscover-secrets")
     assert [rule["verbs"] for rule in rules if "secrets" in rule["resources"]] == [["get"]]
     assert "from-vault" in json.dumps(objects["Role/db-couchdiscover"])
 
@@ -134,7 +134,7 @@ def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
     objects, sandbox = render(CLUSTER_CHART, example_values("notes")), make_sandbox(0)
     own = {"kind": "Secret", "metadata": {"name": "notes-admin"}}
     sandbox.api.put({**own, "data": {"username": "YQ==", "password": "Yg=="}})
-    code, log = play_module(sandbox, objects, BEFORE)
+    code, log = play_module(sandbox, objects, SECRETS)
     assert code == 0, log
     generated = sandbox.api.get("Secret", "default", "db-couchdb")["data"]
     assert generated.keys() == {"COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE"}
@@ -143,50 +143,35 @@ def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
             assert source["key"] in sandbox.api.get("Secret", "default", source["name"])["data"]
 
 
-def test_only_a_role_that_goes_may_change_something() -> None:
+def test_only_the_job_for_the_secret_may_change_something() -> None:
     objects = render(CLUSTER_CHART)
-    roles = {name: obj["rules"] for name, obj in objects.items() if name.startswith("Role/")}
-    assert [rule["verbs"] for rule in roles.pop(f"Role/{CREATOR}")] == [["create"]]
-    verbs = {verb for rules in roles.values() for rule in rules for verb in rule["verbs"]}
-    assert verbs == {"get", "list"}
-    assert f"Role/{CREATOR}" not in render(CLUSTER_CHART, "existingSecret=mine", UUID)
+    accounts = {
+        name: pod["spec"]["serviceAccountName"]
+        for name, obj in objects.items()
+        if (pod := pod_of(obj))
+    }
+    verbs = {
+        name: {verb for rule in rules_of(objects, account) for verb in rule["verbs"]}
+        for name, account in accounts.items()
+    }
+    assert verbs.pop(SECRETS) == {"get", "list", "create"}
+    assert set().union(*verbs.values()) == {"get", "list"}
 
 
-def test_the_first_hook_goes_on_only_with_its_secret(make_sandbox: Make) -> None:
-    objects, sandbox = render(CLUSTER_CHART), make_sandbox(0)
-    assert play_module(sandbox, objects, BEFORE)[0] == 0
-    secret = sandbox.api.get("Secret", "default", "db-couchdb")
-    for ordinal in range(4):
-        put_claim(sandbox, f"db-couchdb-{ordinal}")
-    sandbox.api.remove("Secret", "default", "db-couchdb")
-    code, log = play_module(sandbox, objects, BEFORE)
-    assert (code, "Secret db-couchdb is missing" in log.splitlines()[-1]) == (6, True), log
-    sandbox.api.put(secret)
-    code, log = play_module(sandbox, objects, BEFORE)
-    assert (code, "Use 4 replicas first" in log.splitlines()[-1]) == (6, True), log
-
-
-def test_the_first_hook_starts_again_after_helm_has_stopped_waiting(make_sandbox: Make) -> None:
-    """Helm has deleted the permission to create objects then."""
-    objects, sandbox = render(CLUSTER_CHART), make_sandbox(0)
-    assert play_module(sandbox, objects, BEFORE)[0] == 0
-    del objects[f"RoleBinding/{CREATOR}"]
-    code, log = play_module(sandbox, objects, BEFORE)
+def test_a_variable_of_the_user_does_not_steer_the_job_for_the_secret(make_sandbox: Make) -> None:
+    env = json.dumps([{"name": "JOB_NAME", "value": "for-my-logs"}])
+    objects = render(CLUSTER_CHART, f"--set-json=couchdiscover.env={env}")
+    code, log = play_module(make_sandbox(0), objects, SECRETS)
     assert code == 0, log
 
 
-def test_the_first_hook_starts_without_the_secret_that_it_creates() -> None:
-    env = [
-        {"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": "a"}}}
-        for name, secret in (("OURS", "db-couchdb"), ("OTHER", "other"))
-    ]
-    objects = render(CLUSTER_CHART, f"--set-json=couchdiscover.env={json.dumps(env)}")
-    required = [
-        entry["name"]
-        for entry in container(pod_of(objects[BEFORE]), "couchdiscover")["env"]
-        if "valueFrom" in entry and not entry["valueFrom"]["secretKeyRef"].get("optional")
-    ]
-    assert required == ["OTHER"]
+def test_the_hooks_refuse_an_installation_that_would_lose_something(make_sandbox: Make) -> None:
+    objects, sandbox = render(CLUSTER_CHART), make_sandbox(0)
+    for ordinal in range(4):
+        put_claim(sandbox, f"db-couchdb-{ordinal}")
+    code, log = play_module(sandbox, objects, SECRETS)
+    assert (code, "Secret db-couchdb is missing" in log.splitlines()[-1]) == (6, True), log
+    play(sandbox, objects, BEFORE).expect(6, "Use 4 replicas first")
 
 
 def resources_of_couchdiscover(chart: Path, *values: str) -> dict[str, Any]:
@@ -247,7 +232,7 @@ def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
     jobs = [
         pod["spec"] for name in objects.keys() - {STATEFULSET} if (pod := pod_of(objects[name]))
     ]
-    assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 4 * [
+    assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 5 * [
         ({"disk": "ssd"}, [{"key": "job"}])
     ]
 
@@ -445,7 +430,7 @@ def test_egress_is_in_force_before_the_first_hook() -> None:
     assert {"ports": [{"port": 6984}]} in later["spec"]["egress"]
     policy, job = (
         int(obj["metadata"]["annotations"]["helm.sh/hook-weight"])
-        for obj in (early, objects[BEFORE])
+        for obj in (early, objects[SECRETS])
     )
     assert policy < job
 

@@ -40,10 +40,7 @@ def _prepare(sandbox: Sandbox, objects: Objects, name: str) -> tuple[Any, dict[s
 
 
 def play(sandbox: Sandbox, objects: Objects, name: str) -> Result:
-    """Runs the command of a Job, a CronJob or a pod. It must not lack a permission.
-
-    It leaves out the step that creates the Secret: ``play_module`` runs both.
-    """
+    """Runs the command of a Job, a CronJob or a pod. It must not lack a permission."""
     container, variables = _prepare(sandbox, objects, name)
     ended = run(sandbox, *container["args"], COUCHDISCOVER_STATEFULSET="", **variables)
     assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
@@ -54,6 +51,6 @@ def play_module(sandbox: Sandbox, objects: Objects, name: str) -> tuple[int, str
     """Runs a Job that starts Python. Returns its exit code and its log."""
     container, variables = _prepare(sandbox, objects, name)
     variables["KUBECONFIG"] = str(sandbox.kubeconfig)
-    command = [sys.executable, *container["command"][1:], *container["args"]]
+    command = [sys.executable, *container["args"]]
     ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     return ended.returncode, ended.stdout + ended.stderr

@@ -1,5 +1,5 @@
 {{- /*
-Helm creates ordinary objects only after the first hook, so its Job gets the same rules from a hook. That one cannot
+Helm creates ordinary objects only after the first hooks, so their Jobs get the same rules from a hook. That one cannot
 serve the nodes, too: Helm deletes it during each upgrade.
 */}}
 {{- $egress := .Values.networkPolicy.egress | default dict }}
