@@ -122,6 +122,39 @@ def read_simulated(turns: Turns, databases: int) -> list[Row]:
     return rows
 
 
+@dataclass(frozen=True)
+class Hook:
+    """What the last hook has cost."""
+
+    usage: Usage
+    requests: int
+
+
+def idle_hook(turns: Turns, databases: int) -> list[Row]:
+    """Measures the last hook of an upgrade without a change. Only five nodes need the sizes."""
+    rows = []
+    for nodes in (3, 5):
+        with cluster_for(Work.JOB, databases, nodes=nodes) as sandbox:
+            measure(sandbox, ["run"])
+            results = turns.take(partial(_last_hook, sandbox))
+        group = f"an idle last hook, {nodes} nodes, {databases:,} simulated databases"
+        rows += results.rows(group, "processor time", lambda hook: hook.usage.cost.cpu, "s")
+        rows += results.rows(group, "requests", lambda hook: hook.requests, "")
+    return rows
+
+
+def _last_hook(sandbox: Sandbox, folder: Path) -> Hook:
+    asked = list[str]()
+
+    def count(pod: str, _: Request, proceed: Proceed) -> Response | Wire:
+        asked.append(pod)
+        return proceed()
+
+    sandbox.intercept = count
+    usage = measure(sandbox, ["scale", "--phase=after"], folder=folder)
+    return Hook(usage, len(asked))
+
+
 def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
     """Measures how long ``run`` and ``check`` take on three real nodes."""
     rows = []

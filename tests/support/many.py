@@ -63,18 +63,18 @@ class Work(StrEnum):
 
 @contextmanager
 def cluster_for(
-    work: Work, databases: int, documents: int = 0, folder: Path = HERE
+    work: Work, databases: int, documents: int = 0, folder: Path = HERE, nodes: int = 3
 ) -> Iterator[Sandbox]:
     """Creates a simulated cluster that is ready for the work. Each database has ``documents``.
 
     The version in ``folder`` forms it: an older one does not know the files that this one leaves.
     """
-    with Sandbox(4 if work in (Work.DRAIN, Work.REBALANCE) else 3) as sandbox:
+    with Sandbox(4 if work in (Work.DRAIN, Work.REBALANCE) else nodes) as sandbox:
         if folder == HERE:
             form_cluster(sandbox)  # this needs no process
         else:
             measure(sandbox, ["run"], folder=folder)
-        holders = sandbox.pods if work is Work.DRAIN else sandbox.pods[:3]
+        holders = sandbox.pods[:3] if work is Work.REBALANCE else sandbox.pods
         with _without_collections():
             add_databases(sandbox, holders, databases, documents)
             if work is Work.ADOPT:

@@ -269,7 +269,7 @@ ADVICE = {
     "last empty, hook": ("hook=1", RESTORE.format(2), "Scale to 2 replicas"),
     "second empty, Parallel": ("", RESTORE.format(1), f"Delete nothing. {JOB}"),
     "second empty, OrderedReady": ("parallel=0", RESTORE.format(1), f"{PARALLEL}. {JOB}"),
-    "second empty, hook": ("hook=1", RESTORE.format(1), f"again {NO_HOOK}. {JOB}"),
+    "second empty, hook": ("hook=1", RESTORE.format(1), f"orphan) {NO_HOOK}. {JOB}"),
     "second empty, hook, in order": (
         "hook=1 parallel=0",
         RESTORE.format(1),

@@ -1,0 +1,105 @@
+"""The last hook if each node has each range: it costs one run, and finishes everything."""
+
+import pytest
+
+from couchdiscover_sandbox.http import Response
+from tests.support.many import add_databases
+from tests.support.moves import dies_when_copies_are_named
+from tests.support.nodes import Make, ask, intercept, put
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import add_data, assert_data_on, with_data
+from tests.support.situations import configure, pass_time
+
+AFTER = ("scale", "--phase=after")
+
+
+def fail_a_split(sandbox: Sandbox, database: str) -> None:
+    job = {"id": "1", "job_state": "failed", "source": f"shards/00000000-3fffffff/{database}.1"}
+    jobs = Response(200, {"jobs": [job]})
+    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)
+
+
+@pytest.mark.parametrize("databases", [0, 60])
+def test_it_needs_hardly_more_requests_than_run(make_sandbox: Make, databases: int) -> None:
+    """Only the features and the drain status of the nodes, and the shard splits are added."""
+    sandbox = form_cluster(make_sandbox(3))
+    add_databases(sandbox, sandbox.pods, databases)
+    pass_time(sandbox)
+    form_cluster(sandbox)
+    hook, plain = run(sandbox, *AFTER).expect(0, steps=[]), run(sandbox)
+    assert len(hook.requests) - len(plain.requests) == 5
+    assert hook.json["verified"] == plain.json["verified"]
+    assert hook.json.keys() == plain.json.keys()
+
+
+def test_a_rebalance_without_a_change_is_not_verified_again(make_sandbox: Make) -> None:
+    ended = run(with_data(make_sandbox, 4), *AFTER).expect(0, "is balanced", steps=[])
+    assert ended.err.count("Joining and verifying") == 1
+    assert "4 nodes" in ended.json["verified"]
+
+
+def test_it_keeps_the_warnings_of_a_rebalance(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
+    configure(sandbox, ["couchdb-2"], "chttpd/require_valid_user", "true")
+    fail_a_split(sandbox, "orders")
+    warnings = " ".join(run(sandbox, *AFTER).expect(0).json["warnings"])
+    for words in ("Settings differ", "readiness probe fail", "not finished splitting"):
+        assert words in warnings
+
+
+def test_a_warning_that_no_rebalance_has_ended_is_given(make_sandbox: Make) -> None:
+    """A database that is being split does not move, so it gets no more copies."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.scale(4)
+    put(form_cluster(sandbox), "couchdb-0", "/notes?q=1&n=1")
+    fail_a_split(sandbox, "notes")
+    assert "fewer copies than" in str(run(sandbox, *AFTER).expect(0).json["warnings"])
+
+
+@pytest.mark.slow
+def test_it_finishes_a_scale_up_whose_hook_has_failed(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    sandbox.scale(4, running=False)
+    run(sandbox, *AFTER, "--timeout=3s").expect(4)
+    sandbox.start("couchdb-3")
+    run(sandbox, *AFTER).expect(0, "is balanced")
+    assert_data_on(sandbox, 4)
+
+
+@pytest.mark.slow
+def test_it_finishes_a_killed_move_after_which_each_node_has_each_range(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2, ini={"cluster": {"n": "3"}}))
+    add_data(sandbox)
+    sandbox.scale(3)
+    dies_when_copies_are_named(form_cluster(sandbox))
+    run(sandbox, *AFTER, "--timeout=20s").expect(4)
+    sandbox.intercept = None
+    assert "moves_unfinished" in run(sandbox, "check").problems
+    run(sandbox, *AFTER).expect(0)
+    assert "moves_unfinished" not in run(sandbox, "check").expect(0).problems
+    assert_data_on(sandbox, 3)
+
+
+def cordon(sandbox: Sandbox, pod: str) -> None:
+    path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
+    put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | {"decom": True})
+    pass_time(sandbox)
+
+
+def test_a_drain_is_cancelled(make_sandbox: Make) -> None:
+    """The last hook leaves that to the first one. ``scale`` itself does both."""
+    sandbox = with_data(make_sandbox, 3)
+    cordon(sandbox, "couchdb-2")
+    assert "because of a drain" in str(run(sandbox, *AFTER).expect(0, steps=[]).json["warnings"])
+    run(sandbox, "scale", "--replicas=3").expect(0, steps=["uncordon_node couchdb-2"])
+    assert "because of a drain" not in str(run(sandbox, *AFTER).expect(0).json["warnings"])
+
+
+def test_it_ends_the_maintenance_mode_of_a_killed_drain(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    configure(sandbox, ["couchdb-2"], "couchdiscover/maintenance", "drain")
+    configure(sandbox, ["couchdb-2"], "couchdb/maintenance_mode", "nolb")
+    run(sandbox, *AFTER).expect(0)
+    assert ask(sandbox, "couchdb-2", "/_up")["status"] == "ok"
