@@ -120,7 +120,8 @@ class Kube:
         self.access = read_access(settings)
         self.context = self.access.context
         """The kubeconfig's context at the start of the run, None for the service account."""
-        self._client = pykube.HTTPClient(pykube.KubeConfig.from_url(self.access.server))
+        server = self.access.server.rstrip("/")  # as kubectl does. pykube would send two slashes
+        self._client = pykube.HTTPClient(pykube.KubeConfig.from_url(server))
         self._client.session = self._session()
         self._client.session.hooks["response"].append(_require_object)
 

@@ -141,7 +141,7 @@ def test_a_member_without_its_role_binding_stays_out(make_sandbox: Make) -> None
         ("run", "_dbs/_all_docs", 400),
         ("run", "/_membership", 404),
         ("run --ensure-db=orders2", "/orders2", 400),
-        ("rebalance", "/_bulk_docs", 413),
+        ("rebalance", "/_security", 413),
         ("rebalance", "/_bulk_docs", 404),
         ("rebalance", "/_bulk_docs", 500),
     ],
