@@ -55,7 +55,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Runs all tests of a file that is named on the command line, including slow tests."""
-    names_file = any(".py" in str(argument) for argument in config.invocation_params.args)
+    names_file = any(".py" in argument for argument in config.args)  # not the values of options
     if names_file and config.getoption("markexpr") == BY_DEFAULT:
         config.option.markexpr = ""
 
