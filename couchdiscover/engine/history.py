@@ -41,6 +41,8 @@ class History(Struct):
     attempts: dict[Step, Attempts] = {}
     """The steps that were tried, the last one at the end."""
     warnings: list[str] = []
+    awaits_run: bool = False
+    """Whether the last verdict was that steps of ``run`` are missing."""
     success: Done[Step] | None = None
     """The verdict with which the command has succeeded."""
 

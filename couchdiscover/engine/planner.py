@@ -32,6 +32,10 @@ class Planner(ABC, Generic[OwnStep]):
         """Returns the second line of the log, which comes before any node is asked. "" for none."""
         return ""
 
+    def read_more(self, observation: Observation) -> Observation:
+        """Adds to an observation what only this command needs. May raise CouchFailure."""
+        return observation
+
     @abstractmethod
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
         """Returns what to do. May raise CouchFailure, after which the loop waits."""

@@ -39,24 +39,29 @@ class _Line(Struct, frozen=True):
         return f"{self.title}: {self.numbers}"
 
 
+class _Schedule(Struct):
+    """When the line with some title is due next, and whether the user has seen it."""
+
+    due_at: float
+    was_shown: bool = False
+
+
 class ProgressDisplay:
     """Shows the progress of one work at a time. ``now`` returns the time in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._heading = ""
-        self._copying_since = math.inf
+        self._copying_since: float | None = None
         self._line: _Line | None = None
-        self._due_at = dict[str, float]()
-        """When each title is shown next."""
-        self._shown = set[str]()
-        self._reading_due_at = math.inf
+        self._schedules = dict[str, _Schedule]()
+        """By title. During an observation, ``STILL_READING`` has one, too."""
         self._mutex = threading.Lock()
         self._bar: rich.progress.Progress | None = None
 
     def set_heading(self, heading: str) -> None:
         """Shows all work from now on as a phase of something larger, such as a round of a move."""
-        self._heading, self._copying_since = heading, math.inf
+        self._heading, self._copying_since = heading, None
 
     def show(self, progress: Progress) -> None:
         """Updates the bar, or logs a line if one is due."""
@@ -65,12 +70,12 @@ class ProgressDisplay:
             self._finish(line)
             return
         quiet = 0.0 if self._heading else QUIET_SECONDS
-        due_at = self._due_at.setdefault(line.title, now + quiet)
+        schedule = self._schedules.setdefault(line.title, _Schedule(now + quiet))
         self._line = line
         if (output := terminal_output()) is None:
             self.repeat()
-        elif now >= due_at:
-            self._shown.add(line.title)
+        elif now >= schedule.due_at:
+            schedule.was_shown = True
             bar = self._bar = self._bar or _start_bar(output)
             (task,) = bar.task_ids
             bar.update(task, description=str(line), completed=progress.share, total=1)
@@ -90,7 +95,8 @@ class ProgressDisplay:
         """Returns for example ", 1.8 MB/s, about 3 min", from the average under this heading."""
         if progress.work is not Work.COPYING or progress.unit != BYTES:
             return ""
-        self._copying_since = min(self._copying_since, self._now())
+        if self._copying_since is None:
+            self._copying_since = self._now()
         seconds = self._now() - self._copying_since
         if seconds < RATE_SECONDS or progress.done <= 0 or progress.left <= 0:
             return ""
@@ -100,41 +106,35 @@ class ProgressDisplay:
     @contextmanager
     def reading(self) -> Iterator[None]:
         """Keeps the log from being silent during an observation that has no progress to show."""
-        self._reading_due_at = self._now() + LINE_SECONDS
+        self._schedules[STILL_READING] = _Schedule(self._now() + LINE_SECONDS)
         try:
             yield
         finally:
-            self._reading_due_at = math.inf
+            self._schedules.pop(STILL_READING, None)
 
     def repeat(self) -> None:
         """Logs the last progress if it is due, except on a terminal. Any thread may call it."""
         with self._mutex:
             line, now = self._line, self._now()
-            due_at = self._due_at.get(line.title, math.inf) if line else self._reading_due_at
+            schedule = self._schedules.get(line.title if line else STILL_READING)
             # The time comes first: each request calls this, and asking for a terminal is slow.
-            if now < due_at or terminal_output() is not None:
+            if schedule is None or now < schedule.due_at or terminal_output() is not None:
                 return
-            if line is None:
-                self._reading_due_at = now + LINE_SECONDS
-                LOGGER.info(STILL_READING)
-            else:
-                self._due_at[line.title] = now + LINE_SECONDS
-                self._shown.add(line.title)
-                LOGGER.info(str(line))
+            schedule.due_at, schedule.was_shown = now + LINE_SECONDS, True
+            LOGGER.info(str(line or STILL_READING))
 
     def _finish(self, line: _Line) -> None:
         """Logs the final numbers of work that was shown."""
         if self._line is not None and self._line.title == line.title:
             self._stop()
-        self._due_at.pop(line.title, None)
-        if line.title in self._shown:
-            self._shown.discard(line.title)
+        schedule = self._schedules.pop(line.title, None)
+        if schedule is not None and schedule.was_shown:
             LOGGER.info(str(line))
 
     def close(self) -> None:
         """Removes the bar. The next ``show`` begins again."""
         self._stop()
-        self._due_at, self._shown, self._heading = {}, set(), ""
+        self._schedules, self._heading = {}, ""
 
     def _stop(self) -> None:
         self._line = None

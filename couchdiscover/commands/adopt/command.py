@@ -43,7 +43,6 @@ class Adoption(Planner[AdoptStep]):
         return f"Looking for volumes to adopt on {nodes} of {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[AdoptStep]:
-        observation = self.session.history.observation = self._read_more(observation)
         if not self.record.begun and (error := plan.find_wrong_former_name(observation)):
             return Refuse(InvalidConfig(error, ProblemKey.VOLUME_UNIDENTIFIED))
         problems = find_problems(observation, Role.ADOPT)
@@ -77,7 +76,7 @@ class Adoption(Planner[AdoptStep]):
             )
         )
 
-    def _read_more(self, observation: Observation) -> Observation:
+    def read_more(self, observation: Observation) -> Observation:
         """Adds which shard maps differ between the volumes. If no volume has a new name, it also
         reads all copies once: some could be older than their peers remember."""
         if not observation.topology.expected:

@@ -18,6 +18,9 @@ from couchdiscover.observe.missing_maps import RING_SECONDS
 
 LEARN = "to use the new shard maps"
 
+FindBehind = Callable[[Collection[str]], list[str]]
+"""Asks the nodes with these names, and returns those that lack a change."""
+
 
 def edit_maps(
     work: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
@@ -78,43 +81,41 @@ def _changed_documents(
 
 
 def _wait_until_replicated(work: MoveContext, databases: Sequence[str]) -> None:
-    def find_behind() -> list[str]:
-        versions = work.readers.ask_nodes(
-            work.observation.names, lambda reader: reader.map_versions(databases)
-        ).complete()
-        written = versions[work.observation.first_node.name]
-        return [name for name in versions if versions[name] != written]
+    first = work.observation.first_node.name
+
+    def find_behind(names: Collection[str]) -> list[str]:
+        answers = work.readers.ask_nodes({first, *names}, lambda node: node.map_versions(databases))
+        versions = answers.complete()
+        return [name for name in names if versions[name] != versions[first]]
 
     _wait_for_maps(work, databases, find_behind)
 
 
 def _put_and_wait_until_used(work: MoveContext, document: Document) -> None:
+    database = document["_id"]
     wanted = {range_: sorted(names) for range_, names in document["by_range"].items()}
-    behind = [*work.observation.names]
 
-    def used_maps() -> dict[str, dict[str, list[str]]]:
-        return work.readers.ask_nodes(
-            behind, lambda reader: reader.shards(document["_id"])
-        ).complete()
+    def find_behind(names: Collection[str]) -> list[str]:
+        used = work.readers.ask_nodes(names, lambda node: node.shards(database)).complete()
+        return [name for name in names if used[name] != wanted]
 
-    def find_behind() -> list[str]:
-        behind[:] = [name for name, used in used_maps().items() if used != wanted]
-        return behind
-
-    used_maps()  # so that each node answers from its cache, which follows the order of the changes
+    _fill_shard_caches(work, database)
     work.first_node.put_maps([document])
-    _wait_for_maps(work, [document["_id"]], find_behind)
+    _wait_for_maps(work, [database], find_behind)
 
 
-def _wait_for_maps(
-    work: MoveContext, databases: Sequence[str], find_behind: Callable[[], Collection[str]]
-) -> None:
-    """Waits until ``find_behind`` returns no node names."""
-    copy_at = work.clock.now() + RING_SECONDS
+def _fill_shard_caches(work: MoveContext, database: str) -> None:
+    """From now on, each node answers from its cache, which follows the order of the changes."""
+    work.readers.ask_nodes(work.observation.names, lambda node: node.shards(database)).complete()
+
+
+def _wait_for_maps(work: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:
+    """Waits until no node is behind. A node that has caught up is not asked again."""
+    behind, copy_at = sorted(work.observation.names), work.clock.now() + RING_SECONDS
 
     def poll() -> Wait | None:
-        nonlocal copy_at
-        behind = find_behind()
+        nonlocal behind, copy_at
+        behind = find_behind(behind)
         if behind and work.clock.now() >= copy_at:
             for name in behind:
                 work.writer(name).copy_maps(work.first_node, databases)
