@@ -192,7 +192,8 @@ def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
 
 
 @nox.session
-def picture(session: nox.Session) -> None:
-    """Updates the picture in docs/design/how-it-works.md from the imports."""
+def pages(session: nox.Session) -> None:
+    """Updates the picture in docs/design/how-it-works.md, and the tables of options."""
     install_project(session)
-    session.run("python", "-m", "tests.support.architecture", env={"PYTHONPATH": str(ROOT)})
+    for module in ("architecture", "options_page"):
+        session.run("python", "-m", f"tests.support.{module}", env={"PYTHONPATH": str(ROOT)})

@@ -1,11 +1,15 @@
 """One unnamed node with data becomes a cluster, by the commands of its page and of the messages."""
 
+import base64
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support.examples import ROOT
-from tests.support.kubectl import Namespace, statefulset_patch
+from tests.support.helm import ClusterRelease
+from tests.support.kubectl import GET, Namespace, statefulset_patch
+from tests.support.nodes import ANN, USER
 from tests.support.pages import run_block
 from tests.support.waiting import wait_until
 
@@ -14,7 +18,7 @@ IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 
 STEPS = (
-    "kubectl create secret",
+    "kubectl create secret generic couchdb-cluster",
     "couchdiscover adopt",
     "couchdiscover scale",
     "couchdiscover rebalance",
@@ -49,6 +53,61 @@ def test_the_page(namespace: Namespace) -> None:
     assert_all_orders(namespace)
     shard_map = namespace.ask("couchdb-2", "/_node/_local/_dbs/orders")
     assert {len(names) for names in shard_map["by_range"].values()} == {3}
+
+
+def as_deployment(namespace: Namespace) -> str:
+    """Returns the manifests of the same node in a Deployment that names its PVC."""
+    manifests = Path(__file__).with_name("one-node.yaml").read_text()
+    *others, workload = yaml.safe_load_all(manifests.replace(IMAGE, namespace.images[IMAGE]))
+    (claim,) = workload["spec"].pop("volumeClaimTemplates")
+    del workload["spec"]["serviceName"]
+    volume = {"name": "data", "persistentVolumeClaim": {"claimName": "couchdb"}}
+    workload["spec"]["template"]["spec"]["volumes"].append(volume)
+    pvc = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "couchdb"}}
+    return yaml.safe_dump_all([*others, claim | pvc, workload | {"kind": "Deployment"}])
+
+
+def test_the_way_for_a_deployment(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
+    namespace.kubectl("apply", "--filename=-", text=as_deployment(namespace))
+    namespace.wait_for_rollout("deployment/couchdb")
+    old, security = "deployment/couchdb", {"members": {"names": ["ann"]}}
+    for path, body in {
+        "/orders": None,
+        "/orders/first": {},
+        "/orders/_security": security,
+        ANN: USER,
+    }.items():
+        assert namespace.ask(old, path, "PUT", body)["ok"]
+    uuid, password = (
+        namespace.ask(old, "/")["uuid"],
+        namespace.bash(old, "printenv COUCHDB_PASSWORD"),
+    )
+
+    values = {
+        "image": cluster.couchdb_image,
+        "couchdiscover": {"image": cluster.image},
+        "config": {"couchdb": {"uuid": uuid}},
+        "resources": {"requests": {"cpu": "20m"}},
+    }
+    (tmp_path / "my-values.yaml").write_text(yaml.safe_dump(values))
+    (tmp_path / "charts").symlink_to(ROOT / "charts")
+    monkeypatch.chdir(tmp_path)
+    for step in ("kubectl create secret generic db-couchdb", "volume=", "helm install"):
+        run_block(namespace, PAGE, step, PASSWORD=password.strip())
+
+    login = f"Authorization: Basic {base64.b64encode(b'ann:x').decode()}"
+    for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):
+        assert "200 OK" in namespace.bash(pod, GET, "5984", "/orders/first", login)
+        assert "401 Unauthorized" in namespace.bash(pod, GET, "5984", "/orders/first")
+        assert namespace.ask(pod, "/orders/_security") == security
+        assert namespace.ask(pod, "/")["uuid"] == uuid
+        assert {
+            len(names) for names in namespace.ask(pod, "/orders/_shards")["shards"].values()
+        } == {3}
+    cluster.succeed("test", "db")
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,8 @@
 """Renders ``charts/couchdb-cluster``. ``tests/e2e`` installs it."""
 
+import functools
 import json
+import operator
 import re
 import shutil
 import subprocess
@@ -15,6 +17,7 @@ from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.examples import ROOT, container, find
 from tests.support.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
 from tests.support.jobs import play, play_module, pod_of, rules_of
+from tests.support.markdown import rows
 from tests.support.nodes import Make, ask
 from tests.support.scaling import put_claim
 from tests.support.validation import validate, violations
@@ -235,6 +238,13 @@ def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
     assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 5 * [
         ({"disk": "ssd"}, [{"key": "job"}])
     ]
+
+
+def test_the_table_of_values_has_the_defaults() -> None:
+    defaults = yaml.safe_load((CLUSTER_CHART / "values.yaml").read_text())
+    for name, default, _ in rows((CLUSTER_CHART / "README.md").read_text(), "| value |"):
+        value = functools.reduce(operator.getitem, name.strip("`").split("."), defaults)
+        assert value == yaml.safe_load(default.strip("`")), name
 
 
 def test_the_examples_in_the_readme(tmp_path: Path) -> None:

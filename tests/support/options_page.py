@@ -1,0 +1,62 @@
+"""Writes the tables in docs/reference/options.md, from the same texts as ``--help``.
+
+``nox -s pages`` updates them. A test checks that they are up to date.
+"""
+
+import re
+from collections import defaultdict
+from enum import Enum
+from pathlib import Path
+
+import typer.main
+from typer.core import TyperGroup, TyperOption
+
+from couchdiscover.cli.app import app
+
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "options.md"
+BLOCK = re.compile(r"(?<=writes these tables. -->\n).*?(?=<!-- End -->)", re.DOTALL)
+HEAD = "| option | commands | meaning | default |\n|---|---|---|---|\n"
+
+
+def draw() -> str:
+    """Returns a table for each group of options."""
+    program = typer.main.get_command(app)
+    assert isinstance(program, TyperGroup)
+    commands = {name: command for name, command in program.commands.items() if name != "demo"}
+    # By group, and then by the cells of a row: an option can mean something else in each command.
+    groups = defaultdict[str, dict[tuple[str, str, str], list[str]]](dict)
+    for name, command in commands.items():
+        for option in command.params:
+            assert isinstance(option, TyperOption)
+            cells = _usage(option), option.help or "", _default(option)
+            groups[option.rich_help_panel or "Usual options"].setdefault(cells, []).append(name)
+    text = ""
+    for group, rows in groups.items():
+        text += f"\n## {group}\n\n{HEAD}"
+        for (usage, meaning, default), names in rows.items():
+            used_by = "all" if len(names) == len(commands) else " ".join(names)
+            text += f"| {usage} | {used_by} | {meaning} | {default} |\n"
+    return f"{text}\n"
+
+
+def _usage(option: TyperOption) -> str:
+    names = ", ".join(f"`{name}`" for name in (*option.opts, *option.secondary_opts))
+    choices = ", ".join(f"`{choice}`" for choice in getattr(option.type, "choices", ()))
+    return f"{names}: {choices}" if choices else names
+
+
+def _default(option: TyperOption) -> str:
+    if isinstance(option.show_default, str):
+        return option.show_default
+    if isinstance(option.default, bool):
+        return "on" if option.default else "off"
+    return f"`{option.default.value}`" if isinstance(option.default, Enum) else ""
+
+
+def main() -> None:
+    """Updates the tables in the page."""
+    PAGE.write_text(BLOCK.sub(lambda _: draw(), PAGE.read_text(), count=1))
+
+
+if __name__ == "__main__":
+    main()
