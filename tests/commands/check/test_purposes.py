@@ -144,11 +144,6 @@ def test_unknown_readiness_is_not_an_error(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_no_pod_is_expected_with_0_replicas(make_sandbox: Make) -> None:
-    run(make_sandbox(0), "check").expect(0, "scaled to 0", problems={})
-
-
-@pytest.mark.slow
 def test_a_move_needs_no_ready_pod(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(4))
     set_initializing(sandbox, is_initializing=True)

@@ -128,6 +128,21 @@ def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
     assert deleted == []
 
 
+def test_a_document_that_stays_after_its_deletion(make_sandbox: Make) -> None:
+    """The list also has a document whose id has no time. It is not ours, and must stay."""
+    sandbox = form_cluster(make_sandbox(1))
+    foreign = f"{VOLUME}/{TEST_ID_PREFIX}by-hand"
+    put(sandbox, "couchdb-0", foreign, {})
+
+    def ignore_deletion(_: str, request: Request) -> Response | None:
+        is_ignored = request.method == "DELETE" and request.path.startswith(CLUSTER)
+        return Response(200, {"ok": True}) if is_ignored else None
+
+    intercept(sandbox, ignore_deletion)
+    run(sandbox, "check", "--write-test").expect(3, "the document was not deleted")
+    assert ask(sandbox, "couchdb-0", foreign)
+
+
 def test_a_write_that_stalls_once(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     before, stalls = contents(sandbox), [Wire(reset=True)]

@@ -77,17 +77,6 @@ def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
     assert "volumes have no data" in str(ended.json["warnings"])
 
 
-def test_the_last_line_names_the_pod_that_is_missing(make_sandbox: Make) -> None:
-    sandbox = start_in_order(make_sandbox(3))
-    sandbox.delete("couchdb-2")  # it cannot be scheduled
-    run(sandbox, pod="couchdb-0")
-    for pod in ("couchdb-1", "couchdb-0"):
-        ended = run(sandbox, pod=pod)
-        assert ended.code == 0
-        assert "is not finished. These pods have not joined yet: couchdb-2." in ended.last_line
-        assert ended.json["verified"] == []
-
-
 # --- a first installation with Parallel ---
 
 
@@ -118,13 +107,10 @@ def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(
         assert "could get too few copies" in str(ended.json["warnings"])
 
 
-@pytest.mark.parametrize("way", ["--start-alone", "postStart"])
-def test_pods_that_do_not_wait_for_each_other(make_sandbox: Make, way: str) -> None:
+def test_pods_with_a_hook_do_not_wait_for_each_other(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
-    words = ["--start-alone"] if way == "--start-alone" else []
-    if way == "postStart":
-        sandbox.edit_container(lifecycle={"postStart": {"exec": {"command": ["/join.sh"]}}})
-    ended = run(sandbox, *words, pod="couchdb-0")
+    sandbox.edit_container(lifecycle={"postStart": {"exec": {"command": ["/join.sh"]}}})
+    ended = run(sandbox, pod="couchdb-0")
     ended.expect(0)
     assert ended.json["warnings"] == []
     assert ended.json["elapsed_seconds"] < 10

@@ -1,18 +1,25 @@
 """What is left to do in which state: each stage as if those before it had succeeded."""
 
 import pytest
+from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import SECRET, Config
+from couchdiscover.cluster.nodes import SECRET, UUID, Config, Node
 from couchdiscover.cluster.observation import Observation, Unaware
-from couchdiscover.commands.run.plan import remaining_stages
+from couchdiscover.commands.run.plan import remaining_stages, success
+from couchdiscover.commands.run.steps import FinishCluster, SetZone, SyncSettings
 from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Stage
+from couchdiscover.kube.topology import Place
 from tests.support.observations import (
+    RANGE,
+    SAME,
     cluster,
     database,
     incomplete,
     member,
+    name,
     names,
     node,
     observation,
@@ -26,6 +33,7 @@ LOST = incomplete(1, ORDERS)
 LONE = {"maps": [database("_users", 0)], "blank": {"_users"}}
 ONE, TWO, _ = cluster(0, 1, 2)
 WIPED = [member(0, 1, 2), member(1, 0, 2), node(2)]
+UNAWARE = {Unaware("couchdb-2", f"couchdb-{n}") for n in (0, 1)}
 
 
 def short(stage: Stage[Step]) -> str:
@@ -73,6 +81,16 @@ def short(stage: Stage[Step]) -> str:
             id="clustering is disabled",
         ),
         pytest.param(
+            observation(node(0, 1, state=SINGLE), node(1, 0), size=2),
+            "finish_cluster 0",
+            id="a single node among several counts as enabled",
+        ),
+        pytest.param(
+            observation(node(0, identity={SECRET: None}), size=1),
+            "finish_cluster 0",
+            id="the only node needs no session secret",
+        ),
+        pytest.param(
             observation(node(0, state=SINGLE), size=1), "enable_single_node 0", id="a single node"
         ),
         # which others may have
@@ -91,6 +109,16 @@ def short(stage: Stage[Step]) -> str:
             "finish_cluster 0, wait 0",
             id="a young node in an old StatefulSet",
         ),
+        pytest.param(
+            observation(node(0, uptime=60.0), size=1, age=1e6),
+            "finish_cluster 0",
+            id="former members have had time to connect",
+        ),
+        pytest.param(
+            observation(node(0, uptime=9.0), size=1),
+            "finish_cluster 0",
+            id="a young node in a new StatefulSet",
+        ),
         # an existing one
         pytest.param(observation(*cluster(0, 1, 2)), "", id="a complete cluster"),
         pytest.param(
@@ -103,11 +131,22 @@ def short(stage: Stage[Step]) -> str:
             "wait 012 | wait 2",
             id="a join conflict",
         ),
+        pytest.param(observation(*cluster(0, 1)), "wait 2", id="a Job waits for a silent pod"),
         pytest.param(observation(*WIPED), "wait 2 | wait 2", id="a wiped node"),
         pytest.param(
-            observation(*WIPED, overdue={Unaware("couchdb-2", f"couchdb-{n}") for n in (0, 1)}),
+            observation(*WIPED, overdue=UNAWARE),
             "add_node 2<0, add_node 2<1 | wait 2 | wait 2",
             id="a wiped node stays unaware",
+        ),
+        pytest.param(
+            observation(*WIPED, overdue=UNAWARE, join_conflicts={"couchdb-2": "it has others"}),
+            "wait 2 | wait 2",
+            id="an unaware node with other databases learns of no member",
+        ),
+        pytest.param(
+            observation(*WIPED, overdue=UNAWARE, own_pod=1),
+            "add_node 2<1 | wait 2",
+            id="a pod introduces only its own node",
         ),
         pytest.param(
             observation(member(0, 1), member(1, 0, connected=names(1)), size=2),
@@ -164,6 +203,26 @@ def short(stage: Stage[Step]) -> str:
             "set_session_secret 0 | sync_settings 1<0",
             id="no member has a secret",
         ),
+        pytest.param(
+            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), sync_settings=False),
+            "",
+            id="another secret with --no-sync-settings",
+        ),
+        pytest.param(
+            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), own_pod=2, rollout=True),
+            "sync_settings 2<0",
+            id="a pod does not wait for the rollout, which waits for it",
+        ),
+        pytest.param(
+            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), own_pod=0),
+            "",
+            id="a pod leaves the secret of another pod",
+        ),
+        pytest.param(
+            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: None}), own_pod=0),
+            "sync_settings 2<0",
+            id="a pod gives a secret to a pod that has none",
+        ),
         # databases
         pytest.param(
             observation(*cluster(0, 1, unreadable=("orders",)), size=2),
@@ -174,6 +233,11 @@ def short(stage: Stage[Step]) -> str:
             observation(*cluster(0, 1, unreadable=("orders",), maps=[ORDERS]), size=2),
             "",
             id="an unreadable database",
+        ),
+        pytest.param(
+            observation(member(0, unreadable=("orders",), files=[ORDERS.file(RANGE)]), size=1),
+            "",
+            id="a new database would hide files without a shard map",
         ),
         pytest.param(
             observation(*cluster(0, 1, unreadable=("orders",)), own_pod=0),
@@ -218,3 +282,120 @@ def short(stage: Stage[Step]) -> str:
 )
 def test_what_is_left(seen: Observation, expected: str) -> None:
     assert " | ".join(short(stage) for stage in remaining_stages(seen) if stage) == expected
+
+
+def steps_of(seen: Observation) -> list[Step]:
+    return [step for stage in remaining_stages(seen) for step in stage.steps]
+
+
+def marker(at: str = "2026-01-01T00:00:00Z", server_uuid: str = "") -> VolumeMarker:
+    """Returns a marker for the volume of pod 1."""
+    return VolumeMarker(name(1), "1", {}, at=at, server_uuid=server_uuid)
+
+
+PLACED = Config(SAME, placement="a:2")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "size", "pods"),
+    [
+        pytest.param(
+            cluster(0, 1, config=PLACED, zones={}), 2, ["couchdb-0", "couchdb-1"], id="no zones"
+        ),
+        pytest.param(
+            cluster(0, 1, config=PLACED, zones={name(0): "b"}),
+            2,
+            ["couchdb-1"],
+            id="a zone is never replaced",
+        ),
+        pytest.param(cluster(0, 1, config=PLACED), 2, [], id="the zones were not read"),
+        pytest.param(
+            cluster(0, 1, config=Config(SAME, placement="b:2"), zones={}),
+            2,
+            [],
+            id="the placement names another zone",
+        ),
+        pytest.param(
+            [node(0, 1, config=PLACED, zones={}), node(1, 0, config=PLACED, zones={})],
+            2,
+            ["couchdb-0", "couchdb-1"],
+            id="an unfinished cluster whose pods all answer",
+        ),
+        pytest.param(
+            [node(0, 1, config=PLACED, zones={}), node(1, 0, config=PLACED, zones={})],
+            3,
+            [],
+            id="a silent pod could know a zone",
+        ),
+        pytest.param(
+            cluster(0, 1, config=PLACED, zones={}),
+            3,
+            ["couchdb-0", "couchdb-1"],
+            id="a finished coordinator knows the zones, although a pod is silent",
+        ),
+    ],
+)
+def test_which_members_get_a_zone(nodes: list[Node], size: int, pods: list[str]) -> None:
+    """All pods run in zone a."""
+    seen = observation(*nodes, size=size)
+    in_zone = tuple(replace(pod, place=Place("a")) for pod in seen.topology.expected)
+    seen = replace(seen, topology=replace(seen.topology, expected=in_zone))
+    assert [step.pod for step in steps_of(seen) if isinstance(step, SetZone)] == pods
+
+
+@pytest.mark.parametrize(
+    ("second", "secret_intended", "copies_settings"),
+    [
+        pytest.param(node(1, 0), True, True, id="new nodes with one configured secret"),
+        pytest.param(node(1, 0, identity={SECRET: "t"}), False, True, id="generated secrets"),
+        pytest.param(node(1, 0, identity={SECRET: "t"}), True, False, id="a new configured secret"),
+        pytest.param(node(1, 0, has_former_credentials=True), False, False, id="a new password"),
+        pytest.param(
+            node(1, 0, maps=[database("_users", 1)]), False, False, id="only _replicator is lost"
+        ),
+        pytest.param(
+            node(1, 0, volume_marker=marker(server_uuid="u")),
+            False,
+            False,
+            id="a volume knows the UUID",
+        ),
+    ],
+)
+def test_finishing_undoes_no_change_of_the_settings(
+    second: Node, secret_intended: bool, copies_settings: bool
+) -> None:
+    seen = observation(node(0, 1), second, size=2, secret_intended=secret_intended)
+    assert FinishCluster("couchdb-0", copies_settings) in steps_of(seen)
+
+
+@pytest.mark.parametrize(
+    ("second", "source", "replaced"),
+    [
+        pytest.param(member(1, 0, 2, identity={SECRET: "t"}), None, (SECRET,), id="its own secret"),
+        pytest.param(member(1, 0, 2, identity={SECRET: None}), None, (), id="it has no secret"),
+        pytest.param(node(1, 0, 2, identity={SECRET: "t"}), None, (), id="a new member"),
+        pytest.param(
+            member(1, 0, 2, identity={SECRET: "t"}), "couchdb-0", (), id="--sync-settings-from"
+        ),
+        pytest.param(
+            member(1, 0, 2, identity={UUID: "v"}), None, (), id="this run can have made the UUID"
+        ),
+        pytest.param(
+            member(1, 0, 2, identity={UUID: "v"}, volume_marker=marker(server_uuid="u")),
+            None,
+            (UUID,),
+            id="the UUID of a verified member",
+        ),
+    ],
+)
+def test_which_replaced_settings_cause_a_warning(
+    second: Node, source: str | None, replaced: tuple[str, ...]
+) -> None:
+    seen = observation(ONE, second, member(2, 0, 1), sync_settings_from=source)
+    steps = [step for step in steps_of(seen) if isinstance(step, SyncSettings)]
+    assert [(step.pod, step.replaced) for step in steps] == [("couchdb-1", replaced)]
+
+
+def test_the_volume_of_an_unfinished_adoption_is_not_marked_as_verified() -> None:
+    seen = observation(member(0, 1), member(1, 0, volume_marker=marker(at="")), size=2)
+    assert [step.pod for step in success(seen, "", []).closing] == ["couchdb-0"]

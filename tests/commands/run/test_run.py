@@ -79,7 +79,9 @@ def test_shard_maps_are_read_from_one_node(make_sandbox: Make) -> None:
 
 def test_nodes_that_are_not_enabled(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3, ini={"chttpd": {"bind_address": "127.0.0.1"}})
-    assert run(sandbox).step_kinds[:3] == ["enable_cluster"] * 3
+    ended = run(sandbox)
+    assert ended.step_kinds[:3] == ["enable_cluster"] * 3
+    assert "enabled for clustering already" not in ended.err
     settled(sandbox)
 
 

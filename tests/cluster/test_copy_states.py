@@ -1,0 +1,81 @@
+"""What CouchDB's checkpoints prove about two copies."""
+
+import pytest
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import (
+    Reading,
+    checkpoint_name,
+    knows_later_state,
+    pushed_seq,
+    replicated_seq,
+)
+from couchdiscover.couch.shards import Checkpoint, FileInfo
+
+SOURCE = FileInfo("a" * 32, documents=5, deleted=0, update_seq=9, purge_seq=1)
+TARGET = FileInfo("b" * 32, documents=5, deleted=0, update_seq=9, purge_seq=1)
+PUSHED = {checkpoint_name(SOURCE, TARGET): Checkpoint(7, reached=9)}
+MISSING = Reading()
+
+
+def test_a_missing_file_is_blank() -> None:
+    assert MISSING.is_blank
+    assert not Reading(SOURCE).is_blank
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "seq"),
+    [
+        pytest.param(Reading(SOURCE, PUSHED), Reading(TARGET, PUSHED), 7, id="both know the push"),
+        pytest.param(MISSING, Reading(TARGET, PUSHED), 0, id="the source is missing"),
+        pytest.param(Reading(SOURCE, PUSHED), MISSING, 0, id="the target is missing"),
+        pytest.param(Reading(SOURCE, PUSHED), Reading(TARGET), 0, id="the target is older"),
+        pytest.param(Reading(SOURCE, PUSHED), Reading(SOURCE, PUSHED), 0, id="copies of one file"),
+        pytest.param(Reading(TARGET, PUSHED), Reading(SOURCE, PUSHED), 0, id="the other direction"),
+    ],
+)
+def test_how_far_the_target_has_everything(source: Reading, target: Reading, seq: int) -> None:
+    assert replicated_seq(source, target) == seq
+
+
+@pytest.mark.parametrize(
+    ("copy", "seq"),
+    [
+        pytest.param(Reading(SOURCE, PUSHED), 7, id="it has pushed"),
+        pytest.param(Reading(TARGET, PUSHED), 0, id="it has only received"),
+        pytest.param(MISSING, 0, id="it is missing"),
+    ],
+)
+def test_how_far_a_copy_was_pushed(copy: Reading, seq: int) -> None:
+    assert pushed_seq(copy) == seq
+
+
+@pytest.mark.parametrize(
+    ("peer", "copy", "is_older"),
+    [
+        pytest.param(Reading(SOURCE, PUSHED), TARGET, False, id="as the peer remembers it"),
+        pytest.param(
+            Reading(SOURCE, PUSHED), replace(TARGET, update_seq=8), True, id="an earlier sequence"
+        ),
+        pytest.param(MISSING, TARGET, False, id="the peer is missing"),
+        pytest.param(
+            Reading(SOURCE),
+            replace(TARGET, purge_seq=0, documents=6),
+            True,
+            id="it still has a purged document",
+        ),
+        pytest.param(
+            Reading(SOURCE),
+            replace(TARGET, purge_seq=0),
+            False,
+            id="it was filled after the purge was forgotten",
+        ),
+        pytest.param(
+            Reading(SOURCE), replace(TARGET, documents=4), False, id="it only lacks a document"
+        ),
+    ],
+)
+def test_whether_a_copy_is_older_than_its_peer_remembers(
+    peer: Reading, copy: FileInfo, is_older: bool
+) -> None:
+    assert knows_later_state(peer, copy) is is_older

@@ -1,0 +1,59 @@
+"""What a run in a pod does if it cannot read Kubernetes, or cannot copy the shared settings."""
+
+from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.testbed import API
+from tests.support.nodes import Make, fail_requests, intercept
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+POD = "couchdb-0"
+
+
+def run_without_kubernetes(sandbox: Sandbox, timeout: str = "1s", pod: str | None = POD) -> Result:
+    intercept(sandbox, fail_requests(API, path="/", status=503))
+    user, password = sandbox.deployment.user, sandbox.deployment.password
+    return run(
+        sandbox, f"--timeout={timeout}", pod=pod, COUCHDB_USER=user, COUCHDB_PASSWORD=password
+    )
+
+
+def test_without_kubernetes_only_a_verified_member_becomes_ready(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    run_without_kubernetes(sandbox).expect(0, "because its node is a member")
+    run_without_kubernetes(sandbox, pod=None).expect(4)  # a Job has no node of its own
+    run_without_kubernetes(sandbox, timeout="0").expect(4)  # there is no time to ask the node
+    sandbox.ask(POD, "DELETE", f"/_node/_local/_dbs/{VOLUME_MARKER}")
+    run_without_kubernetes(sandbox).expect(4)
+
+
+def test_without_kubernetes_a_node_without_peers_stays_out(make_sandbox: Make) -> None:
+    run_without_kubernetes(form_cluster(make_sandbox(1))).expect(4)
+
+
+def test_without_kubernetes_a_member_without_users_stays_out(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.ask(POD, "DELETE", "/_users")
+    run_without_kubernetes(sandbox).expect(4)
+
+
+def ignore_writes(_: str, request: Request) -> Response | None:
+    if not request.is_write or request.path == "/_session":
+        return None
+    return Response(200, '""') if "/_config/" in request.path else Response(201, {"ok": True})
+
+
+def test_only_a_pod_goes_on_without_the_shared_settings(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.restart(POD)
+    intercept(sandbox, ignore_writes)
+    run(sandbox, "--timeout=30s").expect(3, "but nothing changed")
+    warnings = run(sandbox, pod=POD).expect(0).json["warnings"]
+    assert "Failed to copy shared settings" in str(warnings)
+
+
+def test_a_pod_does_not_go_on_without_joining(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(2)
+    intercept(sandbox, ignore_writes)
+    run(sandbox, "--timeout=30s", pod="couchdb-1").expect(3, "but nothing changed")

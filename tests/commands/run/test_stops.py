@@ -1,0 +1,91 @@
+"""What a pod that stays out advises, and when a pod looks again before it becomes Ready."""
+
+import pytest
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run.readiness import may_start
+from couchdiscover.engine.verdicts import Confirm, Refuse
+from tests.support.observations import DEAD, RANGE, database, member, node, observation
+
+OLD_MAP = database("a", "nonode@nohost")
+OLD_FILES = [OLD_MAP.file(RANGE)]
+RENAMED = node(0, maps=[OLD_MAP], files=OLD_FILES)
+ONE_OF_TWO = node(0, maps=[OLD_MAP, database("b", DEAD)], files=OLD_FILES)
+"""The volume with the other database is not found yet."""
+
+SCALE = "Scale to 1 replica, run `couchdiscover adopt`, and scale up."
+JOB = "Run `couchdiscover adopt` in a Job."
+AGAIN = "Create the StatefulSet again (--cascade=orphan)"
+
+
+@pytest.mark.parametrize(
+    ("seen", "advice"),
+    [
+        pytest.param(
+            observation(RENAMED, node(1), size=2, own_pod=1),
+            f"{SCALE} Or run `adopt` in a Job.",
+            id="the first pod has all data",
+        ),
+        pytest.param(
+            observation(RENAMED, node(1), size=2, own_pod=1, has_hook=True),
+            SCALE,
+            id="a failed hook kills the node, so a Job cannot reach it",
+        ),
+        pytest.param(
+            observation(RENAMED, node(1), own_pod=1, absent=(2,)),
+            f"{SCALE} Or run `adopt` in a Job.",
+            id="a pod is absent, but all volumes are found",
+        ),
+        pytest.param(
+            observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,)),
+            f"{AGAIN} with podManagementPolicy: Parallel. {JOB}",
+            id="a pod that cannot start could have data",
+        ),
+        pytest.param(
+            observation(ONE_OF_TWO, node(1), own_pod=1, starts_in_order=False),
+            JOB,
+            id="with Parallel, that pod can start",
+        ),
+        pytest.param(
+            observation(ONE_OF_TWO, node(1), size=2, own_pod=1),
+            f"{SCALE} Or run `adopt` in a Job.",
+            id="a volume is missing, but all pods answer",
+        ),
+        pytest.param(
+            observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,), has_hook=True),
+            f"Stop all clients. {AGAIN} with podManagementPolicy: Parallel and without the "
+            f"postStart hook. {JOB}",
+            id="without its hook, the empty pod would get requests",
+        ),
+        pytest.param(
+            observation(node(0), node(1, maps=[OLD_MAP], files=OLD_FILES), size=2, own_pod=0),
+            JOB,
+            id="a scale-down would remove the pod with the data",
+        ),
+        pytest.param(
+            observation(RENAMED, node(1, maps=[database("b", 1)]), size=2, own_pod=1),
+            JOB,
+            id="a scale-down would keep the pod that stays out",
+        ),
+        pytest.param(
+            observation(RENAMED, node(1, 2), node(2, 1), own_pod=1),
+            JOB,
+            id="the empty pods are members already",
+        ),
+    ],
+)
+def test_the_way_to_adopt(seen: Observation, advice: str) -> None:
+    verdict = may_start(seen)
+    assert isinstance(verdict, Refuse)
+    assert str(verdict.error).partition("Delete nothing. ")[2] == advice
+
+
+def test_a_renamed_pod_looks_again_while_shard_maps_differ() -> None:
+    seen = observation(
+        member(0, 1, maps=[OLD_MAP], files=OLD_FILES),
+        member(1, 0),
+        member(2),
+        own_pod=0,
+        join_conflicts={"couchdb-2": "has its own"},
+    )
+    assert isinstance(may_start(seen), Confirm)
