@@ -205,15 +205,10 @@ def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str,
 def kept_uuid(observation: Observation) -> str:
     """Returns the UUID in the members' newest volume marker, "" if no marker has a UUID. Among
     equally new markers, the most common UUID wins."""
-    nodes = [
-        node for node in _prior_members(observation, observation.joined_nodes) if node.kept_uuid
-    ]
-    counts = Counter(node.kept_uuid for node in nodes)
-    ranked = [
-        (node.volume_marker.at, counts[node.kept_uuid], node.kept_uuid)
-        for node in nodes
-        if node.volume_marker
-    ]
+    members = _prior_members(observation, observation.joined_nodes)
+    markers = [node.volume_marker for node in members if node.volume_marker and node.kept_uuid]
+    counts = Counter(marker.server_uuid for marker in markers)
+    ranked = [(marker.at, counts[marker.server_uuid], marker.server_uuid) for marker in markers]
     return max(ranked)[-1] if ranked else ""
 
 

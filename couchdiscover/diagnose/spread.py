@@ -6,7 +6,7 @@ with ``[cluster] placement``. ``check`` and the moves judge by the same ``Spread
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import product
 from typing import NamedTuple
 
@@ -122,16 +122,10 @@ def concentrated_databases(observation: Observation) -> dict[str, str]:
             return ""
         return _ended_majority(domains, owners, swaps[0].applied_to(owners))
 
-    def first_majority(ranges: Collection[Iterable[str]]) -> str:
-        return next(filter(None, map(majority, map(frozenset, ranges))), "")
+    def first_majority(layout: ShardMap) -> str:
+        return next(filter(None, map(majority, map(frozenset, layout.by_range.values()))), "")
 
-    maps, pinned = observation.maps, pinned_databases(observation)
-    found = maps.where(
-        lambda layout: not layout.moving and first_majority(layout.by_range.values())
-    )
-    return {
-        name: first_majority(maps[name].by_range.values()) for name in found if name not in pinned
-    }
+    return _describe_movable(observation, first_majority)
 
 
 def misplaced_databases(observation: Observation) -> dict[str, str]:
@@ -142,14 +136,20 @@ def misplaced_databases(observation: Observation) -> dict[str, str]:
     domains = domains_of(observation)
     possible = domains.placed(observation.names - observation.cordoned)
 
-    def fewest(layout: ShardMap) -> int:
-        return min(map(domains.placed, layout.by_range.values()), default=possible)
+    def shortfall(layout: ShardMap) -> str:
+        fewest = min(map(domains.placed, layout.by_range.values()), default=possible)
+        return f"{fewest} of {possible} copies" if fewest < possible else ""
 
+    return _describe_movable(observation, shortfall)
+
+
+def _describe_movable(
+    observation: Observation, flaw_of: Callable[[ShardMap], str]
+) -> dict[str, str]:
+    """Returns the databases that have a flaw, except for those that are moving or cannot move."""
     maps, pinned = observation.maps, pinned_databases(observation)
-    found = maps.where(lambda layout: not layout.moving and fewest(layout) < possible)
-    return {
-        name: f"{fewest(maps[name])} of {possible} copies" for name in found if name not in pinned
-    }
+    found = maps.where(lambda layout: not layout.moving and flaw_of(layout))
+    return {name: flaw_of(maps[name]) for name in found if name not in pinned}
 
 
 def _ended_majority(domains: Domains, before: NodeNames, after: NodeNames) -> str:
