@@ -39,8 +39,8 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
 
 
 class _Difference(NamedTuple):
-    """A ``node`` has an ``older`` shard map than the one that CouchDB prefers. ``owner`` is a node
-    with the preferred one."""
+    """A ``node`` could have an ``older`` shard map than the one that CouchDB prefers. ``owner`` is
+    a node with the preferred one."""
 
     node: Node
     older: ShardMap
@@ -60,5 +60,4 @@ def _find_differences(observation: Observation) -> list[_Difference]:
         for node in nodes
         for database in node.maps.differences(observation.maps)
         if database in node.maps
-        if node.maps[database].revision != observation.maps[database].revision
     ]
