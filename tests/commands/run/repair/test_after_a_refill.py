@@ -21,7 +21,7 @@ def refill_while_a_peer_is_down(make: Make) -> Sandbox:
     return sandbox
 
 
-def test_an_ordinary_restart_does_not_close_a_refilled_node(make_sandbox: Make) -> None:
+def test_an_ordinary_restart_begins_no_maintenance_mode(make_sandbox: Make) -> None:
     sandbox = refill_while_a_peer_is_down(make_sandbox)
     start_pod(sandbox, FIRST)
     run(sandbox, pod=FIRST).expect(0)

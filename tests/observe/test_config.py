@@ -1,0 +1,24 @@
+"""What a node's configuration means."""
+
+import pytest
+
+from couchdiscover.observe.config import config_of
+
+REQUIRED = {"require_valid_user": "true"}
+
+
+@pytest.mark.parametrize(
+    ("chttpd", "needs_login"),
+    [
+        pytest.param({}, False, id="the default"),
+        pytest.param(REQUIRED, True, id="all requests need a login"),
+        pytest.param(REQUIRED | {"require_valid_user_except_for_up": "true"}, False, id="but /_up"),
+    ],
+)
+def test_whether_up_needs_a_login(chttpd: dict[str, str], needs_login: bool) -> None:
+    assert config_of({"chttpd": chttpd}).up_needs_login == needs_login
+
+
+def test_settings_of_one_node_are_not_compared() -> None:
+    sections = {"chttpd": {"port": "1"}, "cluster": {"n": "1", "q": "1"}, "admins": {"ann": "x"}}
+    assert [*config_of(sections).common] == ["[cluster] q"]

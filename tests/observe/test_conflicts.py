@@ -1,0 +1,101 @@
+"""Which nodes would hide databases if they were joined, or if their volumes were adopted."""
+
+import pytest
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Unaware
+from couchdiscover.couch.shards import ShardMap
+from couchdiscover.observe.join_conflicts import find_join_conflicts
+from couchdiscover.observe.volume_conflicts import find_volume_conflicts
+from tests.support.observations import DEAD, database, node, observation
+from tests.support.scripted import ScriptedNodes, error, knowing
+
+REVS_DIFF = "POST /_node/_local/_dbs/_revs_diff"
+ORDERS, SHOP = database("orders", 0, revision="1-a"), database("shop", 1, revision="1-b")
+
+
+@pytest.mark.parametrize(
+    ("known_to_second", "conflicts"),
+    [
+        pytest.param(["1-a", "1-b"], {}, id="the first one is only behind"),
+        pytest.param(["1-b"], {"couchdb-1": "has its own databases: shop"}, id="both have more"),
+    ],
+)
+def test_two_members_of_which_one_does_not_list_the_other(
+    known_to_second: list[str], conflicts: dict[str, str]
+) -> None:
+    seen = observation(
+        node(0, 1, maps=[ORDERS]),
+        node(1, maps=[ORDERS, SHOP] if "1-a" in known_to_second else [SHOP]),
+        overdue=frozenset({Unaware("couchdb-1", "couchdb-0")}),
+    )
+    answers = {f"couchdb-0 {REVS_DIFF}": knowing("1-a"), REVS_DIFF: knowing(*known_to_second)}
+    assert find_join_conflicts(ScriptedNodes(seen, answers).readers).join_conflicts == conflicts
+
+
+def test_a_node_that_cannot_be_compared_is_neither_joined_nor_refused() -> None:
+    seen = observation(node(0, maps=[ORDERS]), node(1, maps=[SHOP]), size=2)
+    found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: error(500, "timeout")}).readers)
+    assert [available.pod for available in found.nodes] == ["couchdb-0"]
+    assert ([*found.unavailable], found.join_conflicts) == (["couchdb-1"], {})
+
+
+def with_empty_users(ordinal: int, holder: int | str) -> Node:
+    users = database("_users", holder, revision=f"1-{ordinal}")
+    return node(ordinal, maps=[users], blank=frozenset({"_users"}))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "pods"),
+    [
+        pytest.param([node(0), with_empty_users(1, 1)], [], id="only one node has it"),
+        pytest.param(
+            [with_empty_users(0, 0), with_empty_users(1, 1)], [1], id="the cluster has it"
+        ),
+        pytest.param(
+            [node(0), with_empty_users(1, 1), with_empty_users(2, 2)], [2], id="two new nodes"
+        ),
+        pytest.param([node(0), with_empty_users(1, DEAD)], [1], id="under an old name"),
+    ],
+)
+def test_which_empty_databases_are_duplicates(nodes: list[Node], pods: list[int]) -> None:
+    seen = observation(*nodes, size=len(nodes))
+    found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing()}).readers)
+    assert found.duplicates == {f"couchdb-{ordinal}": ("_users",) for ordinal in pods}
+    assert found.join_conflicts == {}
+
+
+def test_a_node_that_has_deleted_a_database_of_the_cluster_must_not_join() -> None:
+    seen = observation(node(0, maps=[ORDERS]), node(1, edits=2), size=2)
+    found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing("1-a")}).readers)
+    assert found.join_conflicts == {"couchdb-1": "deleted databases of the cluster: orders"}
+
+
+OLDER = database("orders", DEAD, revision="1-a")
+EDITED = database("orders", 2, revision="2-b")
+CREATED_AGAIN = replace(EDITED, suffix=".1800000000", revision="3-c")
+
+
+@pytest.mark.parametrize(
+    ("latest", "history", "is_conflict"),
+    [
+        pytest.param(EDITED, ["1-a"], False, id="a later revision"),
+        pytest.param(EDITED, [], True, id="no common history"),
+        pytest.param(CREATED_AGAIN, ["1-a"], True, id="created again under the new names"),
+        pytest.param(
+            replace(CREATED_AGAIN, by_range=OLDER.by_range),
+            ["1-a"],
+            False,
+            id="created again in the old cluster",
+        ),
+    ],
+)
+def test_volumes_with_different_shard_maps(
+    latest: ShardMap, history: list[str], is_conflict: bool
+) -> None:
+    """The volume of couchdb-0 is older than the database."""
+    seen = observation(node(0), node(1, maps=[OLDER]), node(2, maps=[latest]))
+    nodes = ScriptedNodes(seen, {f"couchdb-2 {REVS_DIFF}": knowing(*history, latest.revision)})
+    expected = {"couchdb-1": "orders is another one on couchdb-2"} if is_conflict else {}
+    assert find_volume_conflicts(nodes.readers) == expected

@@ -1,0 +1,74 @@
+"""Why a node cannot connect to a member: the advice must name the real cause."""
+
+import socket
+from typing import Any
+
+import pytest
+
+from couchdiscover.cluster.nodes import UNHEARD, host_of
+from couchdiscover.observe.connectivity import Connector, likeliest_cause
+from tests.support.observations import DEAD, member, name, names, node, observation
+from tests.support.scripted import ScriptedNodes, error
+
+POD_HOST, API_HOST = host_of(name(1)), "kubernetes.default.svc"
+COOKIE = "use the same Erlang cookie"
+
+
+@pytest.mark.parametrize(
+    ("resolving", "topology", "cause"),
+    [
+        pytest.param([API_HOST], {}, f"-name to {POD_HOST}", id="a wrong host name"),
+        pytest.param([API_HOST, POD_HOST], {}, COOKIE, id="a wrong cookie is not blamed on DNS"),
+        pytest.param([], {}, COOKIE, id="outside Kubernetes no name resolves"),
+        pytest.param([], {"lacks_cookie": True}, "no Erlang cookie", id="no cookie"),
+        pytest.param([], {"unpublished": True}, "publishNotReadyAddresses", id="hidden pods"),
+        pytest.param([], {"service_problem": "no Service"}, "no Service", id="no Service"),
+    ],
+)
+def test_the_likeliest_cause(
+    monkeypatch: pytest.MonkeyPatch, resolving: list[str], topology: dict[str, Any], cause: str
+) -> None:
+    def resolve(host: str, _port: None) -> None:
+        if host not in resolving:
+            raise socket.gaierror
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    assert cause in likeliest_cause(observation(**topology).topology, node(1))
+
+
+@pytest.mark.parametrize(
+    ("answer", "errors"),
+    [
+        pytest.param({}, [], id="it connects"),
+        pytest.param(error(412, "nodedown", "no node"), ["no node"], id="the member is down"),
+        pytest.param(error(500, "timeout"), [UNHEARD], id="the member could be running"),
+    ],
+)
+def test_connecting_to_a_member_without_a_pod(answer: object, errors: list[str]) -> None:
+    seen = observation(member(0, DEAD, connected=names(0)), size=1)
+    nodes = ScriptedNodes(seen, {f"GET /_node/{DEAD}/_config/cluster": answer})
+    (found,) = Connector().connect_members(nodes.readers).nodes
+    assert [text.rpartition(": ")[2] for text in found.connection_errors.values()] == errors
+    assert (DEAD in found.connected) == (not errors)
+
+
+@pytest.mark.parametrize(
+    ("own_pod", "tried"),
+    [
+        pytest.param(None, [{name(1)}, {name(0)}, {name(1)}], id="a Job tries all connections"),
+        pytest.param(0, [{name(1)}, {name(0)}, set()], id="a pod tries only those of its node"),
+    ],
+)
+def test_which_connections_are_tried(own_pod: int | None, tried: list[set[str]]) -> None:
+    """couchdb-1 has no connection."""
+    seen = observation(
+        member(0, 1, 2, connected=names(0, 2)),
+        member(1, 0, connected=names(1)),
+        member(2, 0, 1, connected=names(0, 2)),
+        own_pod=own_pod,
+        unpublished=True,
+    )
+    answers = {f"GET /_node/{peer}/_config/cluster": error(412, "nodedown") for peer in seen.names}
+    found = Connector().connect_members(ScriptedNodes(seen, answers).readers).nodes
+    assert [{*observed.connection_errors} for observed in found] == tried
+    assert "publishNotReadyAddresses" in found[0].connection_errors[name(1)]
