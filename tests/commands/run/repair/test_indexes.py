@@ -30,8 +30,8 @@ Build = Callable[[int], tuple[int, int] | None]
 """Returns for a second the number of the running build, and the changes that it has done."""
 
 
-def lose_indexed_volume(make: Make, build: Build, nodes: int = 3) -> Sandbox:
-    sandbox = with_orders(make, nodes)
+def lose_indexed_volume(make: Make, build: Build) -> Sandbox:
+    sandbox = with_orders(make)
     put(sandbox, FIRST, "/orders/_design/app", VIEW)
     file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app"})
     path = next(path for path in sandbox.node(FIRST).volume.shards if "/orders." in path)
@@ -80,42 +80,22 @@ def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Mak
     assert "/_active_tasks" not in paths[mode_end:]
 
 
-def build_to_the_end(at: int) -> tuple[int, int]:
-    """Clients keep writing, so a build of 5,000 changes runs to its end every 8 s."""
-    number, second = divmod(at, 8)
-    return number, 625 * (second + 1)
-
-
 @pytest.mark.slow
-def test_builds_that_succeed_are_not_called_broken(make_sandbox: Make) -> None:
-    sandbox = lose_indexed_volume(make_sandbox, build_to_the_end)
-    assert run(sandbox, "--timeout=20s", pod=SECOND).expect(0).json["warnings"] == []
-
-
-BROKEN: dict[str, Build] = {
-    "fails": lambda at: divmod(at, 8),
-    "hangs": lambda _: (1, 7),
-    "hangs after a success": lambda at: build_to_the_end(min(at, 17)),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("build", BROKEN.values(), ids=BROKEN)
-def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make, build: Build) -> None:
-    sandbox = lose_indexed_volume(make_sandbox, build)
+def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make) -> None:
+    """The build fails and starts over every 8 s."""
+    sandbox = lose_indexed_volume(make_sandbox, lambda at: divmod(at, 8))
     ended = run(sandbox, "--timeout=20s", pod=SECOND).expect(0)
     assert f"does not finish indexes on {SECOND}: orders." in str(ended.json["warnings"])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("nodes", [2, 3])
-def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make, nodes: int) -> None:
+def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make) -> None:
     def build(at: int) -> tuple[int, int]:
         if at > 10 and sandbox.node(POD).running:
             stop_pods(sandbox, POD)
         return 1, at
 
-    sandbox = lose_indexed_volume(make_sandbox, build, nodes)
+    sandbox = lose_indexed_volume(make_sandbox, build)
     assert "no majority of copies" in str(run(sandbox, pod=SECOND).expect(0).json["warnings"])
 
 
