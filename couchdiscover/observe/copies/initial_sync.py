@@ -102,18 +102,19 @@ class InitialSync:
         self._backlogs = dict[str, int]()
         """By source, the fewest changes that its queue has had since the last expected push."""
 
-    def expect(self, readers: Readers, behind: Iterable[Transfer], readings: Readings) -> None:
-        """Notes those transfers that are behind whose pushes could become evidence."""
+    def expect(self, readers: Readers, behind: Seqs, readings: Readings) -> None:
+        """Notes the transfers whose pushes could become evidence. ``behind`` has the update
+        sequences of their sources."""
         is_late = self._is_late(readers)
         last_changes = {
-            push: range(info.update_seq - 1, info.update_seq)
-            for push in behind
-            if push.source.file == push.target.file and (info := readings[push.source].info)
+            push: range(seq - 1, seq)
+            for push, seq in behind.items()
+            if push.source.file == push.target.file
         }
         for push, lacks in find_lacking(readers, last_changes).items():
             position = self._position(_Route(push.source.node, push.target.node))
             if lacks and push.file.database > position.reached:
-                position.expected[push] = last_changes[push].stop
+                position.expected[push] = behind[push]
                 position.note(push, readings, is_late=is_late)
 
     def files_beyond(
