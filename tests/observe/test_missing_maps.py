@@ -2,7 +2,18 @@
 
 import pytest
 
-from couchdiscover.observe.missing_maps import GoalState, count_missing, find_goal_state
+from couchdiscover.observe.missing_maps import (
+    RING_SECONDS,
+    GoalState,
+    MissingMaps,
+    count_missing,
+    find_goal_state,
+)
+from couchdiscover.output.progress import Progress
+from tests.support.fake_nodes import DAMAGED, FakeNodes, ignore_progress
+from tests.support.observations import database, name, node, observation
+
+SHOP, ORDERS = database("shop", 0), database("orders", 0)
 
 
 @pytest.mark.parametrize(
@@ -40,3 +51,50 @@ def test_how_many_maps_are_missing(
     lacking: dict[str, list[str]], has_source: bool, counts: dict[str, int]
 ) -> None:
     assert count_missing(["a"], lacking, has_source=has_source) == counts
+
+
+@pytest.mark.parametrize("all_answer", [True, False])
+def test_progress_is_reported_only_if_all_nodes_answer(all_answer: bool) -> None:
+    nodes = FakeNodes(observation(node(0, 1, 2, maps=[SHOP]), node(1, 0, 2), node(2, 0, 1)))
+    if not all_answer:
+        nodes[2].failures["_revs_diff"] = DAMAGED
+    reports = list[Progress]()
+    MissingMaps(reports.append).update(nodes.readers, has_same_nodes=True)
+    assert [report.left for report in reports] == ([2] if all_answer else [])
+
+
+def test_a_node_with_an_outdated_map_is_not_asked_for_a_deletion() -> None:
+    newer = database("shop", 0, revision="2-a")
+    nodes = FakeNodes(observation(node(0, 1, maps=[newer]), node(1, 0, maps=[SHOP]), size=2))
+    MissingMaps(ignore_progress).update(nodes.readers, has_same_nodes=True)
+    assert nodes[1].paths == ["/_node/_local/_dbs/_revs_diff"]
+
+
+def test_the_maps_of_a_member_outside_the_statefulset_count() -> None:
+    outside = node(9, 0, 1, maps=[SHOP, ORDERS])
+    pods = node(0, 1, 9, maps=[SHOP]), node(1, 0, 9, maps=[SHOP])
+    nodes = FakeNodes(observation(*pods, size=2, others={outside.name: "9"}), outside)
+    missing = MissingMaps(ignore_progress).update(nodes.readers, has_same_nodes=True)
+    assert missing.values == {name(0): 1, name(1): 1}
+
+
+@pytest.mark.parametrize(
+    ("seconds", "left", "is_stalled"),
+    [
+        pytest.param(RING_SECONDS, 2, True, id="no map has arrived"),
+        pytest.param(RING_SECONDS, 1, False, id="a map has arrived"),
+        pytest.param(RING_SECONDS - 1, 2, False, id="CouchDB still has time"),
+    ],
+)
+def test_when_maps_are_stalled(seconds: float, left: int, is_stalled: bool) -> None:
+    nodes = FakeNodes(observation(node(0, 1, maps=[SHOP, ORDERS]), node(1, 0), size=2))
+    missing = MissingMaps(ignore_progress)
+    missing.find_stalled(missing.update(nodes.readers, has_same_nodes=True).values, 0)
+    assert bool(missing.find_stalled({name(1): left}, seconds)) is is_stalled
+
+
+def test_equal_maps_need_no_request_and_no_progress() -> None:
+    nodes = FakeNodes(observation(node(0, 1, maps=[SHOP]), node(1, 0, maps=[SHOP]), size=2))
+    reports = list[Progress]()
+    MissingMaps(reports.append).update(nodes.readers, has_same_nodes=True)
+    assert (nodes[0].paths, nodes[1].paths, reports) == ([], [], [])

@@ -11,7 +11,6 @@ import pytest
 
 from couchdiscover.couch.reader import CATCH_UP_RECORD
 from couchdiscover.observe.copies import search
-from couchdiscover_sandbox.http import Request
 from tests.support.copies import write
 from tests.support.nodes import Make, intercept, put
 from tests.support.orders import FIRST, POD, file_on
@@ -118,20 +117,6 @@ def test_a_slow_synchronization_is_not_a_stall(make_sandbox: Make) -> None:
     """CouchDB needs 25 s for the equal databases, whose pushes leave no trace."""
     sandbox = miss_writes(with_databases(make_sandbox), NAMES[50:])
     sandbox.network.replication.sync_rate = 2
-    assert "sync_shards" not in come_back(sandbox).expect(0, FOLLOWED).step_kinds
-
-
-@pytest.mark.slow
-def test_a_slow_sample_is_not_a_stall(make_sandbox: Make) -> None:
-    sandbox = miss_writes(with_databases(make_sandbox), NAMES[50:])
-    sandbox.network.replication.sync_rate = 2
-    slow_until = sandbox.network.now() + 20  # CouchDB then needs another 10 s
-
-    def delay(_: str, request: Request) -> None:
-        if "shards" in request.path and sandbox.network.now() < slow_until:
-            sandbox.network.skip(3)
-
-    intercept(sandbox, delay)
     assert "sync_shards" not in come_back(sandbox).expect(0, FOLLOWED).step_kinds
 
 

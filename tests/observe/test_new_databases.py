@@ -1,0 +1,49 @@
+"""Whether a database counts as one that a client has just created."""
+
+from typing import Any
+
+import pytest
+
+from couchdiscover.cluster.nodes import Config, MaintenanceOwner
+from couchdiscover.observe.new_databases import NewDatabases
+from tests.support.observations import SAME, database, member, names, observation
+
+SHOP = database("shop", 0, 1)
+REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_new"),
+    [
+        pytest.param({"uptime": 110.0}, True, id="only time has passed"),
+        pytest.param({"uptime": 5.0}, False, id="a restart"),
+        pytest.param({"uuid": "new"}, False, id="another volume"),
+        pytest.param({"connected": names(0)}, False, id="a lost connection"),
+        pytest.param({"config": REFILLING}, False, id="the maintenance mode has begun"),
+    ],
+)
+def test_a_database_appears(changes: dict[str, Any], is_new: bool) -> None:
+    databases, before = NewDatabases(), observation(member(0, 1))
+    databases.find_files(before, before)
+    now = observation(member(0, 1, maps=[SHOP], **changes))
+    assert databases.find_files(now, before).databases == (["shop"] if is_new else [])
+
+
+def test_a_node_that_returns_brings_no_new_database() -> None:
+    databases, before = NewDatabases(), observation(member(0, 1))
+    databases.find_files(before, before)
+    assert not databases.find_files(observation(member(0, 1), member(1, 0, maps=[SHOP])), before)
+
+
+@pytest.mark.parametrize(
+    ("config", "is_new"),
+    [
+        pytest.param(Config(SAME), False, id="that member could have brought it"),
+        pytest.param(REFILLING, True, id="it is compared after the maintenance mode"),
+    ],
+)
+def test_a_member_is_outside_the_statefulset(config: Config, is_new: bool) -> None:
+    databases, before = NewDatabases(), observation(member(0, 9, config=config))
+    databases.find_files(before, before)
+    now = observation(member(0, 9, maps=[SHOP], config=config))
+    assert bool(databases.find_files(now, before)) is is_new

@@ -1,0 +1,276 @@
+"""What an observation makes of the nodes' answers."""
+
+from hashlib import pbkdf2_hmac
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Node, Unavailability
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer, SetupState
+from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover.couch.shards import DBS, ShardFile, ShardMap
+from couchdiscover.kube.topology import Place, Volume
+from couchdiscover.net.address import Credentials
+from couchdiscover.observe.copies.refill_indexes import RefillIndexes
+from couchdiscover.observe.copies.search import Depth
+from couchdiscover.observe.copies.watch import CopyWatch
+from couchdiscover.observe.logins import LOGIN_PAUSE, LOGIN_TRIES
+from couchdiscover.observe.missing_maps import MissingMaps
+from couchdiscover.observe.observer import Observer
+from tests.support.fake_nodes import ADMIN, DAMAGED, REFUSED, FakeFile, FakeNodes, ignore_progress
+from tests.support.observations import (
+    DEAD,
+    RANGE,
+    cluster,
+    database,
+    member,
+    name,
+    names,
+    node,
+    observation,
+)
+
+TIMED_OUT = NoAnswer("timed out", timed_out=True)
+OUTSIDE = "couchdb@elsewhere.example"
+
+
+def observer_of(nodes: FakeNodes) -> Observer:
+    report = ignore_progress
+    return Observer(nodes.pool, CopyWatch(report), MissingMaps(report), RefillIndexes(report))
+
+
+def observe(
+    nodes: FakeNodes, previous: Observation | None = None, observer: Observer | None = None
+) -> Observation:
+    blank = replace(nodes.readers.observation, nodes=(), unavailable={})
+    observer = observer or observer_of(nodes)
+    return observer.observe(blank, previous, Depth.NEW_VOLUMES, lambda _: False)
+
+
+@pytest.mark.parametrize(
+    ("failure", "unready", "kubernetes_node", "message"),
+    [
+        pytest.param(
+            TIMED_OUT,
+            True,
+            "worker",
+            "to answer: timed out (check its Kubernetes node worker)",
+            id="the machine could be down",
+        ),
+        pytest.param(TIMED_OUT, False, "worker", "to answer: timed out", id="the pod is Ready"),
+        pytest.param(TIMED_OUT, True, "", "to answer: timed out", id="the machine is unknown"),
+        pytest.param(
+            NoAnswer("refused"), True, "worker", "to answer: refused", id="the machine answers"
+        ),
+    ],
+)
+def test_when_the_kubernetes_node_is_blamed(
+    failure: CouchFailure, unready: bool, kubernetes_node: str, message: str
+) -> None:
+    seen = observation(node(0), size=1, unready_pods=frozenset({"couchdb-0"} if unready else ()))
+    pod = replace(seen.topology.expected[0], place=Place(kubernetes_node=kubernetes_node))
+    nodes = FakeNodes(replace(seen, topology=replace(seen.topology, expected=(pod,))))
+    nodes[0].failures["/"] = failure
+    assert observe(nodes).unavailable["couchdb-0"].message == message
+
+
+def test_a_node_that_fails_a_later_request_is_unavailable() -> None:
+    nodes = FakeNodes(observation(node(0), node(1), size=2))
+    nodes[1].failures["_all_dbs"] = DAMAGED
+    seen = observe(nodes)
+    assert (seen.names, [*seen.unavailable]) == (names(0), ["couchdb-1"])
+
+
+@pytest.mark.parametrize(
+    ("name_at_first", "misplaced"),
+    [
+        pytest.param(name(1), {"couchdb-0", "couchdb-1"}, id="two pods have swapped addresses"),
+        pytest.param(name(0), set(), id="two nodes have the same name"),
+    ],
+)
+def test_the_node_of_another_pod_answers(name_at_first: str, misplaced: set[str]) -> None:
+    records = node(0, name=name_at_first), node(1, name=name(0))
+    unavailable = observe(FakeNodes(observation(*records, size=2))).unavailable
+    assert unavailable.keys() == misplaced
+    assert all(each.kind is Unavailability.MISPLACED for each in unavailable.values())
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["own", "copied from another _dbs"])
+def test_a_volume_marker_counts_only_for_its_own_volume(is_own: bool) -> None:
+    nodes = FakeNodes(observation(node(0), size=1))
+    dbs = nodes[0].files[DBS]
+    marker = {"format": 1, "node": name(0), "uuid": dbs.uuid if is_own else "other", "seen": {}}
+    dbs.local_documents[VOLUME_MARKER] = {"_id": VOLUME_MARKER, **marker}
+    assert (observe(nodes).nodes[0].volume_marker is not None) is is_own
+
+
+@pytest.mark.parametrize(
+    ("has_same_volume", "connected"),
+    [
+        pytest.param(True, {"couchdb@new"}, id="the node has restarted with another name"),
+        pytest.param(False, {"couchdb@new", name(0)}, id="another node has the address"),
+    ],
+)
+def test_when_the_name_is_read_again(has_same_volume: bool, connected: set[str]) -> None:
+    nodes = FakeNodes(observation(node(0), size=1))
+    previous = observe(nodes)
+    nodes[0].record = node(0, name="couchdb@new", connected=frozenset(connected))
+    if not has_same_volume:
+        nodes[0].files[DBS] = FakeFile()
+    assert observe(nodes, previous).names == {"couchdb@new"}
+
+
+def test_a_member_without_a_pod_is_read_through_a_connected_node_until_it_leaves() -> None:
+    nodes = FakeNodes(observation(node(0), node(1, OUTSIDE), size=2))
+    previous = observe(nodes)
+    assert previous.others == {OUTSIDE: nodes[1].files[DBS].uuid}  # a fake node passes nothing on
+    nodes[1].record = node(1)
+    assert observe(nodes, previous).others == {}
+
+
+@pytest.mark.parametrize(
+    ("volumes", "has_replications"),
+    [
+        pytest.param({}, False, id="a restart would lose the UUID"),
+        pytest.param({"/opt/couchdb/etc/local.d": Volume(True)}, None, id="the UUID is kept"),
+    ],
+)
+def test_replications_are_read_only_if_the_uuid_is_at_risk(
+    volumes: dict[str, Volume], has_replications: bool | None
+) -> None:
+    nodes = FakeNodes(observation(*cluster(0, 1), size=2, volumes=volumes))
+    assert observe(nodes).has_replications is has_replications
+
+
+@pytest.mark.parametrize(
+    ("is_sharded", "blank"),
+    [
+        pytest.param(True, set(), id="a shard has a document"),
+        pytest.param(False, {"_global_changes"}, id="a file of CouchDB 1.x does not count"),
+    ],
+)
+def test_whether_a_system_database_is_blank(is_sharded: bool, blank: set[str]) -> None:
+    nodes = FakeNodes(observation(node(0, maps=[database("_global_changes", 0)]), size=1))
+    if is_sharded:
+        nodes[0].file("_global_changes").documents.append("a")
+    else:
+        nodes[0].files[ShardFile.of("_global_changes")] = FakeFile(["a"])
+    assert observe(nodes).nodes[0].blank == blank
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_final"),
+    [
+        pytest.param({}, False, id="the run can try again"),
+        pytest.param({"timeout": 0}, True, id="the run does not wait"),
+        pytest.param({"timeout": 0, "rollout": True}, True, id="not even for a rollout"),
+    ],
+)
+def test_whether_the_first_refused_login_is_final(changes: dict[str, Any], is_final: bool) -> None:
+    nodes = FakeNodes(observation(node(0), size=1, **changes))
+    nodes[0].failures["/"] = REFUSED
+    assert (observe(nodes).unavailable["couchdb-0"].kind is Unavailability.DENIED) is is_final
+
+
+FORMER = Credentials("admin", "former")
+
+
+def with_former_hash() -> FakeNodes:
+    """The run is in couchdb-0, which tells that only the former password can match at couchdb-1."""
+    seen = observation(node(0, 1), node(1, 0), size=2, own_pod=0)
+    nodes = FakeNodes(seen, credentials=replace(ADMIN, former=FORMER))
+    key = pbkdf2_hmac("sha1", FORMER.password.encode(), b"5a17", 1).hex()
+
+    def tell_the_hash_of_the_peer(path: str) -> None:
+        if path.endswith("/_config"):
+            nodes[0].admins = {"admin": f"-pbkdf2-{key},5a17,1"}
+
+    nodes[0].after_request = tell_the_hash_of_the_peer
+    nodes[1].failures["/"] = REFUSED
+    return nodes
+
+
+def test_former_credentials_that_alone_can_match_get_all_tries() -> None:
+    nodes = with_former_hash()
+    observer = observer_of(nodes)
+    for _ in range(LOGIN_TRIES):
+        nodes[0].admins = {"admin": "unknown scheme"}
+        seen = observe(nodes, observer=observer)
+        nodes.sleep(LOGIN_PAUSE)
+    assert [login for pod, login in nodes.logins if pod == "couchdb-1"] == [FORMER] * LOGIN_TRIES
+    assert seen.unavailable["couchdb-1"].kind is Unavailability.DENIED
+
+
+def test_a_password_that_cannot_match_is_not_tried_after_the_former_one() -> None:
+    nodes = with_former_hash()
+    observer = observer_of(nodes)
+    nodes[0].failures["/admins"] = DAMAGED  # so both passwords are tried once
+    observe(nodes, observer=observer)
+    nodes.sleep(LOGIN_PAUSE)
+    nodes.logins.clear()
+    nodes[0].failures.clear()
+    nodes[0].admins = {"admin": "unknown scheme"}
+    observe(nodes, observer=observer)
+    assert [login for pod, login in nodes.logins if pod == "couchdb-1"] == [FORMER]
+
+
+@pytest.mark.parametrize(
+    ("failure", "requests"),
+    [
+        pytest.param(DAMAGED, 3, id="an error concerns one request"),
+        pytest.param(BrokenAnswer("broke off"), 3, id="a broken answer concerns one request"),
+        pytest.param(TIMED_OUT, 1, id="a silent node would delay the run"),
+        pytest.param(REFUSED, 1, id="more logins would lock the account"),
+    ],
+)
+def test_whether_a_node_gets_more_requests_after_a_failure(
+    failure: CouchFailure, requests: int
+) -> None:
+    nodes = FakeNodes(observation(node(0), size=1))
+    nodes[0].failures["/"] = failure
+    answers = nodes.readers.ask("abc", lambda _: name(0), lambda reader, _: reader.membership())
+    assert (len(nodes[0].paths), [*answers.failures]) == (requests, ["a", "b", "c"])
+
+
+def test_an_unavailable_pod_has_no_reader() -> None:
+    with pytest.raises(CouchFailure, match="couchdb-1 is not available"):
+        FakeNodes(observation(node(0))).readers.of_pod("couchdb-1")
+
+
+def users_on(*holders: int | str) -> list[ShardMap]:
+    return [database("_users", *holders)]
+
+
+USERS_FILES = [shard_map.file(RANGE) for shard_map in users_on(0)]
+UNNAMED = "nonode@nohost"
+
+
+@pytest.mark.parametrize(
+    ("record", "is_blank"),
+    [
+        pytest.param(node(0, 1, maps=users_on(0)), True, id="no other node is in the map"),
+        pytest.param(node(0, 1, maps=users_on(0, 1)), False, id="a member has a copy"),
+        pytest.param(node(0, maps=users_on(0, DEAD)), False, id="a former member had a copy"),
+        pytest.param(node(0, maps=users_on(0, UNNAMED)), True, id="the node had no name"),
+        pytest.param(node(0, maps=users_on(DEAD), files=USERS_FILES), True, id="a former name"),
+        pytest.param(node(0, maps=users_on(DEAD)), False, id="another volume has the files"),
+        pytest.param(
+            node(0, 1, maps=users_on(DEAD), files=USERS_FILES), False, id="the node was not alone"
+        ),
+    ],
+)
+def test_whether_only_this_node_has_an_empty_system_database(record: Node, is_blank: bool) -> None:
+    assert bool(observe(FakeNodes(observation(record, size=1))).nodes[0].blank) is is_blank
+
+
+@pytest.mark.parametrize(
+    "records",
+    [
+        pytest.param([member(0, 1, 2), member(1, 0, 2)], id="a member is away"),
+        pytest.param([member(0, 1), member(1, 0, state=SetupState.ENABLED)], id="not finished"),
+    ],
+)
+def test_replications_are_read_only_from_a_whole_cluster(records: list[Node]) -> None:
+    assert observe(FakeNodes(observation(*records, size=2))).has_replications is None
