@@ -1,5 +1,6 @@
 """Where shard copies go: never two on one node, never fewer than before, and few bytes moved."""
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import combinations
 
@@ -44,8 +45,11 @@ def rank(loads: Iterable[float], moved: float, tolerance: float) -> tuple[bool, 
     return over + under > NOTABLE_BYTES, moved + WORTH * max(over, under)
 
 
-def least(maps: Maps, sizes: Sizes, staying: list[str], tolerance: float) -> tuple[bool, float]:
-    """The best rank of all placements, by trying them all."""
+def least(
+    maps: Maps, sizes: Sizes, staying: list[str], tolerance: float, rounds: int
+) -> tuple[bool, float]:
+    """The best rank of all placements, by trying them all. A range gets at most ``rounds`` new
+    copies, unless more of its nodes are emptied."""
     ways: dict[tuple[float, ...], float] = {(0.0,) * len(staying): 0.0}
     for each in maps:
         for range_, holders in each.by_range.items():
@@ -54,6 +58,8 @@ def least(maps: Maps, sizes: Sizes, staying: list[str], tolerance: float) -> tup
             for (loads, moved), chosen in (
                 (way, set(c)) for way in ways.items() for c in combinations(staying, len(holders))
             ):
+                if len(chosen - set(holders)) > max(rounds, len(set(holders) - set(staying))):
+                    continue
                 key = tuple(
                     load + size * (name in chosen)
                     for load, name in zip(loads, staying, strict=True)
@@ -80,7 +86,8 @@ def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
 
 
 @settings(deadline=None)
-@given(clusters(), st.sampled_from([0.1, 0.3]))
+# With round tolerances, a load can be on the bound, where only ``EMPTY_COPY`` decides.
+@given(clusters(), st.sampled_from([0.100_003, 0.300_007]))
 def test_few_bytes_are_moved_and_then_none(
     cluster: tuple[Maps, Sizes, list[str], list[str]], tolerance: float
 ) -> None:
@@ -97,10 +104,13 @@ def test_few_bytes_are_moved_and_then_none(
                 loads[name] += sizes[each.file(range_)] + EMPTY_COPY
     moved = sum(move.size for move in found)
     uneven, cost = rank(loads.values(), moved, tolerance)
-    left_uneven, best = least(maps, sizes, staying, tolerance)
+    left_uneven, _ = least(maps, sizes, staying, tolerance, rounds=len(nodes))
     assert uneven == left_uneven
+    # Fewer rounds may cost any number of bytes, so only placements with as few rounds count.
+    rounds = max(Counter(move.file for move in found).values(), default=0)
+    _, best = least(maps, sizes, staying, tolerance, rounds)
     has_several_copies = any(len(names) > 1 for each in maps for names in each.by_range.values())
-    assert cost <= (2 if has_several_copies else 1.05) * best + 1  # fewer rounds may cost bytes
+    assert cost <= (2 if has_several_copies else 1.05) * best + 1
 
 
 def test_copies_that_are_lacking() -> None:
