@@ -201,7 +201,7 @@ def test_how_the_search_goes_on_if_the_node_lags(
 
 
 def in_all_databases(make_change: Callable[[int, str], Change], ordinal: int) -> Change:
-    return lambda nodes: [make_change(ordinal, each.database)(nodes) for each in FIVE]
+    return lambda nodes: [make_change(ordinal, shard_map.database)(nodes) for shard_map in FIVE]
 
 
 def remove(ordinal: int, title: str) -> Change:
@@ -246,7 +246,7 @@ def test_the_scope_after_half_of_the_timeout(
     nodes = three(FIVE)
     nodes[0].backlog = backlog
     search = begin(nodes, lagging={name(2)})
-    search.files_read = FileSet(each.file(RANGE) for each in FIVE[:databases_read])
+    search.files_read = FileSet(shard_map.file(RANGE) for shard_map in FIVE[:databases_read])
     search.follow_couchdb(nodes.readers)
     nodes.sleep(nodes.readers.observation.policy.timeout / 2)
     search.follow_couchdb(nodes.readers)
@@ -254,7 +254,7 @@ def test_the_scope_after_half_of_the_timeout(
 
 
 def test_the_search_does_not_await_the_push_of_a_range_with_two_copies() -> None:
-    """The run asks for that push, so it is no evidence of CouchDB's own synchronization."""
+    """The run asks for that push, so it says nothing about CouchDB's own synchronization."""
     pair = database("pair", 0, 2)
     nodes = three([*FIVE, pair])
     write(0, "pair")(nodes)
