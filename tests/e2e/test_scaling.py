@@ -49,7 +49,7 @@ def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
         assert namespace.ask(FIRST, "/everywhere?q=8", "PUT")["ok"]
         impatient = release.upgrade("--set=couchdb.clusterSize=3", "--timeout=30s")
-        assert_failed(impatient, "repeat the Helm command with a longer --timeout")
+        assert_failed(impatient, "repeat the command with a longer --timeout")
         assert replicas(namespace) == 4
 
         rolled_back = release.helm("rollback", "db", "1", "--timeout=30m")
