@@ -19,6 +19,7 @@ from tests.support.nodes import (
     send_request,
 )
 from tests.support.processes import REAL_PASSWORD, Result
+from tests.support.releases import real_releases
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
@@ -267,11 +268,17 @@ def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox: Make)
     ended.expect(6, reason="versions_differ", written=set())
 
 
+@pytest.mark.real
+@pytest.mark.parametrize(
+    "real_sandbox",
+    [release for release in real_releases() if is_older(release.version, "3.4")],
+    ids=lambda release: f"real-{release.version}",
+    indirect=True,
+)
 def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) -> None:
-    """Needs only CouchDB 3.3, because the marker is only a name."""
+    """Needs only CouchDB 3.3, because the marker is only a name. Newer releases can read the files
+    of 3.5."""
     sandbox = form_cluster(real_sandbox(1))
-    if not is_older(ask(sandbox, "couchdb-0", "/")["version"], "3.4"):
-        pytest.skip("needs CouchDB 3.3, because newer releases can read the files of 3.5")
     put(sandbox, "couchdb-0", MARKER)
     assert_refused(run(sandbox, pod="couchdb-0"))
     ask(sandbox, "couchdb-0", MARKER, "DELETE")
