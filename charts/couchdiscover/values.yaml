@@ -17,8 +17,8 @@ passwordKey: adminPassword
 otherSecrets: []
 configMaps: []
 
-# Whether to even out the data after each upgrade, and so to give new nodes their share. It also adds copies to
-# databases that have fewer than `[cluster] n`.
+# Whether to give new nodes their share of the data. It also adds copies to databases that have fewer than `[cluster] n`.
+# Data that has only grown unevenly is left to `couchdiscover rebalance`.
 rebalance: false
 # Whether a drained pod that an upgrade keeps stays drained. Otherwise keeping the old size takes back a scale-down that
 # has failed halfway.

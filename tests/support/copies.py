@@ -1,6 +1,7 @@
 """Reads and writes the single shard copies of a database."""
 
 from collections.abc import Iterable
+from typing import Any
 from urllib.parse import quote
 
 from tests.support.nodes import ask
@@ -18,7 +19,7 @@ def write(sandbox: Sandbox, database: str, numbers: Iterable[int]) -> None:
 
 def paths_by_pod(sandbox: Sandbox, database: str) -> list[tuple[str, str]]:
     """Returns the pod and the path of each copy that the shard map names."""
-    shard_map = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{database}")
+    shard_map = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{quote(database, safe='')}")
     suffix = "".join(map(chr, shard_map["shard_suffix"]))
     pods = {node.name: pod for pod, node in sandbox.nodes.items()}
     return [
@@ -28,6 +29,6 @@ def paths_by_pod(sandbox: Sandbox, database: str) -> list[tuple[str, str]]:
     ]
 
 
-def of_copies(sandbox: Sandbox, database: str, part: str) -> list[object]:
+def of_copies(sandbox: Sandbox, database: str, part: str) -> list[Any]:
     """Returns what each copy of a database answers for a part, such as ``_security``."""
     return [ask(sandbox, pod, f"{path}/{part}") for pod, path in paths_by_pod(sandbox, database)]

@@ -1,8 +1,9 @@
-"""The last hook if each node has each range: it costs one run, and finishes everything."""
+"""The last hook of an upgrade that adds no pod: it costs one run, and finishes everything."""
 
 import pytest
 
 from couchdiscover_sandbox.http import Response
+from tests.support.guard import run_and_kill
 from tests.support.many import add_databases
 from tests.support.moves import dies_when_copies_are_named
 from tests.support.nodes import Make, ask, intercept, put
@@ -21,14 +22,19 @@ def fail_a_split(sandbox: Sandbox, database: str) -> None:
 
 
 @pytest.mark.parametrize("databases", [0, 60])
-def test_it_needs_hardly_more_requests_than_run(make_sandbox: Make, databases: int) -> None:
-    """Only the features and the drain status of the nodes, and the shard splits are added."""
-    sandbox = form_cluster(make_sandbox(3))
+@pytest.mark.parametrize(("nodes", "more"), [(3, 7), (5, 16)])
+def test_it_needs_hardly_more_requests_than_run(
+    make_sandbox: Make, databases: int, nodes: int, more: int
+) -> None:
+    """Only the shard splits are added, and of each node the features and the drain status. With
+    more nodes than copies, so is its share record."""
+    sandbox = make_sandbox(nodes)
+    run(sandbox, *AFTER).expect(0)
     add_databases(sandbox, sandbox.pods, databases)
     pass_time(sandbox)
     form_cluster(sandbox)
     hook, plain = run(sandbox, *AFTER).expect(0, steps=[]), run(sandbox)
-    assert len(hook.requests) - len(plain.requests) == 5
+    assert len(hook.requests) - len(plain.requests) == more
     assert hook.json["verified"] == plain.json["verified"]
     assert hook.json.keys() == plain.json.keys()
 
@@ -103,3 +109,26 @@ def test_it_ends_the_maintenance_mode_of_a_killed_drain(make_sandbox: Make) -> N
     configure(sandbox, ["couchdb-2"], "couchdb/maintenance_mode", "nolb")
     run(sandbox, *AFTER).expect(0)
     assert ask(sandbox, "couchdb-2", "/_up")["status"] == "ok"
+
+
+def two_of_three(make: Make) -> Sandbox:
+    """After this growth, each node has each range."""
+    sandbox = form_cluster(make(2, ini={"cluster": {"n": "3"}}))
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    put(sandbox, "couchdb-0", "/orders/first", {})
+    sandbox.scale(3)
+    return form_cluster(sandbox)
+
+
+@pytest.mark.slow
+def test_it_leaves_nothing_after_a_kill(make_sandbox: Make) -> None:
+    """The hook is killed at each of its last writes."""
+    whole = run(two_of_three(make_sandbox), *AFTER).expect(0)
+    requests = [sent.request for sent in whole.requests]
+    writes = sum(one.is_write and "/_config/couchdiscover/" not in one.path for one in requests)
+    for write in range(writes - 5, writes + 1):
+        sandbox = two_of_three(make_sandbox)
+        run_and_kill(sandbox, write, *AFTER)
+        run(sandbox, *AFTER).expect(0)
+        run(sandbox, "rebalance").expect(0, steps=[])
+        assert not run(sandbox, "check").expect(0).problems

@@ -1,0 +1,43 @@
+"""Requests that usually have an expiring session, if CouchDB accepts no sessions."""
+
+import pytest
+
+from tests.support.nodes import Make, create_documents, has_equal_copies
+from tests.support.places import place
+from tests.support.runs import form_cluster, run
+from tests.support.scaling import assert_data_on, with_data
+
+HANDLERS = {"authentication_handlers": "{couch_httpd_auth, default_authentication_handler}"}
+NO_COOKIES = {"chttpd": HANDLERS}
+
+
+def test_run_copies_stalled_shard_maps(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3, ini=NO_COOKIES)
+    sandbox.slow_down_maps(1e6)
+    sandbox.scale(4)
+    assert "copy_shard_maps" in run(sandbox, "--timeout=40s", pod="couchdb-3").expect(0).step_kinds
+
+
+@pytest.mark.slow
+def test_an_installation_in_zones(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(5, ini=NO_COOKIES)
+    place(sandbox, "abcab")
+    assert "copy_shards" in run(sandbox, "scale", "--phase=after").expect(0).step_kinds
+
+
+@pytest.mark.slow
+def test_data_moves(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3, ini=NO_COOKIES)
+    run(sandbox, "scale", "--replicas=4").expect(0)
+    assert_data_on(sandbox, 4)
+
+
+@pytest.mark.slow
+@pytest.mark.moves
+@pytest.mark.parametrize("section", ["chttpd", "httpd"])
+def test_data_moves_on_real_nodes(real_sandbox: Make, section: str) -> None:
+    sandbox = form_cluster(real_sandbox(1, ini={section: HANDLERS}))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(2)
+    run(form_cluster(sandbox), "rebalance").expect(0)
+    assert has_equal_copies(sandbox, "orders")

@@ -1,0 +1,321 @@
+"""The last hook gives each node its share once, and otherwise moves no data. The random histories
+never run ``scale``, so these cases stand in for them."""
+
+import itertools
+from functools import partial
+
+import pytest
+
+from couchdiscover.couch.reader import SHARE_RECORD
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.guard import run_and_kill
+from tests.support.nodes import (
+    Make,
+    ask,
+    create_large_database,
+    fail_requests,
+    intercept,
+    put,
+    remove_member,
+)
+from tests.support.processes import Result
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import add_data, put_claim
+from tests.support.situations import configure, pass_time, set_zones
+
+BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
+BALANCING = "Balancing the data"
+
+
+def installed(make: Make, nodes: int, **options: object) -> Sandbox:
+    """As our chart does it. Then a client creates a database."""
+    sandbox = make(nodes, **options)
+    run(sandbox, *AFTER).expect(0)
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod)
+    add_data(sandbox)
+    return sandbox
+
+
+def upgrade(sandbox: Sandbox, replicas: int, *options: str) -> Result:
+    run(sandbox, *BEFORE, f"--replicas={replicas}", *options).expect(0)
+    sandbox.scale_with_claims(replicas)
+    return run(sandbox, *AFTER).expect(0)
+
+
+def owners(sandbox: Sandbox) -> list[list[str]]:
+    return [*ask(sandbox, "couchdb-0", "/orders/_shards")["shards"].values()]
+
+
+def copies_on(sandbox: Sandbox, pod: str) -> int:
+    return sum(sandbox.nodes[pod].name in names for names in owners(sandbox))
+
+
+def edit_member(sandbox: Sandbox, pod: str, **fields: object) -> None:
+    path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
+    put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | fields)
+    pass_time(sandbox)
+
+
+def refuse_writes(sandbox: Sandbox, path: str, *, after: int) -> None:
+    writes = itertools.count()
+
+    def refuse(_: str, request: Request) -> Response | None:
+        is_refused = request.is_write and path in request.path and next(writes) >= after
+        return Response(500, {"error": "error", "reason": "of the test"}) if is_refused else None
+
+    intercept(sandbox, refuse)
+
+
+def is_idle(sandbox: Sandbox) -> bool:
+    return BALANCING not in run(sandbox, *AFTER).expect(0).err
+
+
+# --- each node gets its share ---
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pvc", ["old", "new"])
+@pytest.mark.parametrize("down", ["hooks", "drain", "no last hook"])
+def test_share_after_down_and_up(make_sandbox: Make, down: str, pvc: str) -> None:
+    sandbox = installed(make_sandbox, 5)
+    words = ("drain",) if down == "drain" else BEFORE
+    run(sandbox, *words, "--replicas=4").expect(0)
+    sandbox.scale_with_claims(4)
+    if down == "hooks":
+        assert is_idle(sandbox)
+    elif down == "drain":
+        form_cluster(sandbox)
+    if pvc == "new":
+        sandbox.delete_claim("couchdb-4")
+    upgrade(sandbox, 5, "--reuse-claims")
+    if not copies_on(
+        sandbox, "couchdb-4"
+    ):  # it is still a drained member, until the next first hook
+        assert down == "no last hook"
+        upgrade(sandbox, 5)
+    assert copies_on(sandbox, "couchdb-4")
+    assert is_idle(sandbox)
+
+
+@pytest.mark.slow
+def test_share_after_a_pod_was_removed_unread(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 5)
+    sandbox.stop("couchdb-4")
+    pass_time(sandbox)
+    upgrade(sandbox, 4, "--remove-unread=couchdb-4", "--timeout=90s")
+    upgrade(sandbox, 5, "--reuse-claims")
+    assert copies_on(sandbox, "couchdb-4")
+
+
+def without_a_drain(make: Make) -> Sandbox:
+    """The pod goes without hooks, and the member is deleted, as CouchDB's manual has it."""
+    sandbox = installed(make, 5)
+    gone = sandbox.nodes["couchdb-4"].name
+    sandbox.scale_with_claims(4)
+    pass_time(sandbox)
+    remove_member(sandbox, "couchdb-0", gone)
+    pass_time(sandbox)
+    return sandbox
+
+
+@pytest.mark.slow
+def test_share_after_a_scale_down_without_a_drain(make_sandbox: Make) -> None:
+    sandbox = without_a_drain(make_sandbox)
+    run(sandbox, "rebalance").expect(0)
+    upgrade(sandbox, 5, "--reuse-claims")
+    assert copies_on(sandbox, "couchdb-4")
+
+
+@pytest.mark.slow
+def test_copies_on_a_deleted_member_are_missing(make_sandbox: Make) -> None:
+    sandbox = without_a_drain(make_sandbox)
+    upgrade(sandbox, 4)
+    names = {node.name for node in sandbox.nodes.values()}
+    assert [len(names.intersection(range_)) for range_ in owners(sandbox)] == [3] * 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_share_after_a_cancelled_drain(make_sandbox: Make, by_hand: bool) -> None:
+    sandbox = installed(make_sandbox, 4)
+    if by_hand:
+        edit_member(sandbox, "couchdb-3", decom=True)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    upgrade(sandbox, 4)
+    assert copies_on(sandbox, "couchdb-3")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at", [1, 2, 12])
+def test_share_after_a_killed_drain(make_sandbox: Make, at: int) -> None:
+    sandbox = installed(make_sandbox, 4)
+    run_and_kill(sandbox, at, "drain", "--replicas=3")
+    sandbox.intercept = None
+    pass_time(sandbox)
+    upgrade(sandbox, 4)
+    assert copies_on(sandbox, "couchdb-3") >= 2
+
+
+@pytest.mark.slow
+def test_share_if_a_drain_overtakes_the_last_hook(make_sandbox: Make) -> None:
+    """A pod is cordoned while the hook waits for the lease."""
+    sandbox = installed(make_sandbox, 3)
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}"
+    cordoned = ask(sandbox, "couchdb-0", path) | {"decom": True}
+    act = partial(sandbox.ask, "couchdb-0", "PUT", path, cordoned)
+    call_after_requests(sandbox, "/_config/couchdiscover/moving", act, times=0)
+    run(sandbox, *AFTER).expect(0)
+    assert not copies_on(sandbox, "couchdb-3")
+    upgrade(sandbox, 4)
+    assert copies_on(sandbox, "couchdb-3")
+
+
+@pytest.mark.slow
+def test_share_after_a_database_could_not_move(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 3)
+    job = {"id": "1", "job_state": "running", "source": "shards/00000000-3fffffff/orders.1"}
+    jobs = Response(200, {"jobs": [job]})
+    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)
+    upgrade(sandbox, 4)
+    assert not copies_on(sandbox, "couchdb-3")
+    sandbox.intercept = None
+    upgrade(sandbox, 4)
+    assert copies_on(sandbox, "couchdb-3")
+
+
+@pytest.mark.slow
+def test_share_after_a_missing_zone_was_set(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    set_zones(sandbox, "abc")
+    configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1,c:1")
+    run(sandbox, *AFTER).expect(0)
+    add_data(sandbox)
+    sandbox.scale(4)
+    configure(sandbox, ["couchdb-3"], "cluster/placement", "a:1,b:1,c:1")
+    assert "in no zone" in run(sandbox, *AFTER).expect(0).err
+    assert not copies_on(sandbox, "couchdb-3")
+    edit_member(sandbox, "couchdb-3", zone="a")
+    upgrade(sandbox, 4)
+    assert copies_on(sandbox, "couchdb-3")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("path", "written"),
+    [
+        pytest.param("/_dbs/_bulk_docs", 0, id="before the first shard map"),
+        pytest.param("/_dbs/_bulk_docs", 1, id="after the first shard map"),
+        pytest.param(SHARE_RECORD, 0, id="before the first record"),
+        pytest.param(SHARE_RECORD, 4, id="before the last record"),
+    ],
+)
+def test_share_after_a_failed_hook(make_sandbox: Make, path: str, written: int) -> None:
+    """Clients then create a database, so a new node is not empty any more."""
+    sandbox = installed(make_sandbox, 3)
+    sandbox.scale(5)
+    refuse_writes(form_cluster(sandbox), path, after=written)
+    run(sandbox, *AFTER, "--timeout=90s").expect(0 if path == SHARE_RECORD else 4)
+    sandbox.intercept = None
+    pass_time(sandbox)
+    put(sandbox, "couchdb-0", "/later")
+    upgrade(sandbox, 5)
+    assert copies_on(sandbox, "couchdb-3")
+    assert copies_on(sandbox, "couchdb-4")
+    assert is_idle(sandbox)
+
+
+@pytest.mark.slow
+def test_share_after_a_restore(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 4)
+    sandbox.rename(namespace="restored")
+    pass_time(sandbox)
+    run(sandbox, "adopt").expect(0)
+    assert is_idle(sandbox)
+    upgrade(sandbox, 5)
+    assert copies_on(sandbox, "couchdb-4")
+
+
+@pytest.mark.slow
+def test_copies_after_a_higher_n(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 5)
+    configure(sandbox, sandbox.pods, "cluster/n", "4")
+    upgrade(sandbox, 5)
+    assert {*map(len, owners(sandbox))} == {4}
+
+
+def with_placement(make: Make, placement: str) -> Sandbox:
+    sandbox = form_cluster(make(4))
+    set_zones(sandbox, "aabb")
+    configure(sandbox, sandbox.pods, "cluster/placement", placement)
+    run(sandbox, *AFTER).expect(0)
+    add_data(sandbox)
+    return sandbox
+
+
+# --- nothing else moves ---
+
+
+def test_idle_with_a_placement_of_two_copies(make_sandbox: Make) -> None:
+    assert is_idle(with_placement(make_sandbox, "a:1,b:1"))
+
+
+def test_data_that_has_grown_unevenly_is_left_to_rebalance(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 5)
+    for number in range(4):  # CouchDB happens to put them on the same nodes
+        sandbox.network.random.seed(0)
+        put(sandbox, "couchdb-0", f"/app{number}-large?q=1")
+    create_large_database(sandbox, "large")
+    run(sandbox, *AFTER).expect(0, steps=[], written=set())
+    run(sandbox, "scale", "--replicas=5").expect(0, steps=[], written=set())
+    assert "copy_shards" in run(sandbox, "rebalance", "--dry-run").expect(3).step_kinds
+
+
+def test_idle_after_scale_has_cancelled_a_drain(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 4)
+    edit_member(sandbox, "couchdb-3", decom=True)
+    assert is_idle(sandbox), "a cordoned node gets no share"
+    assert BALANCING in run(sandbox, "scale", "--replicas=4").expect(0).err
+    assert is_idle(sandbox)
+
+
+def test_idle_if_only_a_cordoned_node_could_take_a_copy(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 4)
+    edit_member(sandbox, "couchdb-3", decom=True)
+    configure(sandbox, sandbox.pods, "cluster/n", "4")
+    assert is_idle(sandbox)
+
+
+# --- the record ---
+
+
+def test_a_record_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(4)
+    refuse_writes(sandbox, SHARE_RECORD, after=3)
+    warnings = run(sandbox, *AFTER).expect(0).json["warnings"]
+    assert "Failed to write the share record of couchdb-3" in str(warnings)
+    sandbox.intercept = None
+    assert not is_idle(sandbox)
+    assert is_idle(sandbox)
+
+
+def test_a_record_that_cannot_be_read_moves_nothing(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 4)
+    intercept(sandbox, fail_requests("couchdb-3", path=SHARE_RECORD))
+    assert BALANCING not in run(sandbox, *AFTER, "--timeout=3s").expect(4).err
+
+
+def test_a_dry_run_writes_no_record(make_sandbox: Make) -> None:
+    run(form_cluster(make_sandbox(4)), *AFTER, "--dry-run").expect(0, written=set())
+
+
+def test_the_record_is_lost_with_its_volume(make_sandbox: Make) -> None:
+    """The chart's README says so."""
+    sandbox = installed(make_sandbox, 4)
+    sandbox.lose_volume("couchdb-2")
+    pass_time(sandbox)
+    assert not is_idle(sandbox)
+    assert is_idle(sandbox)
