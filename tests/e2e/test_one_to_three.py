@@ -1,6 +1,8 @@
 """One unnamed node with data becomes a cluster, by the commands of its page and of the messages."""
 
 import base64
+import re
+import secrets
 from pathlib import Path
 
 import pytest
@@ -8,7 +10,7 @@ import yaml
 
 from tests.support.examples import ROOT
 from tests.support.helm import ClusterRelease
-from tests.support.kubectl import GET, Namespace, statefulset_patch
+from tests.support.kubectl import GET, LOG_IN, Namespace, statefulset_patch
 from tests.support.nodes import ANN, USER
 from tests.support.pages import run_block
 from tests.support.waiting import wait_until
@@ -16,6 +18,7 @@ from tests.support.waiting import wait_until
 PAGE = ROOT / "docs" / "how-to" / "one-to-three.md"
 IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
+SESSION_SECRET = "/_node/_local/_config/chttpd_auth/secret"
 
 STEPS = (
     "kubectl create secret generic couchdb-cluster",
@@ -44,12 +47,22 @@ def assert_all_orders(namespace: Namespace) -> None:
         assert len(namespace.ask(pod, "/orders/_all_docs")["rows"]) == ORDERS, pod
 
 
+def log_in_as_user(namespace: Namespace, pod: str) -> str:
+    """Creates a user, and returns the header with her session."""
+    assert namespace.ask(pod, ANN, "PUT", USER)["ok"]
+    answer = namespace.bash(pod, f"COUCHDB_USER=ann COUCHDB_PASSWORD=x{LOG_IN}")
+    return f"Cookie: {re.findall(r'AuthSession=[^;]+', answer)[0]}"
+
+
 def test_the_page(namespace: Namespace) -> None:
     namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
     start_one_node(namespace)
     namespace.kubectl("patch", "configmap", "couchdb", "--patch", '{"data": {"own.ini": ""}}')
+    session = log_in_as_user(namespace, "couchdb-0")
+    secret = namespace.ask("couchdb-0", SESSION_SECRET)
     for step in STEPS:
-        run_block(namespace, PAGE, step)
+        run_block(namespace, PAGE, step, SECRET=secret)
+    assert '"ann"' in namespace.bash("couchdb-2", GET, "5984", "/_session", session)
     assert_all_orders(namespace)
     shard_map = namespace.ask("couchdb-2", "/_node/_local/_dbs/orders")
     assert {len(names) for names in shard_map["by_range"].values()} == {3}
@@ -67,10 +80,18 @@ def as_deployment(namespace: Namespace) -> str:
     return yaml.safe_dump_all([*others, claim | pvc, workload | {"kind": "Deployment"}])
 
 
-def test_the_way_for_a_deployment(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("origin", ["Deployment", "Docker"])
+def test_the_way_into_our_chart(
+    namespace: Namespace,
+    cluster: ClusterRelease,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    origin: str,
 ) -> None:
-    namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
+    """The Deployment also stands in for Docker's container, and `kubectl cp` for `docker cp`."""
+    password = secrets.token_hex(12)
+    literals = "--from-literal=COUCHDB_USER=owner", f"--from-literal=COUCHDB_PASSWORD={password}"
+    namespace.kubectl("create", "secret", "generic", "couchdb-admin", *literals)
     namespace.kubectl("apply", "--filename=-", text=as_deployment(namespace))
     namespace.wait_for_rollout("deployment/couchdb")
     old, security = "deployment/couchdb", {"members": {"names": ["ann"]}}
@@ -78,13 +99,17 @@ def test_the_way_for_a_deployment(
         "/orders": None,
         "/orders/first": {},
         "/orders/_security": security,
-        ANN: USER,
     }.items():
         assert namespace.ask(old, path, "PUT", body)["ok"]
-    uuid, password = (
-        namespace.ask(old, "/")["uuid"],
-        namespace.bash(old, "printenv COUCHDB_PASSWORD"),
-    )
+    uuid, session = namespace.ask(old, "/")["uuid"], log_in_as_user(namespace, old)
+    variables = {
+        "ADMIN": "owner",
+        "PASSWORD": password,
+        "SECRET": namespace.ask(old, SESSION_SECRET),
+        "COUCHDB_IMAGE": namespace.images[IMAGE],
+    }
+    if origin == "Docker":
+        namespace.kubectl("cp", f"{namespace.pods()[0]}:/opt/couchdb/data", str(tmp_path / "data"))
 
     values = {
         "image": cluster.couchdb_image,
@@ -95,12 +120,14 @@ def test_the_way_for_a_deployment(
     (tmp_path / "my-values.yaml").write_text(yaml.safe_dump(values))
     (tmp_path / "charts").symlink_to(ROOT / "charts")
     monkeypatch.chdir(tmp_path)
-    for step in ("kubectl create secret generic db-couchdb", "volume=", "helm install"):
-        run_block(namespace, PAGE, step, PASSWORD=password.strip())
+    volume = "kubectl create -f" if origin == "Docker" else "volume="
+    for step in ("kubectl create secret generic db-", "kubectl delete", volume, "helm install"):
+        run_block(namespace, PAGE, step, **variables)
 
-    login = f"Authorization: Basic {base64.b64encode(b'ann:x').decode()}"
+    logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]
     for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):
-        assert "200 OK" in namespace.bash(pod, GET, "5984", "/orders/first", login)
+        for header in (session, *(f"Authorization: Basic {login}" for login in logins)):
+            assert "200 OK" in namespace.bash(pod, GET, "5984", "/orders/first", header)
         assert "401 Unauthorized" in namespace.bash(pod, GET, "5984", "/orders/first")
         assert namespace.ask(pod, "/orders/_security") == security
         assert namespace.ask(pod, "/")["uuid"] == uuid

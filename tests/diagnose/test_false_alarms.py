@@ -1,0 +1,46 @@
+"""Ordinary states that look like problems. ``test_situations.py`` asserts all problems of the other
+states."""
+
+import pytest
+
+from tests.support.nodes import Make, start_in_order, stop_pods
+from tests.support.runs import form_cluster, run
+from tests.support.situations import configure, make_cluster, pass_time
+
+
+@pytest.mark.parametrize("purpose", ["healthy", "serving"])
+def test_a_restore_has_only_the_blocking_problem(make_sandbox: Make, purpose: str) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.rename(namespace="restored")
+    pass_time(sandbox)
+    ended = run(sandbox, "check", f"--for={purpose}").expect(6)
+    assert (ended.problems, ended.json["warnings"]) == ({"shard_maps_outdated": "error"}, [])
+
+
+@pytest.mark.parametrize("created", [1, 2])
+def test_a_pod_cannot_connect_to_pods_that_do_not_exist(make_sandbox: Make, created: int) -> None:
+    sandbox = start_in_order(make_cluster(make_sandbox))
+    stop_pods(sandbox, "couchdb-1", "couchdb-2")
+    pass_time(sandbox)
+    sandbox.edit_statefulset("status", replicas=created)
+    ended = run(sandbox, pod="couchdb-0").expect(0)
+    assert ("Erlang cookie" in ended.err) is (created > 1)
+    assert "couchdb-2" in str([ended.json["warnings"], ended.json["not_checked"]])
+
+
+def test_the_maintenance_mode_hides_databases_that_exist(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(2))
+    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "true")
+    assert run(sandbox, "check").expect(3).problems == {"maintenance_mode": "error"}
+
+
+def test_a_mounted_file_is_not_called_a_data_folder(make_sandbox: Make) -> None:
+    """The data is in the container. The only mount is the machine's time zone."""
+    sandbox = form_cluster(make_sandbox(3))
+    template = sandbox.api.get("StatefulSet", "default", "couchdb")["spec"]["template"]
+    template["spec"]["volumes"] = [{"name": "zone", "hostPath": {"path": "/etc/localtime"}}]
+    sandbox.edit_statefulset("spec", template=template, volumeClaimTemplates=[])
+    sandbox.edit_container(volumeMounts=[{"name": "zone", "mountPath": "/etc/localtime"}])
+    warnings = " ".join(run(sandbox).expect(0).json["warnings"])
+    assert "not on a persistent volume" in warnings
+    assert "/etc/localtime" not in warnings
