@@ -145,7 +145,7 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
 
 def _prior_members(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
     """Returns the nodes whose values count: a node that joins does not count."""
-    return [node for node in nodes if node.name in observation.prior] or nodes
+    return [node for node in nodes if node.name in observation.prior_members] or nodes
 
 
 def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:

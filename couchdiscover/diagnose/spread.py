@@ -114,11 +114,12 @@ def concentrated_databases(observation: Observation) -> dict[str, str]:
     node, although a move could spread them. The value names this place."""
     if observation.unavailable or len({pod.place for pod in observation.topology.expected}) < 2:
         return {}
-    domains, targets = domains_of(observation), sorted(observation.names - observation.cordoned)
+    domains = domains_of(observation)
+    targets = sorted(observation.available_names - observation.cordoned)
 
     def majority(owners: NodeNames) -> str:
         swaps = domains.best_swaps(owners, owners.intersection(targets), targets)
-        if not swaps or not owners <= observation.names:
+        if not swaps or not owners <= observation.available_names:
             return ""
         return _ended_majority(domains, owners, swaps[0].applied_to(owners))
 
@@ -134,7 +135,7 @@ def misplaced_databases(observation: Observation) -> dict[str, str]:
     if observation.unavailable or not observation.nodes:
         return {}
     domains = domains_of(observation)
-    possible = domains.placed(observation.names - observation.cordoned)
+    possible = domains.placed(observation.available_names - observation.cordoned)
 
     def shortfall(layout: ShardMap) -> str:
         fewest = min(map(domains.placed, layout.by_range.values()), default=possible)

@@ -78,5 +78,5 @@ class History(Struct):
             hosts |= {pod.name, pod.host_name, *(address.host for address in pod.addresses)}
             yield from (pod.host_name.partition(".")[2], *map(str, pod.addresses))
         yield from hosts
-        names = self.observation.names if self.observation is not None else ()
+        names = self.observation.available_names if self.observation is not None else ()
         yield from (name for name in names if host_of(name) in hosts)

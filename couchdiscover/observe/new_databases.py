@@ -22,10 +22,10 @@ class NewDatabases(Struct):
         """Returns ``Observation.new_files``. A node that was away can bring or lack any database,
         and so can a member outside the StatefulSet. Then no database counts as new."""
         files = observation.maps.files | observation.files
-        has_unread_members = observation.members_without_pod & observation.connected
+        has_outside_members = observation.members_without_pod & observation.connected
         if any(node.is_refilling for node in observation.nodes):
-            has_unread_members = frozenset()  # all databases are compared after maintenance mode
-        if self._old is None or has_unread_members or not has_same_nodes(observation, previous):
+            has_outside_members = frozenset()  # all databases are compared after maintenance mode
+        if self._old is None or has_outside_members or not has_same_nodes(observation, previous):
             self._old = files
         new = files.without_databases_of(self._old)
         return new.difference(*map(new.of_database, SYSTEM_DATABASES))
@@ -33,7 +33,7 @@ class NewDatabases(Struct):
 
 def has_same_nodes(observation: Observation, previous: Observation) -> bool:
     """Whether no node has come or gone between two observations, as far as clients can tell."""
-    return observation.names == previous.names and all(
+    return observation.available_names == previous.available_names and all(
         (node.uuid, node.connected, node.members) == (before.uuid, before.connected, before.members)
         and node.is_in_maintenance == before.is_in_maintenance
         and not has_restarted(node, before.uptime)

@@ -31,7 +31,8 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
     conflicts = {}
     for node, older, owner in differences:
         latest = observation.maps[older.database]
-        is_created_again = older.suffix != latest.suffix and latest.names & observation.names
+        is_on_present_nodes = latest.names & observation.available_names
+        is_created_again = older.suffix != latest.suffix and is_on_present_nodes
         is_unrelated = older.revision in unknown_by_owner[owner].get(older.database, ())
         if is_created_again or is_unrelated:
             conflicts[node.pod] = f"{older.database} is another one on {owner.pod}"
@@ -48,7 +49,8 @@ class _Difference(NamedTuple):
 
 
 def _find_differences(observation: Observation) -> list[_Difference]:
-    nodes = [node for node in observation.nodes if node.pod not in observation.duplicates]
+    with_duplicates = observation.duplicate_system_databases
+    nodes = [node for node in observation.nodes if node.pod not in with_duplicates]
 
     def owner_of(database: str) -> Node:
         latest = observation.maps[database].revision

@@ -71,13 +71,13 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
         # only the former members decide, if they have a value
         pytest.param(
             members({}, {SECRET: "t"}, {SECRET: "t"}),
-            {"prior": names(0)},
+            {"prior_members": names(0)},
             [Repair(pod, source="couchdb-0", keys=(SECRET,)) for pod in ("couchdb-1", "couchdb-2")],
             id="new nodes do not outvote a member",
         ),
         pytest.param(
             members({SECRET: None}, {}, {}),
-            {"prior": names(0)},
+            {"prior_members": names(0)},
             [Repair("couchdb-0", source="couchdb-1", keys=(SECRET,))],
             id="only new nodes have a secret",
         ),

@@ -28,7 +28,7 @@ def test_two_members_of_which_one_does_not_list_the_other(
     seen = observation(
         node(0, 1, maps=[ORDERS]),
         node(1, maps=[ORDERS, SHOP] if "1-a" in known_to_second else [SHOP]),
-        overdue=frozenset({Unaware("couchdb-1", "couchdb-0")}),
+        overdue_members=frozenset({Unaware("couchdb-1", "couchdb-0")}),
     )
     answers = {f"couchdb-0 {REVS_DIFF}": knowing("1-a"), REVS_DIFF: knowing(*known_to_second)}
     assert find_join_conflicts(ScriptedNodes(seen, answers).readers).join_conflicts == conflicts
@@ -43,7 +43,7 @@ def test_a_node_that_cannot_be_compared_is_neither_joined_nor_refused() -> None:
 
 def with_empty_users(ordinal: int, holder: int | str) -> Node:
     users = database("_users", holder, revision=f"1-{ordinal}")
-    return node(ordinal, maps=[users], blank=frozenset({"_users"}))
+    return node(ordinal, maps=[users], empty_system_databases=frozenset({"_users"}))
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,9 @@ def with_empty_users(ordinal: int, holder: int | str) -> Node:
 def test_which_empty_databases_are_duplicates(nodes: list[Node], pods: list[int]) -> None:
     seen = observation(*nodes, size=len(nodes))
     found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing()}).readers)
-    assert found.duplicates == {f"couchdb-{ordinal}": ("_users",) for ordinal in pods}
+    assert found.duplicate_system_databases == {
+        f"couchdb-{ordinal}": ("_users",) for ordinal in pods
+    }
     assert found.join_conflicts == {}
 
 

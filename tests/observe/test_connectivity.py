@@ -68,7 +68,10 @@ def test_which_connections_are_tried(own_pod: int | None, tried: list[set[str]])
         own_pod=own_pod,
         unpublished=True,
     )
-    answers = {f"GET /_node/{peer}/_config/cluster": error(412, "nodedown") for peer in seen.names}
+    answers = {
+        f"GET /_node/{peer}/_config/cluster": error(412, "nodedown")
+        for peer in seen.available_names
+    }
     found = Connector().connect_members(ScriptedNodes(seen, answers).readers).nodes
     assert [{*observed.connection_errors} for observed in found] == tried
     assert "publishNotReadyAddresses" in found[0].connection_errors[name(1)]

@@ -73,7 +73,7 @@ def test_a_node_with_an_outdated_map_is_not_asked_for_a_deletion() -> None:
 def test_the_maps_of_a_member_outside_the_statefulset_count() -> None:
     outside = node(9, 0, 1, maps=[SHOP, ORDERS])
     pods = node(0, 1, 9, maps=[SHOP]), node(1, 0, 9, maps=[SHOP])
-    nodes = FakeNodes(observation(*pods, size=2, others={outside.name: "9"}), outside)
+    nodes = FakeNodes(observation(*pods, size=2, outside_volumes={outside.name: "9"}), outside)
     missing = MissingMaps(ignore_progress).update(nodes.readers, has_same_nodes=True)
     assert missing.values == {name(0): 1, name(1): 1}
 

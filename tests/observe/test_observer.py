@@ -80,7 +80,7 @@ def test_a_node_that_fails_a_later_request_is_unavailable() -> None:
     nodes = FakeNodes(observation(node(0), node(1), size=2))
     nodes[1].failures["_all_dbs"] = DAMAGED
     seen = observe(nodes)
-    assert (seen.names, [*seen.unavailable]) == (names(0), ["couchdb-1"])
+    assert (seen.available_names, [*seen.unavailable]) == (names(0), ["couchdb-1"])
 
 
 @pytest.mark.parametrize(
@@ -119,15 +119,17 @@ def test_when_the_name_is_read_again(has_same_volume: bool, connected: set[str])
     nodes[0].record = node(0, name="couchdb@new", connected=frozenset(connected))
     if not has_same_volume:
         nodes[0].files[DBS] = FakeFile()
-    assert observe(nodes, previous).names == {"couchdb@new"}
+    assert observe(nodes, previous).available_names == {"couchdb@new"}
 
 
 def test_a_member_without_a_pod_is_read_through_a_connected_node_until_it_leaves() -> None:
     nodes = FakeNodes(observation(node(0), node(1, OUTSIDE), size=2))
     previous = observe(nodes)
-    assert previous.others == {OUTSIDE: nodes[1].files[DBS].uuid}  # a fake node passes nothing on
+    assert previous.outside_volumes == {
+        OUTSIDE: nodes[1].files[DBS].uuid
+    }  # a fake node passes nothing on
     nodes[1].record = node(1)
-    assert observe(nodes, previous).others == {}
+    assert observe(nodes, previous).outside_volumes == {}
 
 
 @pytest.mark.parametrize(
@@ -157,7 +159,7 @@ def test_whether_a_system_database_is_blank(is_sharded: bool, blank: set[str]) -
         nodes[0].file("_global_changes").documents.append("a")
     else:
         nodes[0].files[ShardFile.of("_global_changes")] = FakeFile(["a"])
-    assert observe(nodes).nodes[0].blank == blank
+    assert observe(nodes).nodes[0].empty_system_databases == blank
 
 
 @pytest.mark.parametrize(
@@ -262,7 +264,10 @@ UNNAMED = "nonode@nohost"
     ],
 )
 def test_whether_only_this_node_has_an_empty_system_database(record: Node, is_blank: bool) -> None:
-    assert bool(observe(FakeNodes(observation(record, size=1))).nodes[0].blank) is is_blank
+    assert (
+        bool(observe(FakeNodes(observation(record, size=1))).nodes[0].empty_system_databases)
+        is is_blank
+    )
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from couchdiscover.commands.run import plan, stops
+from couchdiscover.commands.run import blocking, plan
 from couchdiscover.engine.verdicts import Stage
 from tests.support.examples import ROOT
 from tests.support.guard import DRAWS, random_for
@@ -157,8 +157,8 @@ def test_a_random_history(draw: int, capsys: pytest.CaptureFixture[str]) -> None
 
 
 def plant_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets each pod become Ready despite a problem that stops."""
-    monkeypatch.setattr(stops, "_may_serve_unchanged", lambda *_: True)
+    """Lets each pod become Ready despite a problem that blocks."""
+    monkeypatch.setattr(blocking, "_may_serve_unchanged", lambda *_: True)
 
 
 def test_the_generator_finds_a_planted_fault(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,7 @@ class EqualizeCopies(Step, frozen=True):
     databases: tuple[str, ...]
 
     def remember(self, memory: Memory) -> Memory:
-        return replace(memory, synced_after_stalls=0)
+        return replace(memory, stalls_at_request=0)
 
 
 class StartReplications(Step, frozen=True):

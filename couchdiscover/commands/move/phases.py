@@ -83,7 +83,7 @@ def find_begun_moves(
         for node in observation.nodes
         if node.uptime < seconds_since_change - REQUEST_SECONDS / 2
     }
-    not_restarted = (to_restart & observation.names) - restarted
+    not_restarted = (to_restart & observation.available_names) - restarted
     leaves_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
 
     def phase_of(new_copy: NewCopy, owners: Collection[str]) -> Phase:
@@ -164,7 +164,7 @@ def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
 
 def find_sources(observation: Observation) -> NodeNames:
     """Returns the running nodes whose copies will leave shard maps that name the new copies."""
-    return observation.names.intersection(
+    return observation.available_names.intersection(
         new_copy.source
         for layout in observation.maps.layouts
         for range_, new_copy in (layout.moving or {}).items()
@@ -195,7 +195,7 @@ def _is_moving(observation: Observation, copy: Copy) -> bool:
     if shard_map is None or shard_map.suffix != copy.file.suffix:
         return False
     new_copy = (shard_map.moving or {}).get(copy.file.range)
-    if new_copy is None or new_copy.target not in observation.names:
+    if new_copy is None or new_copy.target not in observation.available_names:
         return False
     if new_copy.target not in shard_map.by_range.get(copy.file.range, ()):
         return False
@@ -248,4 +248,4 @@ def without_old_copies(
 def _has_dead_names(observation: Observation, shard_map: ShardMap) -> bool:
     """Whether a map names nodes that do not exist, and available nodes have all ranges."""
     has_dead = not shard_map.names.isdisjoint(observation.dead_names)
-    return has_dead and shard_map.count_copies(observation.names) > 0
+    return has_dead and shard_map.count_copies(observation.available_names) > 0

@@ -27,7 +27,7 @@ def moves_to_new_pods(
 ) -> list[Step]:
     """Returns the copies that a rebalance would make. The new nodes have no names yet, and no
     zones, so with ``[cluster] placement`` it predicts no copies on them."""
-    pods = {**observation.pods, **{f"new@{pod}": pod for pod in change.pods}}
+    pods = {**observation.pod_by_name, **{f"new@{pod}": pod for pod in change.pods}}
     joining = [f"new@{pod}" for pod in change.pods]
     moves = needed_moves(observation, goal, sizes, joining=joining)
     return [CopyShard(pods[move.target], pods[move.source], move) for move in moves]
@@ -47,7 +47,8 @@ def with_scale_down(
 
 def _rest(plan: Apply[Step], observation: Observation, change: Change) -> list[Step]:
     steps = [*plan.steps, *plan.later]
-    members = sorted((pod, name) for name, pod in observation.pods.items() if pod in change.pods)
+    pods = observation.pod_by_name
+    members = sorted((pod, name) for name, pod in pods.items() if pod in change.pods)
     sources = {step.source for step in steps if isinstance(step, CopyShard)}
     sources |= {step.pod for step in steps if isinstance(step, DropCopy)}
     sources -= {step.pod for step in steps if isinstance(step, RestartNode)}

@@ -118,17 +118,17 @@ class InitialSync:
                 position.note(push, readings, is_late=is_late)
 
     def files_beyond(
-        self, readers: Readers, targets: Collection[str], unread: FileSet
+        self, readers: Readers, targets: Collection[str], not_yet_read: FileSet
     ) -> Iterator[ShardFile]:
-        """Yields the unread files that the expected pushes do not cover, the last name
+        """Yields those of these files that the expected pushes do not cover, the last name
         first. Each call of ``expect`` in between can shorten the rest."""
         shared = {route: route.files(readers.observation) for route in _routes(readers, targets)}
-        yield from unread.difference(*shared.values())
-        for database in reversed(unread.databases):
+        yield from not_yet_read.difference(*shared.values())
+        for database in reversed(not_yet_read.databases):
             routes = [route for route in shared if self._position(route).goal <= database]
             if not routes:
                 return
-            for file in unread.of_database(database):
+            for file in not_yet_read.of_database(database):
                 if any(file in shared[route] for route in routes):
                     yield file
 
@@ -159,7 +159,7 @@ class InitialSync:
         return readers.now() - self.advanced_at >= readers.observation.policy.timeout / 3
 
     def _poll_pushes(self, readers: Readers, positions: Collection[_Position]) -> None:
-        is_late, requested = self._is_late(readers), readers.observation.memory.synced
+        is_late, requested = self._is_late(readers), readers.observation.memory.pushes_requested
         for position in positions:
             position.forget([push for push in position.expected if push.file.database in requested])
         polled = [(position, push) for position in positions for push in position.choose_polled()]

@@ -238,14 +238,14 @@ NODE = facts(
     uuid=["0", "z"],
     volume_marker=VOLUME_MARKERS,
     traces=[(Trace(DEAD, "0", "2026"), Trace(name(0), "1"))],
-    blank=[frozenset({"_users"})],
+    empty_system_databases=[frozenset({"_users"})],
     unreadable=[("orders",)],
     member_settings=[MemberSettings({name(0): "a"})],
 )
 LOOK = facts(
     own_pod=[0],
     join_conflicts=[{"couchdb-0": "it has databases"}],
-    others=[{ELSEWHERE: "0"}],
+    outside_volumes=[{ELSEWHERE: "0"}],
     copies=[Copies({Copy(name(0), ORDERS.file(RANGE)): state}) for state in CopyState],
     pods_by_former_name=[{DEAD: "couchdb-1"}],
     missing_maps=[{"couchdb-0": 3}],

@@ -149,7 +149,7 @@ def test_deleting_an_empty_database(has_file: bool, suffix: str, deletes_file: b
         node(0, maps=[DUPLICATE]) if has_file else node(0, maps=[DUPLICATE], files=()),
         node(1),
         node(2, maps=[replace(database("_users", 2), suffix=suffix)]),
-        duplicates={POD: ("_users",)},
+        duplicate_system_databases={POD: ("_users",)},
     )
     answers = {f"GET {FILE}/_all_docs": rows()}
     bodies = Applied(steps.DeleteEmptyDatabases(POD, ("_users",)), answers, seen).bodies

@@ -30,7 +30,7 @@ DISABLED, SINGLE = SetupState.DISABLED, SetupState.SINGLE_DISABLED
 OLD = {"admins/admin": "-pbkdf2- a"}
 ORDERS = database("orders", 0, 1)
 LOST = incomplete(1, ORDERS)
-LONE = {"maps": [database("_users", 0)], "blank": {"_users"}}
+LONE = {"maps": [database("_users", 0)], "empty_system_databases": {"_users"}}
 ONE, TWO, _ = cluster(0, 1, 2)
 WIPED = [member(0, 1, 2), member(1, 0, 2), node(2)]
 UNAWARE = {Unaware("couchdb-2", f"couchdb-{n}") for n in (0, 1)}
@@ -151,7 +151,7 @@ def in_words(stage: Stage[Step]) -> str:
         ),
         pytest.param(observation(*WIPED), ["wait for pod 2", "wait for pod 2"], id="a wiped node"),
         pytest.param(
-            observation(*WIPED, overdue=UNAWARE),
+            observation(*WIPED, overdue_members=UNAWARE),
             [
                 "add_node on pod 2 from pod 0, add_node on pod 2 from pod 1",
                 "wait for pod 2",
@@ -160,12 +160,14 @@ def in_words(stage: Stage[Step]) -> str:
             id="a wiped node stays unaware",
         ),
         pytest.param(
-            observation(*WIPED, overdue=UNAWARE, join_conflicts={"couchdb-2": "it has others"}),
+            observation(
+                *WIPED, overdue_members=UNAWARE, join_conflicts={"couchdb-2": "it has others"}
+            ),
             ["wait for pod 2", "wait for pod 2"],
             id="an unaware node with other databases learns of no member",
         ),
         pytest.param(
-            observation(*WIPED, overdue=UNAWARE, own_pod=1),
+            observation(*WIPED, overdue_members=UNAWARE, own_pod=1),
             ["add_node on pod 2 from pod 1", "wait for pod 2"],
             id="a pod introduces only its own node",
         ),
@@ -293,7 +295,11 @@ def in_words(stage: Stage[Step]) -> str:
         ),
         pytest.param(
             observation(
-                *cluster(0, 1), size=2, copies=LOST, synced_after_stalls=0, synced={"orders"}
+                *cluster(0, 1),
+                size=2,
+                copies=LOST,
+                stalls_at_request=0,
+                pushes_requested={"orders"},
             ),
             ["wait for pod 1"],
             id="lost copies after a push",

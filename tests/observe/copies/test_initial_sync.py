@@ -46,7 +46,7 @@ def push_late(nodes: FakeNodes) -> None:
 
 
 def ask_for_the_push(nodes: FakeNodes) -> None:
-    asked = replace(nodes.readers.observation, memory=Memory(synced=frozenset({"late"})))
+    asked = replace(nodes.readers.observation, memory=Memory(pushes_requested=frozenset({"late"})))
     nodes.readers = replace(nodes.readers, observation=asked)
 
 

@@ -182,7 +182,7 @@ def test_the_search_begins_again_if_another_source_answers() -> None:
     [
         pytest.param({}, SearchScope.INITIAL_SYNC, id="CouchDB synchronizes the node"),
         pytest.param(
-            {"behind": CatchUpRecord(asks_for_pushes=True)},
+            {"catch_up_record": CatchUpRecord(asks_for_pushes=True)},
             SearchScope.EVERYTHING,
             id="another run asks for pushes",
         ),
@@ -311,6 +311,6 @@ def test_which_volumes_are_new(
 ) -> None:
     marker = None if marker_of is None else VolumeMarker(name(marker_of), "0", {})
     search = Search()
-    nodes = FakeNodes(observation(node(0, 1, volume_marker=marker), prior=prior))
+    nodes = FakeNodes(observation(node(0, 1, volume_marker=marker), prior_members=prior))
     search.prepare(nodes.readers, Depth.NEW_VOLUMES)
     assert bool(search.names) is is_searched

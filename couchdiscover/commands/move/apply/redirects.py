@@ -10,19 +10,20 @@ from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 
 
-def redirect_placeholders(work: MoveContext, databases: Sequence[str]) -> None:
+def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> None:
     """Redirects the placeholders that the shard maps of these databases name now.
 
     A node forgets its redirects when it restarts. So call this before each ``_sync_shards``. Call
     it also before placeholders leave the maps, because others can have sent ``_sync_shards``.
     """
     redirects = dict[Copy, internals.Redirect]()
-    for document in work.first_node.map_documents(databases).values():
-        redirects |= internals.redirects_of(shard_map_of(document), work.observation.names)
-    _set_redirects(work, redirects)
+    for document in context.first_node.map_documents(databases).values():
+        shard_map = shard_map_of(document)
+        redirects |= internals.redirects_of(shard_map, context.observation.available_names)
+    _set_redirects(context, redirects)
 
 
-def stop_fills(work: MoveContext, transfers: Iterable[Transfer]) -> None:
+def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
     """Ends the pushes to these targets, which no shard map names: the sources push to themselves.
     Pass all transfers between the same two nodes whose pushes could still run."""
     redirects = {
@@ -31,10 +32,10 @@ def stop_fills(work: MoveContext, transfers: Iterable[Transfer]) -> None:
         )
         for source, target in transfers
     }
-    _set_redirects(work, redirects)
+    _set_redirects(context, redirects)
 
 
-def _set_redirects(work: MoveContext, redirects: Mapping[Copy, internals.Redirect]) -> None:
+def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redirect]) -> None:
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:
         for name, document in internals.checkpoints_to_itself(
             copy, reader.file_info(copy.file)
@@ -47,6 +48,6 @@ def _set_redirects(work: MoveContext, redirects: Mapping[Copy, internals.Redirec
         )
 
     to_itself = [copy for copy, redirect in redirects.items() if redirect.to == redirect.node]
-    work.readers.ask(to_itself, lambda copy: copy.node, put_checkpoints).complete()
+    context.readers.ask(to_itself, lambda copy: copy.node, put_checkpoints).complete()
     distinct = dict.fromkeys(redirects.values())
-    work.readers.ask(distinct, lambda redirect: redirect.node, put_redirect).complete()
+    context.readers.ask(distinct, lambda redirect: redirect.node, put_redirect).complete()

@@ -19,16 +19,16 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.readers import Readers
 
 
-def restart(work: MoveContext, name: str) -> None:
+def restart(context: MoveContext, name: str) -> None:
     """Restarts a node. The restart record tells later runs that they need not restart the node
     again for these moves."""
-    writer = work.writer(name)
-    seq = next(node.edits for node in work.observation.nodes if node.name == name)
+    writer = context.writer(name)
+    seq = next(node.edits for node in context.observation.nodes if node.name == name)
     with ExitStack() as after_failure:
-        if seconds := seconds_to_leave(work.observation.topology):
-            after_failure.callback(_try_to_resume, work, name)
-            _leave_service(work, name, seconds)
-        copy_before_restart(work, name)
+        if seconds := seconds_to_leave(context.observation.topology):
+            after_failure.callback(_try_to_resume, context, name)
+            _leave_service(context, name, seconds)
+        copy_before_restart(context, name)
         with suppress(CouchFailure):  # without the restart record, a later run restarts it again
             writer.put_restart_record(seq)
         with suppress(NoAnswer):  # the connection can end before the answer comes
@@ -36,20 +36,20 @@ def restart(work: MoveContext, name: str) -> None:
         after_failure.pop_all()
 
 
-def _try_to_resume(work: MoveContext, name: str) -> None:
+def _try_to_resume(context: MoveContext, name: str) -> None:
     """Tries to return the pod to the Service, with a new deadline: the run could have timed out."""
-    pool = work.readers.pool.with_deadline(Deadline(0, work.clock))
+    pool = context.readers.pool.with_deadline(Deadline(0, context.clock))
     with suppress(CouchFailure):  # then the next observation shows the mode
-        writer = NodeWriter(Readers(work.observation, pool).of_node(name))
+        writer = NodeWriter(Readers(context.observation, pool).of_node(name))
         end_maintenance(writer, MaintenanceOwner.DRAIN)
 
 
-def _leave_service(work: MoveContext, name: str, seconds: float) -> None:
-    writer, ends_at = work.writer(name), work.clock.now() + seconds
+def _leave_service(context: MoveContext, name: str, seconds: float) -> None:
+    writer, ends_at = context.writer(name), context.clock.now() + seconds
     begin_maintenance(writer, MaintenanceOwner.DRAIN)
 
     def poll() -> Wait | None:
-        left = ends_at - work.clock.now()
-        return work.pending([name], "to leave the Service", left) if left > 0 else None
+        left = ends_at - context.clock.now()
+        return context.pending([name], "to leave the Service", left) if left > 0 else None
 
-    work.wait(poll)
+    context.wait(poll)

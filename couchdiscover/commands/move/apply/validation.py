@@ -15,22 +15,20 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy
 
 
-def remember_validation(work: MoveContext, copies: Collection[Copy]) -> None:
+def remember_validation(context: MoveContext, copies: Collection[Copy]) -> None:
     """Remembers the functions that these copies will load. Their files do not exist yet."""
-    work.journal.validation |= _read_functions(work, copies)
+    context.journal.validation |= _read_functions(context, copies)
 
 
-def check_validation(work: MoveContext, copies: Collection[Copy]) -> None:
+def check_validation(context: MoveContext, copies: Collection[Copy]) -> None:
     """Warns if the functions have changed since, or if a file is older than this run."""
-    present, loaded = _read_functions(work, copies), work.journal.validation
+    present, loaded = _read_functions(context, copies), context.journal.validation
     changed = {copy.file.database for copy in copies if loaded.pop(copy, None) != present.get(copy)}
-    work.warn(warn_of_cached_validation(changed))
+    context.warn(warn_of_cached_validation(changed))
 
 
-def _read_functions(work: MoveContext, copies: Collection[Copy]) -> dict[Copy, Digest]:
+def _read_functions(context: MoveContext, copies: Collection[Copy]) -> dict[Copy, Digest]:
     """Leaves out the copies of databases without any."""
     node_for = {copy.file.database: copy.node for copy in copies}
-    found = work.readers.ask(
-        node_for, node_for.__getitem__, NodeReader.validation_functions
-    ).complete()
+    found = context.readers.ask_databases(node_for, NodeReader.validation_functions)
     return {copy: digest(found[copy.file.database]) for copy in copies if found[copy.file.database]}

@@ -7,14 +7,15 @@ from couchdiscover.couch.shards import Copy, ShardFile, Trace
 from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.outages import Outages
-from couchdiscover.observe.copies.refills import STALL_SECONDS, Stalls, find_untouched
-from tests.support.fake_copies import FIRST, ORDERS, SECOND, THIRD, FakeCouch, File, three_nodes
+from couchdiscover.observe.copies.stalls import STALL_SECONDS, Stalls, find_untouched
+from tests.support.fake_nodes import FakeFile, with_files
 from tests.support.observations import RANGE, database, name, node, observation
+from tests.support.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
 
 MAPS = [database("first", 0, 1), database("last", 0, 1)]
 SOURCES = [Copy(name(0), shard_map.file(RANGE)) for shard_map in MAPS]
 TARGETS = [Copy(name(1), shard_map.file(RANGE)) for shard_map in MAPS]
-FULL, EMPTY = File(["a"]), File()
+FULL, EMPTY = FakeFile(["a"]), FakeFile()
 
 UNTOUCHED = {
     "the refill has not begun": ([FULL, FULL], [EMPTY, EMPTY], {"first", "last"}),
@@ -25,9 +26,11 @@ UNTOUCHED = {
 
 
 @pytest.mark.parametrize(("sources", "targets", "expected"), UNTOUCHED.values(), ids=UNTOUCHED)
-def test_untouched_copies(sources: list[File], targets: list[File], expected: set[str]) -> None:
+def test_untouched_copies(
+    sources: list[FakeFile], targets: list[FakeFile], expected: set[str]
+) -> None:
     files = dict(zip([*SOURCES, *TARGETS], [*sources, *targets], strict=True))
-    untouched = find_untouched(FakeCouch(three_nodes(*MAPS), files).readers, TARGETS)
+    untouched = find_untouched(with_files(three_nodes(*MAPS), files).readers, TARGETS)
     assert {copy.file.database for copy in untouched} == expected
 
 
@@ -61,7 +64,7 @@ def test_lost_copies(holders: list[int], last_seen: str, is_lost: bool) -> None:
     """The node of couchdb-0 remembers another volume of couchdb-1."""
     orders, traces = database("orders", *holders), (Trace(name(1), "old", last_seen),)
     seen = observation(node(0, 1, maps=[orders], traces=traces), node(1, 0, maps=[orders]), size=2)
-    evidence = Evidence(FakeCouch(seen, {}).readers, Comparison(), Outages(), CopySet())
+    evidence = Evidence(with_files(seen, {}).readers, Comparison(), Outages(), CopySet())
     assert evidence.facts_of(Copy(name(holders[0]), orders.file(RANGE))).is_lost == is_lost
 
 
@@ -69,7 +72,7 @@ def test_lost_copies(holders: list[int], last_seen: str, is_lost: bool) -> None:
     ("down", "sources"), [([], [FIRST, SECOND]), ([1], [FIRST])], ids=["all run", "one is down"]
 )
 def test_a_copy_waits_for_the_other_running_nodes(down: list[int], sources: list[Copy]) -> None:
-    readers = FakeCouch(three_nodes(ORDERS, down=down), {}).readers
+    readers = with_files(three_nodes(ORDERS, down=down), {}).readers
     evidence = Evidence(readers, Comparison(), Outages(), CopySet())
     assert [transfer.source for transfer in evidence.awaited_transfers(THIRD)] == sources
 
@@ -83,6 +86,6 @@ SETTINGS = {
 
 @pytest.mark.parametrize(("unverified", "files", "lacks"), SETTINGS.values(), ids=SETTINGS)
 def test_missing_settings(unverified: list[Copy], files: list[ShardFile], lacks: bool) -> None:
-    readers = FakeCouch(observation(node(0, 1, 2, maps=[ORDERS], files=files)), {}).readers
+    readers = with_files(observation(node(0, 1, 2, maps=[ORDERS], files=files)), {}).readers
     evidence = Evidence(readers, Comparison(), Outages(), CopySet(unverified))
     assert evidence.facts_of(FIRST).lacks_settings == lacks
