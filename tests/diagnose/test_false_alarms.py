@@ -44,3 +44,4 @@ def test_a_mounted_file_is_not_called_a_data_folder(make_sandbox: Make) -> None:
     warnings = " ".join(run(sandbox).expect(0).json["warnings"])
     assert "not on a persistent volume" in warnings
     assert "/etc/localtime" not in warnings
+    run(sandbox, "scale", "--phase=before", "--replicas=4").expect(6, "no persistent volumes")

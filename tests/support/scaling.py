@@ -4,12 +4,14 @@ import itertools
 
 from couchdiscover.couch.shards import has_hash
 from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.http import Response
 from tests.support.nodes import (
     DOCUMENTS,
     Make,
     ask,
     assert_ready,
     count_documents,
+    intercept,
     put,
 )
 from tests.support.runs import form_cluster
@@ -70,3 +72,10 @@ def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:
     for name in itertools.islice(own, count):
         files[path].put(Document.of(name, f"1-{'a' * 32}", {}))
     return path
+
+
+def fail_a_split(sandbox: Sandbox, database: str) -> None:
+    """Lets the nodes report an unfinished split, so that the database cannot move."""
+    job = {"id": "1", "job_state": "failed", "source": f"shards/00000000-3fffffff/{database}.1"}
+    jobs = Response(200, {"jobs": [job]})
+    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)

@@ -46,6 +46,7 @@ spec:
             - {name: seeds, mountPath: /opt/couchdb/etc/default.d/seedlist.ini, subPath: seedlist.ini}
         - name: couchdiscover
           image: couchdiscover:1
+      securityContext: {runAsUser: 5984}
       containers:
         - {name: pause, image: pause}
       volumes:

@@ -34,6 +34,7 @@ spec:
   template:
     metadata: {labels: {app: couchdb}}
     spec:
+      securityContext: {runAsUser: 5984}
       containers:
         - name: couchdb
           image: couchdb:3.5

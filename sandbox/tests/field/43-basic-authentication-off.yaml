@@ -27,6 +27,7 @@ spec:
   template:
     metadata: {labels: {app: couchdb}}
     spec:
+      securityContext: {runAsUser: 5984}
       containers:
         - name: db
           image: couchdb:3.5

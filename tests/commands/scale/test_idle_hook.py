@@ -2,32 +2,25 @@
 
 import pytest
 
-from couchdiscover_sandbox.http import Response
 from tests.support.guard import run_and_kill
 from tests.support.many import add_databases
 from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import Make, ask, intercept, put
+from tests.support.nodes import Make, ask, put
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.support.scaling import add_data, assert_data_on, with_data
+from tests.support.scaling import add_data, assert_data_on, fail_a_split, with_data
 from tests.support.situations import configure, pass_time
 
 AFTER = ("scale", "--phase=after")
 
 
-def fail_a_split(sandbox: Sandbox, database: str) -> None:
-    job = {"id": "1", "job_state": "failed", "source": f"shards/00000000-3fffffff/{database}.1"}
-    jobs = Response(200, {"jobs": [job]})
-    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)
-
-
 @pytest.mark.parametrize("databases", [0, 60])
-@pytest.mark.parametrize(("nodes", "more"), [(3, 7), (5, 16)])
+@pytest.mark.parametrize(("nodes", "more"), [(3, 10), (5, 16)])
 def test_it_needs_hardly_more_requests_than_run(
     make_sandbox: Make, databases: int, nodes: int, more: int
 ) -> None:
-    """Only the shard splits are added, and of each node the features and the drain status. With
-    more nodes than copies, so is its share record."""
+    """Only the shard splits are added, and of each node the features, the drain status and the
+    share record."""
     sandbox = make_sandbox(nodes)
     run(sandbox, *AFTER).expect(0)
     add_databases(sandbox, sandbox.pods, databases)

@@ -21,7 +21,7 @@ from tests.support.nodes import (
 from tests.support.processes import Result
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
-from tests.support.scaling import add_data, put_claim
+from tests.support.scaling import add_data, fail_a_split, put_claim
 from tests.support.situations import configure, pass_time, set_zones
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
@@ -177,9 +177,7 @@ def test_share_if_a_drain_overtakes_the_last_hook(make_sandbox: Make) -> None:
 @pytest.mark.slow
 def test_share_after_a_database_could_not_move(make_sandbox: Make) -> None:
     sandbox = installed(make_sandbox, 3)
-    job = {"id": "1", "job_state": "running", "source": "shards/00000000-3fffffff/orders.1"}
-    jobs = Response(200, {"jobs": [job]})
-    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)
+    fail_a_split(sandbox, "orders")
     upgrade(sandbox, 4)
     assert not copies_on(sandbox, "couchdb-3")
     sandbox.intercept = None
@@ -286,6 +284,21 @@ def test_idle_if_only_a_cordoned_node_could_take_a_copy(make_sandbox: Make) -> N
     sandbox = installed(make_sandbox, 4)
     edit_member(sandbox, "couchdb-3", decom=True)
     configure(sandbox, sandbox.pods, "cluster/n", "4")
+    assert is_idle(sandbox)
+
+
+def test_idle_if_three_nodes_get_a_lower_n(make_sandbox: Make) -> None:
+    """They have had their shares without any rebalance."""
+    sandbox = installed(make_sandbox, 3)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    put(sandbox, "couchdb-0", "/later")
+    assert is_idle(sandbox)
+
+
+def test_idle_if_only_a_database_that_cannot_move_lacks_copies(make_sandbox: Make) -> None:
+    sandbox = installed(make_sandbox, 4)
+    put(sandbox, "couchdb-0", "/notes?q=1&n=1")
+    fail_a_split(sandbox, "notes")
     assert is_idle(sandbox)
 
 
