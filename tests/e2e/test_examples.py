@@ -55,6 +55,7 @@ def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
     once = patch("Job", ("replace", "/spec/backoffLimit", 0), name="couchdiscover")
     smaller = namespace.run_job(job_statefulset_patch(order), once)
     smaller.expect(3)
+    assert smaller.result["reason"] == "members_stale"
     assert "couchdb-3" in smaller.message
 
     namespace.remove_member("couchdb-3")
@@ -106,7 +107,7 @@ def test_a_wrong_password_fails_the_job_at_once(namespace: Namespace) -> None:
     variable = patch("Job", ("replace", f"{container}/env/1", wrong), name="couchdiscover")
     run = namespace.run_job(statefulset_patch("Parallel"), variable)
     run.expect(5)
-    assert "password" in run.message
+    assert run.result["reason"] == "credentials_refused"
 
 
 @pytest.mark.parametrize("order", ["Parallel", "OrderedReady"])

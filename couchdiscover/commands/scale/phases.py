@@ -26,7 +26,7 @@ class ScaleDownPhase(Enum):
 class ScaleDown(Struct, frozen=True):
     """How far a scale-down has come. It is only in memory: the next run begins with judging."""
 
-    unasked_pods: frozenset[str]
+    unread_pods: frozenset[str]
     """The pods of ``--remove-unread`` that were never seen as connected members."""
     phase: ScaleDownPhase = ScaleDownPhase.JUDGING
     outside: frozenset[str] = frozenset()
@@ -39,24 +39,24 @@ class ScaleDown(Struct, frozen=True):
     @property
     def ignored_pods(self) -> frozenset[str]:
         """The pods that an observation in this phase must leave out."""
-        return self.outside if self.phase is ScaleDownPhase.DRAINING else self.unasked_pods
+        return self.outside if self.phase is ScaleDownPhase.DRAINING else self.unread_pods
 
     def with_connected(self, pods: Collection[str]) -> "ScaleDown":
         """These pods run as members, so they must be drained, whatever was decided before."""
-        unasked = self.unasked_pods.difference(pods)
+        unread = self.unread_pods.difference(pods)
         is_unaffected = self.outside.isdisjoint(pods)
-        return replace(self, unasked_pods=unasked) if is_unaffected else ScaleDown(unasked)
+        return replace(self, unread_pods=unread) if is_unaffected else ScaleDown(unread)
 
     def draining(self, outside: Collection[str]) -> "ScaleDown":
         """A pod may not go yet."""
-        return ScaleDown(self.unasked_pods, ScaleDownPhase.DRAINING, outside=frozenset(outside))
+        return ScaleDown(self.unread_pods, ScaleDownPhase.DRAINING, outside=frozenset(outside))
 
     def drained(self, volumes: Collection[str], verified: Sequence[str]) -> "ScaleDown":
         """The drain has ended with success."""
         return ScaleDown(
-            self.unasked_pods, ScaleDownPhase.DRAINED, volumes=frozenset(volumes), verified=verified
+            self.unread_pods, ScaleDownPhase.DRAINED, volumes=frozenset(volumes), verified=verified
         )
 
     def waiting(self) -> "ScaleDown":
         """Judging must wait. Anything can happen meanwhile, so a drain is verified again."""
-        return ScaleDown(self.unasked_pods)
+        return ScaleDown(self.unread_pods)

@@ -44,7 +44,7 @@ def test_whether_a_node_has_returned(
 ) -> None:
     outages = Outages()
     outages.note_nodes(before, 0)
-    assert outages.note_nodes(after, 1).restarted == (names(1) if has_returned else names())
+    assert outages.note_nodes(after, 1).were_away == (names(1) if has_returned else names())
 
 
 @pytest.mark.parametrize(

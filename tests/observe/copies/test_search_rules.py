@@ -270,7 +270,7 @@ def test_a_pod_reads_only_a_sample_of_its_own_copies_if_none_is_behind() -> None
     search = begin(nodes)
     [findings] = read(search, nodes)
     assert (len(findings.files), findings.older, findings.empty) == (1, set(), set())
-    routes = {(source.node, target.node) for source, target in findings.behind}
+    routes = {(source.node, target.node) for source, target in findings.goals}
     assert routes == {(name(0), name(2)), (name(1), name(2))}
     search.follow_couchdb(nodes.readers)
     assert search.scope is SearchScope.SAMPLE

@@ -6,7 +6,7 @@ from functools import partial
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.internals import MapChange
 from couchdiscover.commands.move.journal import map_digest
-from couchdiscover.commands.move.observe import find_undeleted
+from couchdiscover.commands.move.observe import find_revived
 from couchdiscover.commands.run.repair.apply.listeners import announce_edits, restart_peruser
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
 from couchdiscover.couch.shards import NodeNames, ShardMap
@@ -65,7 +65,7 @@ def edit_maps_without_waiting(
 def _changed_documents(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
-    for shard_map in find_undeleted(context.readers, context.journal):
+    for shard_map in find_revived(context.readers, context.journal):
         context.first_node.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
     documents = list[Document]()
