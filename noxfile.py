@@ -4,7 +4,9 @@ Each session creates a virtual environment. `nox --no-venv` uses the environment
 which must have the `dev` extra.
 """
 
+import json
 import os
+import re
 import shutil
 import sys
 import tarfile
@@ -34,6 +36,9 @@ SLOW_PARTS = {
 }
 """Arguments for pytest. The parts run one after another, because busy real nodes take the
 processors from simulated ones. Tests on real nodes mostly wait, so they get more workers."""
+
+TWINE_OF_ACTION = {"v1.14.2": "7.0.0"}
+"""The release of twine in each release of the action that uploads to PyPI."""
 
 CANNOT_START = 77
 """The exit code of tests/e2e/cluster on a machine that cannot run a cluster."""
@@ -66,7 +71,7 @@ def static(session: nox.Session) -> None:
     session.run("lint-imports")
 
 
-@nox.session(python=["3.11", "3.12", "3.13", "3.14"], tags=["release"])
+@nox.session(python=["3.11", "3.12", "3.13", "3.14", "3.15"], tags=["release"])
 def tests(session: nox.Session) -> None:
     """Runs the tests with every installed Python."""
     install_project(session)
@@ -128,13 +133,57 @@ def _test_with_packages(session: nox.Session, packages: list[str]) -> None:
 
 @nox.session
 def package(session: nox.Session) -> None:
-    """Builds the program and the sandbox in dist/python, installs them, and starts each command."""
-    _build_and_install(session)
+    """Builds and checks the wheels of a release in dist/python, and its papers in dist/papers.
+
+    `nox -s package -- v1.2.3` also checks that this tag names the program's version.
+    """
+    _prepare_release(session, _build_and_install(session))
+
+
+def _prepare_release(session: nox.Session, wheel: Path) -> None:
+    version = wheel.name.split("-")[1]
+    if session.posargs not in ([], [f"v{version}"]):
+        session.error(f"The program has version {version}, so the tag must be v{version}.")
+    session.install(f"{wheel}[test]", f"twine=={_twine_of_action(session)}")
+    session.run("pytest", "-q", "-n", "0", "tests/examples/test_versions.py")
+    session.run("twine", "check", "--strict", *map(str, wheel.parent.iterdir()))
+    papers = DIST / "papers"
+    papers.mkdir()
+    (papers / "version").write_text(version)
+    with (papers / "notes.md").open("w") as notes:
+        session.run(".ci/notes", version, stdout=notes, stderr=None, external=True)
+    _describe_dependencies(session, wheel, papers)
+
+
+def _twine_of_action(session: nox.Session) -> str:
+    workflow = (ROOT / ".github" / "workflows" / "release.yml").read_text()
+    (action,) = re.findall(r"gh-action-pypi-publish@\w+ # (\S+)", workflow)
+    if action not in TWINE_OF_ACTION:
+        session.error(f"Add the twine of gh-action-pypi-publish {action} to TWINE_OF_ACTION.")
+    return TWINE_OF_ACTION[action]
+
+
+def _describe_dependencies(session: nox.Session, wheel: Path, papers: Path) -> None:
+    """Writes the bill of materials and the licences of what the images install."""
+    environment = Path(session.create_tmp()) / "dependencies"
+    python = str(environment / "bin" / "python")
+    session.run("python", "-m", "venv", "--clear", "--without-pip", str(environment))
+    install = ("python", "-m", "pip", "--python", python, "install")
+    session.run(*install, "--require-hashes", "--requirement", "requirements.txt", silent=True)
+    session.run(*install, "--no-deps", str(wheel), silent=True)
+    session.install("cyclonedx-bom==9.0.0", "pip-licenses==5.5.5")
+    bill = papers / "sbom.cdx.json"
+    session.run("cyclonedx-py", "environment", f"--output-file={bill}", python)
+    keys = json.loads(bill.read_text()).keys()
+    if missing := {"bomFormat", "specVersion", "serialNumber"} - keys:
+        session.error(f"The attestation refuses a bill of materials without: {sorted(missing)}.")
+    options = ("--format=markdown", "--with-urls", f"--output-file={papers / 'licences.md'}")
+    session.run("pip-licenses", f"--python={python}", *options, silent=True)
 
 
 @nox.session
 def dist(session: nox.Session) -> None:
-    """Builds all that a release publishes in dist/, and installs from there on a real cluster.
+    """Builds the wheels, images and charts in dist/, and installs from there on a real cluster.
 
     If this machine cannot run a cluster, the session says why, builds no image, and ends as
     skipped. In a GitHub workflow it fails instead, so that a green check means tested.
@@ -156,9 +205,9 @@ def _build_and_install(session: nox.Session) -> Path:
     """Returns the wheel of the program."""
     shutil.rmtree(DIST, ignore_errors=True)
     dist = DIST / "python"
-    session.install("build")
-    session.run("python", "-m", "build", "--outdir", str(dist), silent=True)
-    session.run("python", "-m", "build", "--outdir", str(dist), "sandbox", silent=True)
+    session.install("--require-hashes", "--requirement", ".ci/build-requirements.txt")
+    for folder in (".", "sandbox"):
+        session.run("pyproject-build", "--no-isolation", f"--outdir={dist}", folder, silent=True)
     with tarfile.open(next(dist.glob("couchdiscover-*.tar.gz"))) as sdist:
         names = {name.partition("/")[2] for name in sdist.getnames()}
     for folder in ("charts", "charts/couchdb-cluster/charts"):

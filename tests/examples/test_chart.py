@@ -10,10 +10,9 @@ import pytest
 import yaml
 
 from couchdiscover import __version__
-from tests.support.examples import EXAMPLES, container
+from tests.support.examples import container
 from tests.support.helm import (
     CHART,
-    CLUSTER_CHART,
     UUID,
     assert_failed,
     example_chart,
@@ -193,16 +192,6 @@ def test_the_longest_name_of_a_release() -> None:
     names = {obj["kind"]: obj["metadata"]["name"] for obj in yaml.safe_load_all(ended.stdout)}
     assert len(names["CronJob"]) <= 52
     assert len(names["Job"]) <= 63
-
-
-def test_the_versions_are_those_of_the_program() -> None:
-    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-    image = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
-    cluster = yaml.safe_load((CLUSTER_CHART / "Chart.yaml").read_text())
-    assert {cluster["version"], cluster["dependencies"][0]["version"]} == {__version__}
-    _, dependency = yaml.safe_load((EXAMPLES / "helm" / "Chart.yaml").read_text())["dependencies"]
-    versions = {chart["version"], chart["appVersion"], image.split(":")[1], dependency["version"]}
-    assert versions == {__version__}
 
 
 def test_the_example_renders_while_the_subchart_is_switched_off(example: Path) -> None:

@@ -15,6 +15,7 @@ WITHOUT_BUILDS = """
 import types
 sys = types.SimpleNamespace(version_info=(3, int(os.environ["MINOR"])))
 nox.Session.install = _build_and_install = _test_with_packages = lambda *_, **__: None
+_prepare_release = _build_and_install
 """
 """Lines for the end of noxfile.py. The sessions still decide, but build and install nothing."""
 

@@ -7,7 +7,6 @@ import subprocess
 import pytest
 import yaml
 
-from couchdiscover import __version__
 from tests.support.examples import (
     EXAMPLES,
     FOLDERS,
@@ -16,7 +15,6 @@ from tests.support.examples import (
     container,
     documents,
     find,
-    find_matches,
 )
 from tests.support.validation import validate, violations
 
@@ -86,17 +84,6 @@ def test_each_folder_has_its_own_rbac_objects() -> None:
             folders = owners.setdefault((kind, document.content["metadata"]["name"]), set())
             folders.add("pods" if folder in ("initcontainer", "poststart") else folder)
     assert {key: folders for key, folders in owners.items() if len(folders) > 1} == {}
-
-
-def test_all_examples_use_the_same_images() -> None:
-    files = list(EXAMPLES.rglob("*.yaml"))
-    assert find_matches(r"/couchdiscover:(\S+)", files) == {__version__}
-    (couchdb,) = find_matches(r"library/couchdb:(\S+)", files)
-    assert find_matches(r"/couchdb:(\S+-couchdb\S+)", files) == {f"{__version__}-couchdb{couchdb}"}
-    tags = find_matches(r"newTag: (\S+)", files)
-    assert tags == {__version__, f"{__version__}-couchdb{couchdb}"}
-    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())
-    assert values["couchdb"]["image"]["tag"] == couchdb
 
 
 def test_only_the_restore_has_sort_options() -> None:
