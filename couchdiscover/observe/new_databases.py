@@ -22,10 +22,10 @@ class NewDatabases(Struct):
         """Returns ``Observation.new_files``. A node that was away can bring or lack any database,
         and so can a member outside the StatefulSet. Then no database counts as new."""
         files = observation.maps.files | observation.files
-        has_outside_members = observation.members_without_pod & observation.connected
+        outside_members = observation.members_without_pod & observation.connected
         if any(node.is_refilling for node in observation.nodes):
-            has_outside_members = frozenset()  # all databases are compared after maintenance mode
-        if self._old is None or has_outside_members or not has_same_nodes(observation, previous):
+            outside_members = frozenset()  # all databases are compared after maintenance mode
+        if self._old is None or outside_members or not has_same_nodes(observation, previous):
             self._old = files
         new = files.without_databases_of(self._old)
         return new.difference(*map(new.of_database, SYSTEM_DATABASES))

@@ -12,7 +12,7 @@ from couchdiscover.commands.run import plan
 from couchdiscover.commands.run.repair import plan as repairs
 from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
-from couchdiscover.observe.copies.file_settings import Refill
+from couchdiscover.observe.copies.file_settings import SettingsDiff
 from couchdiscover_sandbox.http import Request
 from tests.support.guard import DRAWS
 from tests.support.nodes import Make, ask, create_documents, intercept, pretend_uptime, put
@@ -109,7 +109,7 @@ def test_the_check_objects_if_a_new_volume_lacks_local_documents(
 ) -> None:
     sandbox = with_data(make_sandbox(3))
     sandbox.network.replication.batch = 500
-    monkeypatch.setattr(Refill, "is_done", True)
+    monkeypatch.setattr(SettingsDiff, "is_empty", True)
     with pytest.raises(AssertionError, match="couchdb-2 lacks old in shards/"):
         run(sandbox, pod=lose_volume(sandbox))
 

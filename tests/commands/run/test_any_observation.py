@@ -185,7 +185,7 @@ def test_the_stages_end(
             verdict = plan_statefulset(seen) if own is None else may_start(seen)
             assert not (isinstance(verdict, Done) and verdict.verified and seen.missing_maps)
             role = Role.RUN if own is None else Role.POD
-            refused |= any(problem.effect.stops for problem in find_problems(seen, role))
+            refused |= any(problem.effect.forbids_writes for problem in find_problems(seen, role))
             for step in verdict.steps if isinstance(verdict, Apply) else ():
                 world.take(checked(seen, step), own)
                 quiet = 0
