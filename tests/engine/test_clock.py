@@ -11,7 +11,7 @@ from tests.support.runs import form_cluster, run
 
 STARTS = [
     100.1,
-    pytest.param(1e9, id="30 years"),
+    pytest.param(1e9, id="30 years", marks=pytest.mark.slow),
     *(
         pytest.param(start, marks=pytest.mark.slow)
         for start in (0.0, 0.1, 10.3, 30.7, 70.2, 100.0, 110.9, 200.3, 230.6, 500.1, 1000.7)

@@ -106,6 +106,7 @@ def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
     assert [seconds_left_after(Work.COPYING, left) for left in (5, 5)] == [10, 9]
 
 
+@pytest.mark.slow
 def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")

@@ -14,11 +14,13 @@ from tests.support.sandbox import Sandbox
 PACKAGE = Path(couchdiscover.__file__).parent
 
 
-def modules_with(is_wanted: Callable[[ast.AST], bool]) -> set[str]:
+def modules_with(word: str, is_wanted: Callable[[ast.AST], bool]) -> set[str]:
+    """Parses only the modules that contain the word, to save time."""
+    texts = {str(path.relative_to(PACKAGE)): path.read_text() for path in PACKAGE.rglob("*.py")}
     return {
-        str(path.relative_to(PACKAGE))
-        for path in PACKAGE.rglob("*.py")
-        if any(map(is_wanted, ast.walk(ast.parse(path.read_text()))))
+        name
+        for name, text in texts.items()
+        if word in text and any(map(is_wanted, ast.walk(ast.parse(text))))
     }
 
 
@@ -30,17 +32,17 @@ def test_only_the_watchdog_changes_the_deadline() -> None:
             and bool(node.args)
         )
 
-    assert modules_with(is_restart) == {"net/deadline.py", "engine/watchdog.py"}
+    assert modules_with("restart", is_restart) == {"net/deadline.py", "engine/watchdog.py"}
 
 
 def test_only_reader_and_writer_use_a_connection() -> None:
     """The import contracts say who may have a writer."""
-    users = modules_with(lambda node: getattr(node, "attr", "") == "_connection")
+    users = modules_with("_connection", lambda node: getattr(node, "attr", "") == "_connection")
     assert users == {"couch/reader.py", "couch/writer.py"}
 
 
 def test_only_apply_sets_the_replicas() -> None:
-    users = modules_with(lambda node: getattr(node, "attr", "") == "set_replicas")
+    users = modules_with("set_replicas", lambda node: getattr(node, "attr", "") == "set_replicas")
     assert users == {"commands/scale/apply.py"}
 
 

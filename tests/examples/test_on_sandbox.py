@@ -64,7 +64,13 @@ def test_restored_volumes(newest_or_real: Make) -> None:
     assert {ask(sandbox, pod, "/orders/first")["amount"] for pod in sandbox.pods} == {1}
 
 
-@pytest.mark.parametrize("folder", ["job", "initcontainer", "poststart"])
+@pytest.mark.parametrize(
+    "folder",
+    [
+        "initcontainer",
+        *(pytest.param(name, marks=pytest.mark.slow) for name in ("job", "poststart")),
+    ],
+)
 def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
     """Adds the Secret and the ConfigMap that the Job in ``credentials`` would create."""
     secrets = {"COUCHDB_SECRET": "a secret of the test", "COUCHDB_ERLANG_COOKIE": "a-cookie"}

@@ -87,6 +87,7 @@ def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
 
 # The same examples each time: the planner's search is bounded (``CANDIDATES``), so among many
 # thousands of clusters, it leaves a few uneven that trying all placements would balance.
+@pytest.mark.slow
 @settings(deadline=None, derandomize=True)
 # With round tolerances, a load can be on the bound, where only ``EMPTY_COPY`` decides.
 @given(clusters(), st.sampled_from([0.100_003, 0.300_007]))

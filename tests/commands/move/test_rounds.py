@@ -61,6 +61,7 @@ def on_both_leaving_pods(make: Make) -> tuple[Sandbox, str]:
     return sandbox, database
 
 
+@pytest.mark.slow
 def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> None:
     sandbox, _ = on_both_leaving_pods(make_sandbox)
     documents = stored_documents(sandbox)

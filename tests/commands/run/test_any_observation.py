@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 from hypothesis import given, note
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -171,6 +172,7 @@ made = st.builds(
 join_names = st.frozensets(st.integers(0, 3), max_size=2)
 
 
+@pytest.mark.slow
 @given(st.lists(made, min_size=1, max_size=5), join_names, join_names, st.booleans())
 def test_the_stages_end(
     pods: list[Made], finished: frozenset[int], holding: frozenset[int], by_pod: bool

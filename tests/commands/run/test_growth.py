@@ -140,6 +140,7 @@ def grown_with_another_cookie(make: Make) -> Sandbox:
     return sandbox
 
 
+@pytest.mark.slow
 def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> None:
     """The cookie and the replicas change together. The first run makes the node a member, and
     Kubernetes repeats it."""
@@ -203,6 +204,7 @@ def test_the_last_member_to_start_finishes_the_cluster(newest_or_real: Make) -> 
     assert_ready(sandbox)
 
 
+@pytest.mark.slow
 def test_a_member_catches_up_before_the_cluster_is_finished(make_sandbox: Make) -> None:
     sandbox = joined_by_hand(make_sandbox)
     stop_pods(sandbox, SECOND, THIRD)

@@ -132,6 +132,7 @@ def test_clients_create_and_delete_databases(
     assert "timeout" not in ended.last_line
 
 
+@pytest.mark.slow
 def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop(POD)
@@ -163,6 +164,7 @@ def test_each_timeout_goes_through_may_start(
     ended.expect(0, last_line="It was asked.")
 
 
+@pytest.mark.slow
 def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
     sandbox, existing = form_cluster(make_sandbox(3)), "--cluster-state=existing"
     put(sandbox, "couchdb-0", "/orders")

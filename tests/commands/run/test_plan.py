@@ -3,14 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
+from couchdiscover.cluster.copy_states import Copies, UnmappedFiles
 from couchdiscover.cluster.nodes import SECRET, UUID, Config, Node
 from couchdiscover.cluster.observation import Observation, Unaware
-from couchdiscover.commands.run.plan import remaining_stages, success
+from couchdiscover.commands.run.plan import plan_statefulset, remaining_stages, success
 from couchdiscover.commands.run.steps import FinishCluster, SetZone, SyncSettings
 from couchdiscover.couch.answers import SetupState
-from couchdiscover.couch.shards import VolumeMarker
+from couchdiscover.couch.shards import Copy, VolumeMarker
 from couchdiscover.engine.steps import Step
-from couchdiscover.engine.verdicts import Stage
+from couchdiscover.engine.verdicts import Confirm, Done, Stage
 from couchdiscover.kube.topology import Place
 from tests.support.observations import (
     RANGE,
@@ -430,3 +431,10 @@ def test_which_replaced_settings_cause_a_warning(
 def test_the_volume_of_an_unfinished_adoption_is_not_marked_as_verified() -> None:
     seen = observation(member(0, 1), member(1, 0, volume_marker=marker(at="")), size=2)
     assert [step.pod for step in success(seen, "", []).closing] == ["couchdb-0"]
+
+
+def test_a_file_that_could_have_documents_of_its_own_delays_the_success() -> None:
+    seen = observation(*cluster(0, 1, 2, maps=[ORDERS]))
+    assert isinstance(plan_statefulset(seen), Done)
+    unmapped = UnmappedFiles(unverified={Copy(name(2), ORDERS.file(RANGE))})
+    assert isinstance(plan_statefulset(replace(seen, copies=Copies(unmapped=unmapped))), Confirm)

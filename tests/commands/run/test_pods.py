@@ -61,6 +61,7 @@ def test_a_hook_that_runs_before_anything_is_published(make_sandbox: Make) -> No
     assert_ready(sandbox)
 
 
+@pytest.mark.slow
 def test_pods_that_are_replaced(any_sandbox: Make) -> None:
     """With their volume, and with a new one."""
     sandbox = form_cluster(any_sandbox(3))

@@ -87,6 +87,7 @@ def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -
     assert "were not cancelled" in str(ended.json["warnings"])
 
 
+@pytest.mark.slow
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
@@ -134,6 +135,7 @@ def test_a_scale_up_onto_an_old_pvc(make_sandbox: Make) -> None:
     assert run(sandbox, *BEFORE, "--replicas=5").code == 0
 
 
+@pytest.mark.slow
 def test_pvcs_that_may_return(make_sandbox: Make) -> None:
     sandbox = scaled_down(make_sandbox)
     sandbox.edit_statefulset("metadata", annotations={SAFE_PROBE: "true"})

@@ -14,7 +14,7 @@ from tests.support.situations import configure, pass_time
 AFTER = ("scale", "--phase=after")
 
 
-@pytest.mark.parametrize("databases", [0, 60])
+@pytest.mark.parametrize("databases", [0, pytest.param(60, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("nodes", "more"), [(3, 10), (5, 16)])
 def test_it_needs_hardly_more_requests_than_run(
     make_sandbox: Make, databases: int, nodes: int, more: int

@@ -368,6 +368,7 @@ def test_an_unread_pod_may_leave_fewer_nodes_than_copies(make_sandbox: Make) -> 
     run(sandbox, "scale", "--replicas=2", "--remove-unread=couchdb-2").expect(0, "2 warnings")
 
 
+@pytest.mark.slow
 def test_a_dry_run_may_observe_different_pods_several_times(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--pod=couchdb-3").expect(0)

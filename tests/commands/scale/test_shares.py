@@ -272,6 +272,7 @@ def test_data_that_has_grown_unevenly_is_left_to_rebalance(make_sandbox: Make) -
     assert "copy_shards" in run(sandbox, "rebalance", "--dry-run").expect(3).step_kinds
 
 
+@pytest.mark.slow
 def test_idle_after_scale_has_cancelled_a_drain(make_sandbox: Make) -> None:
     sandbox = installed(make_sandbox, 4)
     edit_member(sandbox, "couchdb-3", decom=True)
@@ -325,6 +326,7 @@ def test_a_dry_run_writes_no_record(make_sandbox: Make) -> None:
     run(form_cluster(make_sandbox(4)), *AFTER, "--dry-run").expect(0, written=set())
 
 
+@pytest.mark.slow
 def test_the_record_is_lost_with_its_volume(make_sandbox: Make) -> None:
     """The chart's README says so."""
     sandbox = installed(make_sandbox, 4)
