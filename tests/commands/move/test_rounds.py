@@ -5,7 +5,7 @@ import re
 import pytest
 
 from couchdiscover_sandbox.couchdb.documents import Document
-from couchdiscover_sandbox.http import Response
+from couchdiscover_sandbox.http import Request, Response
 from tests.support.following import advised, assert_readable, stored_documents, succeed
 from tests.support.nodes import Make, ask, create_database_on, create_large_database, intercept, put
 from tests.support.places import layout
@@ -148,6 +148,27 @@ def test_replications_without_a_document_are_named(make_sandbox: Make) -> None:
     ):
         (warning,) = run(sandbox, *command.split()).json["warnings"]
         assert "end with their pods: 1a+continuous on couchdb-3." in warning
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["drain", "scale"])
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_our_own_restart_is_no_broken_replicator(
+    make_sandbox: Make, command: str, is_broken: bool
+) -> None:
+    """CouchDB cannot list its replications while a node boots."""
+    sandbox, paths = make_cluster(make_sandbox, 4), set[str]()
+
+    def fail(_: str, request: Request) -> Response | None:
+        paths.add(request.path)
+        fails = is_broken or "/_node/_local/_restart" in paths
+        failure = Response(500, {"error": "unknown_error", "reason": "function_clause"})
+        return failure if fails and request.path == "/_scheduler/jobs" else None
+
+    intercept(sandbox, fail)
+    ended = run(sandbox, command, "--replicas=3").expect(0)
+    assert "restart_node" in ended.step_kinds
+    assert ("Cannot tell whether replications" in str(ended.json["warnings"])) is is_broken
 
 
 # --- fewer nodes than copies ---
