@@ -34,6 +34,9 @@ SHARED = [f"/{database}/shared" for database in DATABASES[:3]]
 """Documents that all clients edit, so that conflicts occur."""
 WEAKER = ("lists", "views", "edits")
 """Operations for which CouchDB guarantees less than for reads."""
+KNOWN_WRONG = {"edits": 32 / 2834}
+"""The share of wrong results that a long trial without moves has measured. The minute before the
+moves has only about a hundred edits, so it often sees no conflict."""
 
 
 @dataclass
@@ -211,7 +214,8 @@ def test_data_is_moved_without_errors_or_losses(real_sandbox: Make) -> None:
         usual, moving = (
             clients.counts[f"{kind}: wrong"] / clients.counts[kind] for clients in (before, during)
         )
-        assert moving <= 2 * usual + 0.01, kind
+        expected = max(usual, KNOWN_WRONG.get(kind, 0))
+        assert moving <= 2 * expected + 0.01, kind
     if DRAWS > 1:
         assert during.counts["reads"] >= 500 * DRAWS
         assert during.counts["writes"] >= 200 * DRAWS
