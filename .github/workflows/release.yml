@@ -90,7 +90,7 @@ jobs:
     name: All tests
     needs: [build]
     runs-on: ubuntu-24.04
-    timeout-minutes: 360 # GitHub's limit. On two cores, .ci/run takes 38 to 53 minutes, and `nox --tags release` 155
+    timeout-minutes: 360 # GitHub's limit. On two cores, .ci/run takes 38 to 53 minutes, and `nox --tags release` 155 to 270
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
