@@ -119,6 +119,16 @@ SCENARIOS = [
 ]
 
 
+def assert_success_is_true(sandbox: Sandbox, command: str) -> None:
+    """Asserts that ``check`` with valid answers agrees. Only ``run`` needs no Ready pod."""
+    check = run(sandbox, "check")
+    errors = {key for key, level in check.problems.items() if level == "error"}
+    if command == "run" and errors == {"pod_not_ready"}:
+        check.expect(3)
+    else:
+        assert check.code == 0, "the success was false"
+
+
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("draw", range(2 * DRAWS))
 def test_no_harm_and_no_false_success(make_sandbox: Make, name: str, draw: int) -> None:
@@ -148,7 +158,7 @@ def test_no_harm_and_no_false_success(make_sandbox: Make, name: str, draw: int) 
             assert server not in ended.written, "none of its answers was valid"
         sandbox.intercept = intercept
         if ended.code == 0 and (command == "check" or own_pod is None):
-            assert run(sandbox, "check").code == 0, "the success was false"
+            assert_success_is_true(sandbox, command)
         count = 0
     way_out(scenario, sandbox)
 
