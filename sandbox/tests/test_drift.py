@@ -7,6 +7,7 @@ import functools
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -16,6 +17,7 @@ from tests.support.nodes import (
     DEAD,
     USER,
     Make,
+    ask,
     finish_setup,
     has_equal_copies,
     put,
@@ -159,6 +161,42 @@ def a_wrong_password(make: Make) -> Iterator[object]:
     yield outcome(sandbox, "run")
 
 
+def a_busy_document(make: Make) -> Iterator[object]:
+    """A file remembers ``_revs_limit`` revisions. An older one returns as a conflict, and outlasts
+    a deletion."""
+    sandbox = form_cluster(make(1))
+    send = functools.partial(ask, sandbox, "couchdb-0")
+    put(sandbox, "couchdb-0", "/orders?q=1")
+    put(sandbox, "couchdb-0", "/orders/_revs_limit", 5)
+    (path,) = (path for path in send("/_node/_local/_all_dbs") if "/orders." in path)
+    file = f"/_node/_local/{quote(path, safe='')}"
+
+    def name(number: int) -> str:
+        return f"{number}-{number:032}"
+
+    def replicate(last: int, first: int, *, deleted: bool = False) -> Iterator[object]:
+        history = {"start": last, "ids": [f"{number:032}" for number in range(last, first - 1, -1)]}
+        document = {"_id": "d", "_rev": name(last), "_revisions": history, "_deleted": deleted}
+        send(f"{file}/_bulk_docs", "POST", {"docs": [document], "new_edits": False})
+        (change,) = send(f"{file}/_changes?style=all_docs")["results"]
+        leaves = sorted(leaf["rev"] for leaf in change["changes"])
+        yield change.get("deleted", False), leaves
+        yield [send(f"{file}/d?rev={leaf}&revs=true")["_revisions"] for leaf in leaves]
+        lacking = send(f"{file}/_revs_diff", "POST", {"d": [*map(name, range(1, 10))]})["d"]
+        yield {key: sorted(revisions) for key, revisions in lacking.items()}
+
+    yield from replicate(2, 1)
+    yield from replicate(4, 2)  # the two histories are joined
+    yield from replicate(8, 4, deleted=True)
+    yield from replicate(4, 4)  # it is still known
+    yield from replicate(2, 1)  # it is forgotten
+    for number in range(7):
+        revision = send("/orders/edited")["_rev"] if number else None
+        put(sandbox, "couchdb-0", "/orders/edited", {"_rev": revision} if revision else {})
+    history = send("/orders/edited?revs=true")["_revisions"]
+    yield history["start"], len(history["ids"])
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -172,6 +210,7 @@ def a_wrong_password(make: Make) -> Iterator[object]:
         two_clusters,
         a_member_that_does_not_exist,
         a_wrong_password,
+        a_busy_document,
     ],
 )
 def test_both_kinds_of_nodes_agree(scenario: Scenario, make_sandbox: Make, real_home: Path) -> None:

@@ -3,8 +3,8 @@
 import hashlib
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from functools import cached_property
+from dataclasses import dataclass, replace
+from functools import cached_property, reduce
 from typing import Any
 
 Json = dict[str, Any]
@@ -41,7 +41,21 @@ class Revision:
         ancestors = (parent.digest, *parent.ancestors) if parent is not None else ()
         content = json.dumps([deleted, ancestors[:1], body]).encode()
         digest = hashlib.md5(content, usedforsecurity=False).hexdigest()
-        return cls(len(ancestors) + 1, digest, ancestors, body, deleted)
+        return cls(parent.position + 1 if parent else 1, digest, ancestors, body, deleted)
+
+    def digest_at(self, position: int) -> str | None:
+        """Returns the digest of this revision or an ancestor, None if it remembers none there."""
+        age = self.position - position
+        if not 0 <= age <= len(self.ancestors):
+            return None
+        return self.ancestors[age - 1] if age else self.digest
+
+    def with_history_of(self, other: "Revision") -> "Revision":
+        """Returns this revision with the older ancestors that only the other one remembers."""
+        oldest = self.position - len(self.ancestors)
+        if other.digest_at(oldest) != self.digest_at(oldest):
+            return self
+        return replace(self, ancestors=self.ancestors + other.ancestors[other.position - oldest :])
 
 
 @dataclass(frozen=True)
@@ -81,6 +95,14 @@ class Document:
             value["_conflicts"] = losers
         return value
 
+    def stemmed(self, limit: int) -> "Document":
+        """Returns the document with at most so many revisions in the history of each leaf
+        (CouchDB's src/couch/src/couch_key_tree.erl)."""
+        if all(len(leaf.ancestors) < limit for leaf in self.leaves):
+            return self
+        leaves = (replace(leaf, ancestors=leaf.ancestors[: limit - 1]) for leaf in self.leaves)
+        return Document(self.id, tuple(leaves))
+
     def without(self, revisions: Iterable[str]) -> "Document | None":
         """Returns the document after a purge of leaves, None if no leaf remains."""
         leaves = tuple(leaf for leaf in self.leaves if leaf.name not in revisions)
@@ -115,6 +137,13 @@ def merge(mine: Document | None, theirs: Document) -> Document:
     """Returns the result of replicating ``theirs`` to a node that has ``mine``."""
     if mine is None or mine is theirs or mine.leaves == theirs.leaves:
         return theirs if mine is None else mine
-    leaves = {leaf.digest: leaf for leaf in (*theirs.leaves, *mine.leaves)}
-    ancestors = {digest for leaf in leaves.values() for digest in leaf.ancestors}
-    return _document(mine.id, [leaf for digest, leaf in leaves.items() if digest not in ancestors])
+    known = [*mine.leaves, *theirs.leaves]
+    leaves = dict[str, Revision]()
+    for leaf in (reduce(Revision.with_history_of, known, leaf) for leaf in known):
+        leaves.setdefault(leaf.name, leaf)
+
+    def is_ancestor(leaf: Revision) -> bool:
+        later = (other for other in leaves.values() if other.position > leaf.position)
+        return any(other.digest_at(leaf.position) == leaf.digest for other in later)
+
+    return _document(mine.id, [leaf for leaf in leaves.values() if not is_ancestor(leaf)])

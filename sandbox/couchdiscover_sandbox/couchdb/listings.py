@@ -9,12 +9,12 @@ from typing import Any
 
 from couchdiscover_sandbox.couchdb.answers import OK, bad_request, missing, not_allowed
 from couchdiscover_sandbox.couchdb.documents import Json
-from couchdiscover_sandbox.couchdb.volume import File
+from couchdiscover_sandbox.couchdb.volume import REVS_LIMIT, File
 from couchdiscover_sandbox.http import Request, Response
 
 SETTINGS: Json = {
     "_security": {kind: {"roles": ["_admin"]} for kind in ("members", "admins")},
-    "_revs_limit": 1000,
+    "_revs_limit": REVS_LIMIT,
     "_purged_infos_limit": 1000,
 }
 """The settings of a new database."""

@@ -16,6 +16,9 @@ SHARD_PATH = re.compile(r"shards/([0-9a-f]{8}-[0-9a-f]{8})/(.+)(\.[0-9]+)")
 BLOCK = 4096
 """The bytes that a write appends to a file."""
 
+REVS_LIMIT = 1000
+"""The ``_revs_limit`` of a new database."""
+
 AUTH_DESIGN = Document.of(
     "_design/_auth", "1-625dc565328e800ce8dfe08fff750098", {"language": "javascript"}
 )
@@ -109,7 +112,8 @@ class File:
         return copy
 
     def put(self, document: Document) -> None:
-        """Stores a document, in place of any former version."""
+        """Stores a document, in place of any former version. It forgets old revisions."""
+        document = document.stemmed(self.settings.get("_revs_limit", REVS_LIMIT))
         self._forget(document.id)
         self.update_seq += 1
         self.size += BLOCK
