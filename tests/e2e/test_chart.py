@@ -14,10 +14,12 @@ from tests.support.clients import writing_client
 from tests.support.examples import EXAMPLES
 from tests.support.helm import (
     CHART,
+    CLUSTER_CHART,
     OFFICIAL_CHART,
     TIMED_OUT,
     ClusterRelease,
     assert_failed,
+    to_install,
 )
 from tests.support.kubectl import Json, Namespace
 from tests.support.markdown import code
@@ -103,6 +105,31 @@ def test_a_first_installation_is_corrected(namespace: Namespace, cluster: Cluste
     assert_failed(cluster.helm(*cluster.installation(), "--timeout=45s"), TIMED_OUT)
     namespace.kubectl("delete", "pods", "--selector=couchdiscover/statefulset=db-couchdb")
     cluster.succeed(*cluster.installation())
+
+
+@pytest.mark.timeout(2400)
+def test_the_advice_for_an_impatient_helm(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """As in "If a hook fails". The quota makes the scale-up longer than Helm's timeout."""
+    cluster.succeed(*cluster.installation())
+    assert namespace.ask(FIRST, "/orders?q=8", "PUT")["ok"]
+    upgrade = ["upgrade", "db", str(to_install(CLUSTER_CHART)), "--reuse-values"]
+    namespace.kubectl("create", "quota", "three", "--hard=persistentvolumeclaims=3")
+    impatient = cluster.helm(*upgrade, "--set=replicas=4", "--timeout=45s")
+    assert_failed(impatient, "Even if it succeeds, repeat the command")
+    namespace.kubectl("delete", "quota", "three")
+    assert namespace.wait_for_job("db-couchdiscover-after").succeeded
+    cluster.upgrade("replicas=4")
+    cluster.upgrade()  # without the repeat, this would scale down
+    namespace.assert_data_on(FIRST, 4)
+
+    impatient = cluster.helm(*upgrade, "--set=replicas=3", "--rollback-on-failure", "--timeout=20s")
+    assert_failed(impatient, TIMED_OUT)
+    history = json.loads(cluster.succeed("history", "db", "--output=json"))
+    (revision,) = (entry["revision"] for entry in history if entry["status"] == "deployed")
+    page = (CHART / "README.md").read_text()
+    (advice,) = (span for span in code(page) if span.startswith("helm rollback RELEASE"))
+    cluster.succeed(*advice.replace("RELEASE REVISION", f"db {revision}").split()[1:])
+    namespace.assert_data_on(FIRST, 4)
 
 
 def official_values(cluster: ClusterRelease, folder: Path) -> Path:

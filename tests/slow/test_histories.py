@@ -6,8 +6,9 @@ from couchdiscover.commands.run import blocking, plan
 from couchdiscover.engine.verdicts import Stage
 from tests.support.examples import ROOT
 from tests.support.guard import DRAWS, random_for
-from tests.support.histories.generator import choose_manifest, kind_of, play, shrink
+from tests.support.histories.generator import HISTORIES
 from tests.support.histories.limits import Limit
+from tests.support.histories.player import kind_of
 
 RANDOM_HISTORIES = 40
 """They take about two minutes of processor time."""
@@ -139,21 +140,13 @@ FOUND = {
 
 @pytest.mark.parametrize("case", FOUND)
 def test_a_history_that_has_failed_before(case: str) -> None:
-    play(FOUND[case])
+    HISTORIES.play(FOUND[case])
 
 
 @pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
-def test_a_random_history(draw: int, capsys: pytest.CaptureFixture[str]) -> None:
-    """After a failure, it shows only the shortest history with the same fault. Add that line to
-    ``FOUND``."""
-    chance = random_for("history", draw)
-    try:
-        play(choose_manifest(chance), chance)
-    except AssertionError as fault:
-        history = shrink(fault.__notes__[0], kind_of(fault))
-        capsys.readouterr()
-        play(history)
-        raise
+def test_a_random_history(draw: int) -> None:
+    """After a failure, add the shortest history to ``FOUND``."""
+    HISTORIES.play_and_shrink(random_for("history", draw))
 
 
 def plant_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,22 +158,22 @@ def test_the_generator_finds_a_planted_fault(monkeypatch: pytest.MonkeyPatch) ->
     plant_a_fault(monkeypatch)
     with pytest.raises(AssertionError, match="run ends with 0"):  # noqa: PT012
         for draw in range(RANDOM_HISTORIES):
-            chance = random_for("planted", draw)
-            play(choose_manifest(chance), chance)
+            HISTORIES.play_random(random_for("planted", draw))
 
 
 def test_the_generator_shrinks_a_history(monkeypatch: pytest.MonkeyPatch) -> None:
     plant_a_fault(monkeypatch)
     history = "replicas=1 named=0: write 0 a; check; write 0 b; set named=1; age; replicas 3"
     with pytest.raises(AssertionError) as raised:
-        play(history)
-    assert shrink(history, kind_of(raised.value)) == "replicas=1 named=0: write 0 a; replicas 3"
+        HISTORIES.play(history)
+    shortest = HISTORIES.shrink(history, kind_of(raised.value))
+    assert shortest == "replicas=1 named=0: write 0 a; replicas 3"
 
 
 def test_the_referee_notices_users_without_a_database(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "enable_peruser", lambda _: Stage())
     with pytest.raises(AssertionError, match="couch_peruser stays off"):
-        play(FOUND["a late node and a new user"])
+        HISTORIES.play(FOUND["a late node and a new user"])
 
 
 @pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)

@@ -26,3 +26,8 @@ def code(text: str) -> list[str]:
     """Returns the code spans, without fenced blocks."""
     text = re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
     return re.findall(r"`([^`]+)`", text)
+
+
+def shell_blocks(text: str) -> list[str]:
+    """Returns the fenced blocks with shell commands."""
+    return re.findall(r"```sh\n(.*?)```", text, re.DOTALL)

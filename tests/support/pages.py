@@ -1,19 +1,18 @@
 """Runs the commands of a page of the documentation on a real cluster."""
 
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 from tests.support.helm import program
 from tests.support.kubectl import Namespace
+from tests.support.markdown import shell_blocks
 
 
 def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
     """Runs the shell block that begins so, and returns its output. Raises CalledProcessError."""
-    blocks = re.findall(r"```sh\n(.*?)```", page.read_text(), re.DOTALL)
-    (block,) = (block for block in blocks if block.startswith(start))
+    (block,) = (block for block in shell_blocks(page.read_text()) if block.startswith(start))
     # Aliases, because `kill $!` would not reach the child of a function.
     aliases = f"""
         shopt -s expand_aliases

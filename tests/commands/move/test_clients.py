@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.commands.move.apply import file_settings, fills, outdated
+from couchdiscover.commands.move.apply import file_settings, fills
 from couchdiscover.commands.move.copied_values import ValuePair
+from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.guard import Guard
@@ -359,7 +360,7 @@ def with_index_wait(make: Make, monkeypatch: pytest.MonkeyPatch) -> Database:
 def is_marked(database: Database) -> bool:
     nodes = map(database.sandbox.node, database.sandbox.pods)
     files = (f for n in nodes for p, f in n.volume.shards.items() if f"/{database.name}." in p)
-    return any(outdated.FILL_MARKER.partition("/")[2] in file.local for file in files)
+    return any(FILL_MARKER.partition("/")[2] in file.local for file in files)
 
 
 def is_waiting(database: Database) -> Callable[[], bool]:
@@ -411,7 +412,7 @@ def test_clients_purge_and_update_between_two_runs(
     kill_when(database.sandbox, is_waiting(database), *DRAIN)
     assert is_marked(database)
     for file in () if has_fill_marker else database.sandbox.node(FIRST).volume.shards.values():
-        file.local.pop(outdated.FILL_MARKER.partition("/")[2], None)
+        file.local.pop(FILL_MARKER.partition("/")[2], None)
     delete_after_many_updates(database)
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
     ended = run(database.sandbox, *DRAIN)

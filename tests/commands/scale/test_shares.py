@@ -1,5 +1,4 @@
-"""The last hook gives each node its share once, and otherwise moves no data. The random histories
-never run ``scale``, so these cases stand in for them."""
+"""The last hook gives each node its share once, and otherwise moves no data."""
 
 import itertools
 from functools import partial

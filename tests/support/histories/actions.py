@@ -14,6 +14,7 @@ from tests.support.guard import run_and_kill
 from tests.support.histories.clients import Clients
 from tests.support.histories.cluster import PERUSER_SECONDS, Cluster, Template
 from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, Limit, said
+from tests.support.histories.player import parse_settings, pod_of
 from tests.support.histories.referee import Referee
 from tests.support.nodes import DEAD, make_statefulset_old
 from tests.support.processes import Result
@@ -38,16 +39,6 @@ SETTINGS_BY_ADVICE = {
     "Set COUCHDB_ERLANG_COOKIE": {"cookie": 1},
 }
 """How an operator changes the template after a message with these words."""
-
-
-def parse_settings(words: tuple[str, ...] | list[str]) -> dict[str, int]:
-    """Returns the values of words such as ``named=0``."""
-    return {name: int(value) for name, _, value in (word.partition("=") for word in words)}
-
-
-def pod_of(number: str) -> str:
-    """Returns the name of a pod."""
-    return f"couchdb-{number}"
 
 
 class Actions:
@@ -175,8 +166,7 @@ class Actions:
 
     def evict(self, number: str) -> None:
         """Deletes a pod. The new pod is Pending until the next ``wait``."""
-        self.cluster.remove(pod_of(number))
-        self.cluster.unschedulable.add(pod_of(number))
+        self.cluster.evict(pod_of(number))
 
     def restart(self, number: str) -> None:
         """Restarts CouchDB's container."""

@@ -2,12 +2,9 @@
 
 import math
 import re
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from unittest.mock import patch
 
-from couchdiscover.errors import Interrupted
-from couchdiscover.net.deadline import Deadline
 from tests.support.guard import Guard
 from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
@@ -27,9 +24,6 @@ UNREADABLE = (
 )
 """With these limits, clients can miss documents."""
 
-LONGEST_PAUSE = 8.0
-"""Seconds to which the pauses of a run grow, so that a timeout costs few observations."""
-
 
 class Referee:
     """Its methods raise AssertionError. The first line is the same for faults of one kind."""
@@ -46,10 +40,9 @@ class Referee:
     def run_in_pod(self, pod: str, seconds: float = math.inf) -> bool:
         """Runs the initContainer or the hook. Returns whether it has succeeded."""
         result = self.logs[pod] = self.command("run", pod, seconds)
-        self._cluster.existing[pod].initializing = result.code != 0
-        self._cluster.publish()
+        has_succeeded = self._cluster.end_run(pod, result.code)
         self._judge(result, pod)
-        return result.code == 0
+        return has_succeeded
 
     def run_job(self, command: str) -> Result:
         """Runs a command for the whole StatefulSet."""
@@ -63,7 +56,7 @@ class Referee:
         cluster, clients = self._cluster, self._clients
         served = {other: clients.served(other) for other in cluster.ready_pods}
         guard = Guard(cluster)
-        with self._excused_sessions(), self._short_waits(seconds):
+        with self._excused_sessions(), cluster.short_waits(seconds):
             result = run(cluster, command, pod=pod, **self._variables(pod))
         cluster.intercept = None
         cluster.publish()
@@ -102,20 +95,6 @@ class Referee:
         if len(secrets) < 2:
             return nullcontext()
         return patch.object(Promises, "_find_refused_sessions", return_value=())
-
-    @contextmanager
-    def _short_waits(self, patience: float) -> Iterator[None]:
-        network, sleep = self._cluster.network, Deadline.sleep
-        began = network.now()
-
-        def doze(deadline: Deadline, seconds: float) -> None:
-            waited = network.now() - began
-            if waited > patience:
-                raise Interrupted(15, "SIGTERM")
-            sleep(deadline, max(seconds, min(waited, LONGEST_PAUSE)))
-
-        with patch.object(Deadline, "sleep", doze):
-            yield
 
     # --- after exit code 0 ---
 

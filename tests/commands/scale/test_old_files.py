@@ -1,0 +1,255 @@
+"""An old file gives its late writes, and nothing that clients have deleted."""
+
+from typing import Any
+
+import pytest
+
+from couchdiscover.commands.move import observe, phases
+from couchdiscover_sandbox.couchdb.documents import Document, edit
+from couchdiscover_sandbox.couchdb.volume import File, checkpoint_id
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.histories.limits import said
+from tests.support.histories.scaling.actions import OLD_FILE, Actions
+from tests.support.histories.scaling.generator import SCALING
+from tests.support.histories.scaling.ledger import COUNTER, REVS_LIMIT
+from tests.support.nodes import Make, intercept
+from tests.support.runs import run
+from tests.support.scaling import add_late_writes, assert_data_on, with_data
+
+TWICE_MOVED = "large=1: create a q=2; upgrade 6; add a; before 3"
+REFUSED = "Do not remove the drained pods: cannot copy all writes from"
+FORGETTING = ["purge a", "wear a"]
+
+slow = pytest.mark.slow
+
+
+def mapped(actions: Actions, name: str) -> list[File]:
+    shards = actions.cluster.node("couchdb-0").map_of("a")
+    assert shards
+    return [*actions.ledger.files(shards, *shards.ranges_of(name)).values()]
+
+
+def write_late(actions: Actions, *, also_to: int = 0) -> list[str]:
+    """Writes to each drained file, and to so many mapped copies. CouchDB pushes none of it."""
+    actions.late("a")
+    names = [*actions.ledger.databases["a"].late_writes]
+    for name in names:
+        for file in mapped(actions, name)[:also_to]:
+            file.put(Document.of(name, f"1-{'a' * 32}", {"value": "late"}))
+    assert names
+    return names
+
+
+def are_saved(actions: Actions, names: list[str]) -> bool:
+    return all(name in file.live for name in names for file in mapped(actions, name))
+
+
+def drain_again(actions: Actions) -> int:
+    """Fails if a deleted document is back, or if a failure is not a refusal that names files."""
+    actions.play("scale 3")
+    actions.cluster.network.skip(60)
+    actions.ledger.judge_copies()
+    if actions.last.code:
+        assert (actions.last.code, bool(OLD_FILE.search(said(actions.last)))) == (6, True)
+    return actions.last.code
+
+
+# --- late writes ---
+
+
+@slow
+@pytest.mark.parametrize("history", ["replicas=4: before 3", "replicas=5: before 3"])
+@pytest.mark.parametrize("also_to", [0, 1, 2])
+def test_a_write_in_the_last_moment_is_saved(
+    history: str, also_to: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Earlier, the drain would see that the mapped copies differ."""
+    with SCALING.after(history) as actions:
+        late, find = list[str](), observe.find_late_writes
+
+        def write_and_find(*arguments: Any) -> object:
+            late[:] = late or write_late(actions, also_to=also_to)
+            return find(*arguments)
+
+        monkeypatch.setattr(observe, "find_late_writes", write_and_find)
+        actions.play("before 3")
+        assert are_saved(actions, late)
+
+
+@slow
+def test_a_checkpoint_with_a_lost_copy_proves_nothing() -> None:
+    with SCALING.after("replicas=4: before 3") as actions:
+        late = write_late(actions)
+        for file in actions.cluster.node("couchdb-3").volume.shards.values():
+            file.put_local(checkpoint_id(file.uuid, "0" * 32), {"seq": file.update_seq})
+        assert drain_again(actions) == 0
+        assert are_saved(actions, late)
+
+
+@slow
+@pytest.mark.parametrize(("updates", "code"), [(REVS_LIMIT, 0), (REVS_LIMIT + 1, 6)])
+def test_a_late_update_of_a_document_that_clients_keep_editing(updates: int, code: int) -> None:
+    """It may be copied for as long as the copies remember the revision with its number."""
+    with SCALING.after("replicas=4: create a q=1; upgrade 5; before 3") as actions:
+        nodes = map(actions.cluster.node, actions.cluster.pods[3:])
+        old, *_ = (f for n in nodes for path, f in n.volume.shards.items() if "/a." in path)
+        old.put(edit(old.docs["d0"], "d0", {"value": "late"}, old.docs["d0"].winner.name))
+        actions.ledger.write("a", "d0", times=updates)
+        assert drain_again(actions) == code
+        late = old.docs["d0"]
+        assert [file.lacks(late) for file in mapped(actions, "d0")] == [bool(code)] * 3
+
+
+def test_refused_late_writes_end_the_drain_at_once(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    path = add_late_writes(sandbox, "couchdb-3", 2)
+
+    def validate(_pod: str, request: Request) -> Response | None:
+        is_late = request.path.endswith("/_bulk_docs") and b'"late' in request.body
+        return Response(201, [{"id": "late", "error": "forbidden"}]) if is_late else None
+
+    intercept(sandbox, validate)
+    began = sandbox.network.now()
+    ended = run(sandbox, "scale", "--replicas=3", "--timeout=1h").expect(
+        6, f"{REFUSED} 1 old file."
+    )
+    assert sandbox.network.now() - began < 120, "it has waited for the timeout"
+    assert OLD_FILE.findall(said(ended)) == [("couchdb-3", path)]
+    assert sandbox.replicas == 4
+    sandbox.intercept = None
+    run(sandbox, "scale", "--replicas=3").expect(0)
+    assert_data_on(sandbox, 3, late_writes=2)
+
+
+@slow
+def test_a_write_that_couchdb_is_about_to_push_is_not_refused() -> None:
+    with SCALING.after("replicas=4 slow=1: before 3; purge a; wait") as actions:
+        late, network = write_late(actions), actions.cluster.network
+        node = actions.cluster.node("couchdb-3")
+        for path in node.volume.shards:
+            network.replication.written(node.name, path)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(phases, "REQUEST_SECONDS", 0.0)
+            assert drain_again(actions) == 0
+        assert are_saved(actions, late)
+
+
+# --- what the copies have forgotten ---
+
+
+@slow
+@pytest.mark.parametrize("forget", FORGETTING)
+class TestForgottenRevisions:
+    @pytest.mark.parametrize("large", [0, 1])
+    def test_a_range_was_only_on_drained_pods(self, forget: str, large: int) -> None:
+        with SCALING.after(f"replicas=6 large={large}:") as actions:
+            last = {*map(actions.cluster.name_of, actions.cluster.pods[3:])}
+            ask = actions.ledger.ask
+            while last not in map(set, ask("couchdb-0", "GET", "/a/_shards")["shards"].values()):
+                actions.create("a", "q=2")
+            actions.play("before 3")
+            actions.play(forget)
+            assert drain_again(actions) == 0
+
+    @pytest.mark.sampled
+    @pytest.mark.parametrize("lost", "012")
+    @pytest.mark.parametrize("n", [2, 3])
+    def test_a_volume_is_lost(self, forget: str, n: int, lost: str) -> None:
+        with SCALING.after(f"n={n} {TWICE_MOVED}; lose {lost}; wait; {forget}") as actions:
+            drain_again(actions)
+
+    @pytest.mark.sampled
+    @pytest.mark.parametrize("n", [1, 2, 3])
+    @pytest.mark.parametrize("drain", ["wait", "before 3"])
+    def test_the_file_is_from_a_scale_up(self, forget: str, n: int, drain: str) -> None:
+        history = f"create a q=8; upgrade 4; add a; upgrade 7; {drain}; {forget}"
+        with SCALING.after(f"large=1 n={n}: {history}") as actions:
+            drain_again(actions)
+
+    def test_the_file_also_has_a_late_write(self, forget: str) -> None:
+        """After a purge, nothing tells the late write from a purged document."""
+        with SCALING.after(f"{TWICE_MOVED}; {forget}") as actions:
+            late = write_late(actions)
+            assert drain_again(actions) == (6 if forget == "purge a" else 0)
+            actions.play("settle 3")
+            assert are_saved(actions, late)
+
+    def test_a_late_write_is_saved_and_then_deleted(self, forget: str) -> None:
+        with SCALING.after(f"replicas=4: before 3; late a; before 3; {forget}") as actions:
+            assert drain_again(actions) == 6
+
+
+@slow
+@pytest.mark.parametrize("replicas", [4, 5, 6])
+def test_clients_edit_one_document_all_the_time(replicas: int) -> None:
+    with SCALING.after(f"replicas={replicas} busy=1 slow=1: before 3") as actions:
+        assert actions.last.code == 0
+        assert mapped(actions, COUNTER)[0].docs[COUNTER].winner.position > 2 * REVS_LIMIT
+        assert drain_again(actions) == 0
+
+
+# --- old files on the pods that get copies ---
+
+
+def is_moving(actions: Actions) -> bool:
+    maps = actions.cluster.node("couchdb-0").dbs.docs.values()
+    return any("couchdiscover" in document.winner.body for document in maps)
+
+
+@slow
+def test_all_blocking_files_are_named_before_a_move_begins() -> None:
+    with SCALING.after("large=1: create a q=8; upgrade 6; wear a; before 3") as actions:
+        files = OLD_FILE.findall(said(actions.last))
+        actions.last.expect(6, f"could come back from {len(files)} old files.", steps=[])
+        assert len({path for _, path in files}) > 1
+        assert "drain --cancel" not in said(actions.last)
+        actions.play("follow")
+        assert drain_again(actions) == 0
+
+
+@slow
+def test_the_refusal_names_the_way_out_of_begun_moves() -> None:
+    """A killed drain has begun moves, and then the files for other moves become outdated."""
+    with SCALING.after("large=1: create a q=8; upgrade 6") as actions:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(phases, "wait_for_requests", lambda _: actions.commands.signal(9))
+            actions.play("drain 5")
+        assert is_moving(actions)
+        actions.play("wear a")
+        actions.play("before 3")
+        actions.last.expect(6, "`couchdiscover drain --cancel`")
+        actions.play("drain cancel")
+        assert (actions.last.code, is_moving(actions)) == (0, False)
+
+
+@slow
+def test_a_blocked_share_gets_a_warning_whose_advice_helps() -> None:
+    with SCALING.after("replicas=4 large=1 feed=1: upgrade 3; purge a; upgrade 4") as actions:
+        assert "old files block moves" in said(actions.last.expect(0))
+        assert "cannot move there: couchdb-3." in said(actions.last)
+        for pod, path in OLD_FILE.findall(said(actions.last)):
+            actions.delete_old_file(pod, path)
+        actions.play("rebalance")
+        assert "The data is balanced," in said(actions.last.expect(0))
+
+
+@slow
+def test_a_missing_copy_moves_no_other_database() -> None:
+    with SCALING.after("replicas=5 large=1: create a q=1") as actions:
+        for name in "cdef":  # CouchDB happens to put them on the same nodes
+            actions.cluster.network.random.seed(0)
+            actions.ledger.create(name)
+        for action in ("drop a", "create b q=1&n=2", "upgrade 5"):
+            actions.play(action)
+        assert actions.last.step_kinds.count("copy_shards") == 1
+        assert "not evened out" in said(actions.last)
+
+
+def test_a_drained_pod_that_restarts_is_not_told_to_rebalance(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    sandbox.restart("couchdb-3")
+    sandbox.network.skip(60)
+    for pod in ("couchdb-3", None):
+        assert "rebalance" not in said(run(sandbox, pod=pod).expect(0))

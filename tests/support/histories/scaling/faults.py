@@ -1,0 +1,57 @@
+"""What the histories of scaling check, and their only excuses."""
+
+from enum import Enum, StrEnum
+
+
+class Fault(StrEnum):
+    """The checks. tests/slow/test_scaling_histories.py plants each of these faults."""
+
+    WRITE_LOST = "a write is lost or hidden"
+    DOCUMENT_BACK = "a deleted document is back"
+    DATABASE_HIDDEN = "a database is hidden"
+    DATABASE_BACK = "a deleted database is back"
+    LOCAL_DOCUMENT_LOST = "a local document is lost"
+    SETTING_LOST = "a setting of a database is lost"
+    READY_OUTSIDE = "a Ready pod is not a member"
+    POD_STAYS_OUT = "a pod does not start"
+    ENDLESS = "a command does not end"
+    REPEAT_FAILS = "a repeated drain fails"
+    # after exit code 0
+    STAYS_CORDONED = "a pod stays cordoned"
+    MAINTENANCE_STAYS = "the maintenance mode stays"
+    MOVE_STAYS = "a move stays"
+    REMOVED_POD_MAPPED = "a shard map names a removed pod"
+    TOO_FEW_COPIES = "a range has too few copies"
+    WRONG_MEMBERS = "a node lists the wrong members"
+    NO_SHARE = "a pod has not got its share"
+    # when the operator follows the messages
+    STUCK = "the advice does not help"
+    SECOND_PASS = "old files are refused again"
+    CHECK_DISAGREES = "check disagrees"
+    IDLE_FAILS = "an idle upgrade fails"
+    IDLE_WRITES = "an idle upgrade writes"
+
+
+def expect(is_true: object, fault: Fault, *details: object) -> None:
+    """Raises the fault unless something is true."""
+    assert is_true, "\n".join(map(str, [fault, *details]))
+
+
+class Excuse(Enum):
+    """What the histories leave out or accept. Each value quotes a line of our pages."""
+
+    PURGE_DURING_MOVE = "avoid purges during a move"
+    PURGE_BETWEEN_RUNS = "deleted and then purged between a killed run and the next"
+    BUSY_WHILE_AWAY = "That is so with any replication"
+    READY_BEFORE_JOIN = "Keep clients away until the pod has joined"
+    PEERS_DOWN = "It can then lack writes that only these peers have"
+    SETTINGS_NOT_REPAIRED = "CouchDB never repairs local documents or `_revs_limit` on a node"
+    LAST_COPY = "Only a backup brings back"
+    ONE_VOLUME = "Writes that got status 202 can be"
+    REMOVED_UNREAD = "it could have documents that no other pod has"
+    LAST_WRITES_RETURN = "If the pod returns, CouchDB pushes its last writes"
+    STAYS_DRAINED = "the pod stays drained, with a warning"
+    NO_REBALANCE = "No `rebalance` follows"
+    UNEVEN = "misses an even placement"
+    BLOCKED_SHARE = "keep their ranges off their pods"
+    NEWLY_BLOCKING = "Busy documents can make further files block"
