@@ -96,7 +96,7 @@ def domains_of(observation: Observation) -> Domains:
     placement = parse_placement(node.config.placement)
     return Domains(
         {node.name: places.get(node.pod, Place()) for node in observation.nodes},
-        node.member_settings.zones if placement else {},
+        node.member_settings.zones if placement and node.member_settings else {},
         placement,
     )
 

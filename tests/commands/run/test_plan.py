@@ -340,6 +340,7 @@ PLACED = Config(SAME, placement="a:2")
             ["couchdb-1"],
             id="a zone is never replaced",
         ),
+        pytest.param(cluster(0, 1, config=PLACED), 2, [], id="the zones were not read"),
         pytest.param(
             cluster(0, 1, config=Config(SAME, placement="b:2"), zones={}),
             2,

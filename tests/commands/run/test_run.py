@@ -61,8 +61,8 @@ def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -
     """Where news of members are spread at once, so that nothing is waited for."""
     sandbox = make_sandbox(nodes, pace=0.0)
     copies = 2 * 12  # of the system databases: their counts, and their permissions
-    assert len(run(sandbox).requests) <= 31 * nodes + 12 + copies
-    assert len(run(sandbox).requests) <= 13 * nodes + 8 + copies
+    assert len(run(sandbox).requests) <= 29 * nodes + 12 + copies
+    assert len(run(sandbox).requests) <= 12 * nodes + 8 + copies
 
 
 def test_shard_maps_are_read_from_one_node(make_sandbox: Make) -> None:

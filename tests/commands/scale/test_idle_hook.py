@@ -15,11 +15,12 @@ AFTER = ("scale", "--phase=after")
 
 
 @pytest.mark.parametrize("databases", [0, pytest.param(60, marks=pytest.mark.slow)])
-@pytest.mark.parametrize(("nodes", "more"), [(3, 7), (5, 11)])
+@pytest.mark.parametrize(("nodes", "more"), [(3, 10), (5, 16)])
 def test_it_needs_hardly_more_requests_than_run(
     make_sandbox: Make, databases: int, nodes: int, more: int
 ) -> None:
-    """Only the shard splits are added, and of each node the features and the share record."""
+    """Only the shard splits are added, and of each node the features, the drain status and the
+    share record."""
     sandbox = make_sandbox(nodes)
     run(sandbox, *AFTER).expect(0)
     add_databases(sandbox, sandbox.pods, databases)
