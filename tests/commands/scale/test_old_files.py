@@ -5,6 +5,8 @@ from typing import Any
 import pytest
 
 from couchdiscover.commands.move import observe, phases
+from couchdiscover.couch.shards import Transfer
+from couchdiscover.observe.readers import Readers
 from couchdiscover_sandbox.couchdb.documents import Document, edit
 from couchdiscover_sandbox.couchdb.volume import File, checkpoint_id
 from couchdiscover_sandbox.http import Request, Response
@@ -221,6 +223,23 @@ def test_the_refusal_names_the_way_out_of_begun_moves() -> None:
         actions.last.expect(6, "`couchdiscover drain --cancel`")
         actions.play("drain cancel")
         assert (actions.last.code, is_moving(actions)) == (0, False)
+
+
+@slow
+def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A scale-up is taken back while the shard maps name four copies. A write that is on its way
+    to the new copy would look like a forgotten revision."""
+    with SCALING.after(": apply 4") as actions:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(phases, "wait_for_requests", lambda _: actions.commands.signal(9))
+            actions.play("rebalance")
+        assert is_moving(actions)
+
+        def blocks_if_mapped(readers: Readers, transfer: Transfer, _: object) -> bool:
+            return transfer.file in readers.observation.mapped_on(transfer.target.node)
+
+        monkeypatch.setattr(observe, "blocks_move", blocks_if_mapped)
+        assert drain_again(actions) == 0
 
 
 @slow
