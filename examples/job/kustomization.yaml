@@ -1,4 +1,5 @@
 # Run `kubectl apply -k .` in the namespace of the cluster.
+# Before you repeat that, delete the Job couchdiscover: a finished Job does not run again.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

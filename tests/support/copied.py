@@ -1,0 +1,28 @@
+"""Copies of the examples that have only what their own instructions say to copy."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+from tests.support.examples import EXAMPLES
+from tests.support.markdown import code
+
+WORKFLOW = EXAMPLES / "ci" / "workflow.yaml"
+
+
+def copy_for_workflow(folder: Path) -> Path:
+    """Runs the commands in the workflow's first comment. Returns the copy of the workflow."""
+    commands = re.findall(r"^#   (.+)", WORKFLOW.read_text(), re.MULTILINE)
+    (folder / "examples").symlink_to(EXAMPLES)
+    subprocess.run(["bash", "-ec", "\n".join(commands)], cwd=folder, check=True)
+    (folder / "examples").unlink()
+    (workflow,) = folder.glob(".github/workflows/*")
+    return workflow
+
+
+def copy_example(name: str, folder: Path) -> None:
+    """Copies an example to ``examples`` in a folder, with what examples/README.md adds to it."""
+    (others,) = re.findall(r"Copy it together with (.*)", (EXAMPLES / "README.md").read_text())
+    for copied in {name, *code(others)}:
+        shutil.copytree(EXAMPLES / copied, folder / "examples" / copied)
