@@ -84,7 +84,8 @@ class RealNode:
     Its configuration is the release's default with the settings in ``ini``. ``home`` gives it
     another release than the network's. With ``certificate``, a PEM file with key and chain, it
     serves https at ``port``. ``arguments`` are more lines of vm.args. With the name ``NO_NAME``,
-    it starts without a name. Raises NoReleaseError.
+    it starts without a name. It also reads the files in ``default.d`` and ``local.d`` of its
+    ``folder``. Raises NoReleaseError.
     """
 
     def __init__(
@@ -277,7 +278,13 @@ class RealNode:
     def _ini_files(self) -> list[Path]:
         # CouchDB writes changes to the last file. It splits the list at spaces, which the path of a
         # user's cache may contain. So the first path is relative: bin/couchdb changes to its home.
-        return [Path("etc/default.ini"), self.folder / "node.ini", self.folder / "local.ini"]
+        return [
+            Path("etc/default.ini"),
+            self.folder / "node.ini",
+            *sorted(self.folder.glob("default.d/*.ini")),
+            self.folder / "local.ini",
+            *sorted(self.folder.glob("local.d/*.ini")),
+        ]
 
     def _write_fixed_files(self) -> None:
         fixed = {
@@ -328,6 +335,8 @@ class RealNode:
     def _has_hashed_passwords(self) -> bool:
         """Whether CouchDB has replaced the administrators' passwords in its configuration by
         hashes. Until then, it refuses every login."""
+        if self._ini_files()[-1].parent != self.folder:  # that file can be read-only
+            return "config: [admins]" in self.read_log()
         lines = (self.folder / "local.ini").read_text().splitlines()
         admins = {f"{user} = {password}" for user, password in self._ini["admins"].items()}
         return not any(line in admins and " = -" not in line for line in lines)

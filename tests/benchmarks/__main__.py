@@ -126,6 +126,7 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
 
     return {
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
+        "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
         "idle-hook": lambda: databases.idle_hook(turns, size or 10_000),
         "many-real": lambda: databases.read_real(turns, size or 5000, home()),
         "restart": lambda: starts.restart(turns, home()),

@@ -29,6 +29,7 @@ from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
 from tests.benchmarks.versions import create_empty
+from tests.support.checkpoints import measure_with_checkpoints, of_couchdb, of_pouchdb
 from tests.support.many import HERE, Work, cluster_for, measure
 from tests.support.nodes import ask, send_request
 from tests.support.processes import MAX_SECONDS
@@ -119,6 +120,23 @@ def read_simulated(turns: Turns, databases: int) -> list[Row]:
             compare = partial(results.rows, f"{title}, {databases:,} simulated databases")
             rows += compare("peak memory", lambda usage: usage.memory, "MiB")
             rows += compare("processor time", lambda usage: usage.cost.cpu, "s")
+    return rows
+
+
+def with_checkpoints(turns: Turns, devices: int) -> list[Row]:
+    """Measures a refill and a drain after so many devices with PouchDB have replicated, and a
+    refill with as many bytes in checkpoints of CouchDB's replicator."""
+    cases = {
+        "a refill, PouchDB": (Work.POD, of_pouchdb, devices, 1),
+        "a refill, CouchDB's replicator": (Work.POD, of_couchdb, devices * 3 // 100, 30),
+        "a drain, PouchDB": (Work.DRAIN, of_pouchdb, devices, 1),
+    }
+    rows = []
+    for title, (work, checkpoint, count, databases) in cases.items():
+        results = turns.take(partial(measure_with_checkpoints, work, checkpoint, count, databases))
+        compare = partial(results.rows, f"{title}, {count:,} checkpoints")
+        rows += compare("peak memory", lambda usage: usage.memory, "MiB")
+        rows += compare("processor time", lambda usage: usage.cost.cpu, "s")
     return rows
 
 

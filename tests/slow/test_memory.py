@@ -1,4 +1,4 @@
-"""The peak memory of the commands grows little with the number of databases.
+"""The peak memory of the commands grows little with the number of databases and checkpoints.
 
 The limits are generous. ``tests/benchmarks`` has the exact numbers, also for whole moves.
 """
@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from tests.support.checkpoints import Checkpoint, measure_with_checkpoints, of_couchdb, of_pouchdb
 from tests.support.many import Work, cluster_for, measure
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
@@ -34,3 +35,13 @@ def peak_memory(work: Work, databases: int) -> float:
 def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, limit: float) -> None:
     growth = (peak_memory(work, many) - peak_memory(work, few)) / (many - few)
     assert growth <= limit
+
+
+@pytest.mark.parametrize(
+    ("checkpoint", "devices"),
+    [pytest.param(of_pouchdb, 8000, id="PouchDB"), pytest.param(of_couchdb, 400, id="CouchDB")],
+)
+def test_a_refill_with_many_checkpoints_fits_into_its_pod(
+    checkpoint: Checkpoint, devices: int
+) -> None:
+    assert measure_with_checkpoints(Work.POD, checkpoint, devices).memory < 128

@@ -5,6 +5,7 @@ from bisect import bisect_left, bisect_right
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from itertools import chain
+from operator import itemgetter
 from typing import Any
 
 from couchdiscover_sandbox.couchdb.answers import OK, bad_request, missing, not_allowed
@@ -87,15 +88,17 @@ def setting(request: Request, files: Sequence[File], name: str) -> Response:
     return Response(200, files[0].settings.get(name, SETTINGS[name]))
 
 
-def local_docs(file: File, query: Mapping[str, str]) -> Json:
-    """Answers ``_local_docs`` for a file."""
+def local_docs(files: Sequence[File], query: Mapping[str, str]) -> Json:
+    """Answers ``_local_docs`` for several files together."""
     first, last = (json.loads(query.get(k, d)) for k, d in (("startkey", '""'), ("endkey", '"~"')))
+    bodies = (body for file in files for body in file.local.values())
+    chosen = sorted(
+        (body for body in bodies if first <= body["_id"] <= last), key=itemgetter("_id")
+    )
     rows = []
-    for name in sorted(file.local):
-        body = file.local[name]
-        if first <= body["_id"] <= last:
-            row = {"id": body["_id"], "key": body["_id"], "value": {"rev": body["_rev"]}}
-            rows.append({**row, **({"doc": body} if "include_docs" in query else {})})
+    for body in chosen[: int(query.get("limit", len(chosen)))]:
+        row = {"id": body["_id"], "key": body["_id"], "value": {"rev": body["_rev"]}}
+        rows.append({**row, **({"doc": body} if "include_docs" in query else {})})
     return {"total_rows": None, "offset": None, "rows": rows}
 
 

@@ -28,7 +28,8 @@ def test_an_installation_in_zones(make_sandbox: Make) -> None:
 @pytest.mark.slow
 def test_data_moves(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3, ini=NO_COOKIES)
-    run(sandbox, "scale", "--replicas=4").expect(0)
+    warnings = run(sandbox, "scale", "--replicas=4").expect(0).json["warnings"]
+    assert "this run's requests do not expire" in str(warnings)
     assert_data_on(sandbox, 4)
 
 

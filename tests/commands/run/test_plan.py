@@ -12,10 +12,11 @@ from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.shards import Copy, VolumeMarker
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Confirm, Done, Stage
-from couchdiscover.kube.topology import Place
+from couchdiscover.kube.topology import Place, Volume
 from tests.support.observations import (
     RANGE,
     SAME,
+    VOLUMES,
     cluster,
     database,
     incomplete,
@@ -438,3 +439,39 @@ def test_a_file_that_could_have_documents_of_its_own_delays_the_success() -> Non
     assert isinstance(plan_statefulset(seen), Done)
     unmapped = UnmappedFiles(unverified={Copy(name(2), ORDERS.file(RANGE))})
     assert isinstance(plan_statefulset(replace(seen, copies=Copies(unmapped=unmapped))), Confirm)
+
+
+JOINED = [*cluster(0, 1, 2)[:2], member(2, 0, 1, identity={SECRET: "other"})]
+CUT_OFF = [replace(JOINED[0], connected=names(0, 1)), *JOINED[1:]]
+UNFINISHED = [*JOINED[:2], replace(JOINED[2], state=SetupState.ENABLED)]
+
+
+@pytest.mark.parametrize(
+    ("seen", "comes_first"),
+    [
+        pytest.param(observation(*JOINED, size=4), True, id="only a new pod is absent"),
+        pytest.param(observation(*JOINED[1:]), False, id="a member is absent"),
+        pytest.param(observation(*CUT_OFF, size=4), False, id="members are not connected"),
+        pytest.param(observation(*UNFINISHED, size=4), False, id="a node is not finished"),
+        pytest.param(observation(*JOINED, size=4, rollout=True), False, id="a rollout"),
+    ],
+)
+def test_a_job_copies_settings_before_it_waits(seen: Observation, comes_first: bool) -> None:
+    first = next(stage for stage in remaining_stages(seen) if stage)
+    assert any(isinstance(step, SyncSettings) for step in first.steps) is comes_first
+
+
+@pytest.mark.parametrize(
+    ("path", "is_read_only", "copies_settings"),
+    [
+        ("local.d/local.ini", True, False),
+        ("default.d/own.ini", True, True),
+        ("local.d", False, True),
+    ],
+)
+def test_finish_cluster_needs_a_writable_ini_file(
+    path: str, is_read_only: bool, copies_settings: bool
+) -> None:
+    volumes = VOLUMES | {f"/opt/couchdb/etc/{path}": Volume(False, read_only=is_read_only)}
+    steps = steps_of(observation(node(0, 1), node(1, 0), size=2, volumes=volumes))
+    assert steps == [FinishCluster("couchdb-0", copies_settings)]

@@ -1,10 +1,11 @@
 """``run`` undoes no change of a password, keeps the UUID, and says if CouchDB cannot save."""
 
+import json
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from hashlib import pbkdf2_hmac
 from pathlib import Path
@@ -16,6 +17,7 @@ from requests.auth import HTTPBasicAuth
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover_sandbox.couchdb.config import hash_password
+from couchdiscover_sandbox.manifests import add
 from couchdiscover_sandbox.real import RealNode
 from tests.support.nodes import (
     Make,
@@ -23,6 +25,7 @@ from tests.support.nodes import (
     assert_ready,
     pretend_uptime,
     put,
+    send_request,
     start_in_order,
     start_pod,
     stop_pods,
@@ -212,6 +215,46 @@ def test_a_real_node_cannot_write_its_ini_file(real_sandbox: Make) -> None:
         for ended in (succeed(sandbox), succeed(sandbox, "check")):
             assert warns(ended, "The next restart loses")
     assert_ready(sandbox)
+
+
+@contextmanager
+def mounting(make: Make, path: str) -> Iterator[Sandbox]:
+    """Starts three new pods that mount a ConfigMap as this file in CouchDB's etc."""
+    sandbox, text = make(0, ini=QUICK_LOGINS), "[couchdb]\nmax_dbs_open = 700\n"
+    config_map = {"kind": "ConfigMap", "metadata": {"name": "ini"}, "data": {"own.ini": text}}
+    add(sandbox.manifests, json.dumps({"apiVersion": "v1", **config_map}), "the test", "default")
+    pod = sandbox.statefulset["spec"]["template"]["spec"]
+    pod["securityContext"] = {"runAsUser": 5984}
+    pod["volumes"] = [{"name": "ini", "configMap": {"name": "ini"}}]
+    mount = {"name": "ini", "mountPath": f"/opt/couchdb/etc/{path}", "subPath": "own.ini"}
+    pod["containers"][0]["volumeMounts"].append(mount)
+    sandbox.api.put(sandbox.statefulset)
+    sandbox.scale(3, running=False)
+    with ExitStack() as mounts:
+        for node in (node for node in sandbox.nodes.values() if isinstance(node, RealNode)):
+            (node.folder / path).parent.mkdir()
+            (node.folder / path).write_text(text)
+            mounts.enter_context(read_only(node.folder / path))
+        for name in sandbox.pods:
+            sandbox.start(name)
+        yield sandbox
+
+
+@pytest.mark.parametrize("path", ["default.d/own.ini", "local.d/local.ini"])
+def test_new_pods_that_mount_an_ini_file(newest_or_real: Make, path: str) -> None:
+    """CouchDB saves settings in its last ini file. The warning's advice leads to the first case."""
+    is_last = path.startswith("local.d")
+    with mounting(newest_or_real, path) as sandbox:
+        formed = succeed(sandbox)
+        assert_ready(sandbox)
+        assert warns(formed, "Mount your own files in default.d") is is_last
+        assert ("settings_unsaved" in succeed(sandbox, "check").problems) is is_last
+        assert ask(sandbox, "couchdb-1", f"{CONFIG}/couchdb/max_dbs_open") == "700"
+        saved = send_request(sandbox, "couchdb-1", f"{CONFIG}/couchdb/max_dbs_open", "PUT", "800")
+        finish = {"action": "finish_cluster"}
+        finished = send_request(sandbox, "couchdb-0", "/_cluster_setup", "POST", finish)
+        assert (saved.status_code, finished.status_code) == ((400, 500) if is_last else (200, 400))
+        assert ("unable to sync admin passwords" in finished.text) is is_last
 
 
 @contextmanager

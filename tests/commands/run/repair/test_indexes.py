@@ -33,7 +33,7 @@ Build = Callable[[int], tuple[int, int] | None]
 def lose_indexed_volume(make: Make, build: Build) -> Sandbox:
     sandbox = with_orders(make)
     put(sandbox, FIRST, "/orders/_design/app", VIEW)
-    file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app"})
+    file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app", "purge_seq": 0})
     path = next(path for path in sandbox.node(FIRST).volume.shards if "/orders." in path)
     sandbox.lose_volume(SECOND)
     began = sandbox.network.now()

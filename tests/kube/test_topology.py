@@ -1,0 +1,20 @@
+"""Why a pod does not exist."""
+
+import pytest
+
+from tests.support.observations import observation
+
+
+@pytest.mark.parametrize(
+    ("starts_in_order", "created", "ready", "advice"),
+    [
+        pytest.param(False, 0, 0, "describe statefulset couchdb", id="Parallel, and no pod"),
+        pytest.param(False, 2, 1, "describe statefulset couchdb", id="Parallel, and some pods"),
+        pytest.param(True, 0, 0, "describe statefulset couchdb", id="the first pod is refused"),
+        pytest.param(True, 2, 2, "describe statefulset couchdb", id="all earlier pods are Ready"),
+        pytest.param(True, 2, 1, "podManagementPolicy: Parallel", id="an earlier pod is not"),
+    ],
+)
+def test_the_advice(starts_in_order: bool, created: int, ready: int, advice: str) -> None:
+    seen = observation(starts_in_order=starts_in_order, created_pods=created, ready_pods=ready)
+    assert advice in seen.topology.absent_because("couchdb-2")
