@@ -443,7 +443,7 @@ def test_a_file_that_could_have_documents_of_its_own_delays_the_success() -> Non
 
 JOINED = [*cluster(0, 1, 2)[:2], member(2, 0, 1, identity={SECRET: "other"})]
 CUT_OFF = [replace(JOINED[0], connected=names(0, 1)), *JOINED[1:]]
-UNFINISHED = [*JOINED[:2], replace(JOINED[2], state=SetupState.ENABLED)]
+UNFINISHED = [*JOINED[:2], replace(JOINED[2], state=SetupState.ENABLED, maps=node(2).maps)]
 
 
 @pytest.mark.parametrize(
