@@ -38,26 +38,33 @@ def with_scale_down(
 ) -> Verdict[ScaleStep]:
     """Adds to the plan of a drain what comes after it."""
     if isinstance(verdict, Apply):
-        return replace(verdict, later=[*verdict.later, *_rest(verdict, observation, change)])
+        return replace(verdict, later=[*verdict.later, *_after_drain(verdict, observation, change)])
     if isinstance(verdict, Wait) and (plan := verdict.planned) is not None:
-        later = [*plan.later, *_rest(plan, observation, change)]
+        later = [*plan.later, *_after_drain(plan, observation, change)]
         return replace(verdict, planned=replace(plan, later=later))
     return verdict
 
 
-def _rest(plan: Apply[Step], observation: Observation, change: Change) -> list[Step]:
-    steps = [*plan.steps, *plan.later]
+def _after_drain(plan: Apply[Step], observation: Observation, change: Change) -> list[Step]:
+    """Returns what follows the plan: restarts, the new size, and the removal of the old names."""
     pods = observation.pod_by_name
-    members = sorted((pod, name) for name, pod in pods.items() if pod in change.pods)
-    sources = {step.source for step in steps if isinstance(step, CopyShard)}
-    sources |= {step.pod for step in steps if isinstance(step, DropCopy)}
-    sources -= {step.pod for step in steps if isinstance(step, RestartNode)}
-    rest = [
-        *(RestartNode(pod, name, following=0) for pod, name in members if pod in sources),
+    leaving = sorted((pod, name) for name, pod in pods.items() if pod in change.pods)
+    restarting = _pods_to_restart([*plan.steps, *plan.later])
+    steps = [
+        *(RestartNode(pod, name, following=0) for pod, name in leaving if pod in restarting),
         SetReplicas.of(change),
-        *(RemoveOldName(observation.nodes[0].pod, name) for _, name in members),
+        *(RemoveOldName(observation.nodes[0].pod, name) for _, name in leaving),
     ]
-    return [step for step in rest if step not in plan.steps]
+    return [step for step in steps if step not in plan.steps]
+
+
+def _pods_to_restart(steps: Sequence[Step]) -> set[str]:
+    """A drain restarts each pod that has given up a copy. The plan lists only the restarts that are
+    already due, so this returns the other ones."""
+    moved_from = {step.source for step in steps if isinstance(step, CopyShard)}
+    dropped_from = {step.pod for step in steps if isinstance(step, DropCopy)}
+    already_planned = {step.pod for step in steps if isinstance(step, RestartNode)}
+    return (moved_from | dropped_from) - already_planned
 
 
 def summarize(steps: Sequence[Step], advice: str) -> str:

@@ -8,6 +8,7 @@ from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.outages import Outages
 from couchdiscover.observe.copies.stalls import STALL_SECONDS, Stalls, find_untouched
+from couchdiscover.observe.copies.unreadable_files import UnreadableFiles
 from tests.support.fake_nodes import FakeFile, with_files
 from tests.support.observations import RANGE, database, name, node, observation
 from tests.support.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
@@ -64,7 +65,9 @@ def test_lost_copies(holders: list[int], last_seen: str, is_lost: bool) -> None:
     """The node of couchdb-0 remembers another volume of couchdb-1."""
     orders, traces = database("orders", *holders), (Trace(name(1), "old", last_seen),)
     seen = observation(node(0, 1, maps=[orders], traces=traces), node(1, 0, maps=[orders]), size=2)
-    evidence = Evidence(with_files(seen, {}).readers, Comparison(), Outages(), CopySet())
+    evidence = Evidence(
+        with_files(seen, {}).readers, Comparison(), Outages(), UnreadableFiles(), CopySet()
+    )
     assert evidence.facts_of(Copy(name(holders[0]), orders.file(RANGE))).is_lost == is_lost
 
 
@@ -73,7 +76,7 @@ def test_lost_copies(holders: list[int], last_seen: str, is_lost: bool) -> None:
 )
 def test_a_copy_waits_for_the_other_running_nodes(down: list[int], sources: list[Copy]) -> None:
     readers = with_files(three_nodes(ORDERS, down=down), {}).readers
-    evidence = Evidence(readers, Comparison(), Outages(), CopySet())
+    evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet())
     assert [transfer.source for transfer in evidence.awaited_transfers(THIRD)] == sources
 
 
@@ -87,5 +90,5 @@ SETTINGS = {
 @pytest.mark.parametrize(("unverified", "files", "lacks"), SETTINGS.values(), ids=SETTINGS)
 def test_missing_settings(unverified: list[Copy], files: list[ShardFile], lacks: bool) -> None:
     readers = with_files(observation(node(0, 1, 2, maps=[ORDERS], files=files)), {}).readers
-    evidence = Evidence(readers, Comparison(), Outages(), CopySet(unverified))
+    evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet(unverified))
     assert evidence.facts_of(FIRST).lacks_settings == lacks

@@ -1,0 +1,64 @@
+"""When a file counts as unreadable."""
+
+import pytest
+
+from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer
+from couchdiscover.couch.shards import Transfer
+from couchdiscover.observe.copies.outages import GRACE_SECONDS
+from couchdiscover.observe.copies.unreadable_files import BROKE_OFF, UnreadableFiles
+from tests.support.fake_nodes import DAMAGED, REFUSED, FakeNodes
+from tests.support.observations import RANGE, database, name, node, observation
+
+SHOP = database("shop", 0, 1)
+PUSH = Transfer.of(SHOP.file(RANGE), name(0), name(1))
+REASON = "badmatch: file_corruption"
+
+
+@pytest.fixture
+def nodes() -> FakeNodes:
+    return FakeNodes(observation(node(0, 1, maps=[SHOP]), node(1, 0, maps=[SHOP]), size=2))
+
+
+@pytest.mark.parametrize(
+    ("failure", "seconds", "reason"),
+    [
+        pytest.param(DAMAGED, GRACE_SECONDS - 1, None, id="an error could pass"),
+        pytest.param(DAMAGED, GRACE_SECONDS, REASON, id="the error lasts"),
+        pytest.param(
+            BrokenAnswer("broke off"), GRACE_SECONDS, BROKE_OFF, id="the answers break off"
+        ),
+        pytest.param(NoAnswer("timed out"), GRACE_SECONDS, None, id="silence proves nothing"),
+        pytest.param(REFUSED, GRACE_SECONDS, None, id="a refused login proves nothing"),
+    ],
+)
+def test_when_a_file_is_unreadable(
+    nodes: FakeNodes, failure: CouchFailure, seconds: float, reason: str | None
+) -> None:
+    nodes[0].failures["shop"] = failure
+    files = UnreadableFiles()
+    for now in (0, seconds):
+        files.now = now
+        files.read(nodes.readers, [PUSH.source], {})
+    assert [*files.failing] == [PUSH.source]
+    assert files.unreadable.get(PUSH.source) == reason
+
+
+@pytest.mark.parametrize("ordinal", [0, 1], ids=["source", "target"])
+def test_a_damaged_file_that_tells_its_counts_fails_until_it_is_repaired(
+    nodes: FakeNodes, ordinal: int
+) -> None:
+    nodes[ordinal].failures["_changes"] = DAMAGED
+    files = UnreadableFiles(grace=0)
+    files.read(nodes.readers, [], {PUSH: 0})
+    files.read(nodes.readers, [], {})
+    assert files.unreadable == {PUSH[ordinal]: REASON}
+    nodes[ordinal].failures.clear()
+    files.read(nodes.readers, [], {})
+    assert not files.failing
+
+
+def test_a_missing_file_is_not_damaged(nodes: FakeNodes) -> None:
+    nodes[1].remove("shop")
+    files = UnreadableFiles(grace=0)
+    files.read(nodes.readers, [], {PUSH: 0})
+    assert not files.failing
