@@ -6,7 +6,7 @@ version: 1.0.0
 appVersion: 3.5.2.1
 kubeVersion: ">= 1.29.0-0"
 keywords: [couchdb, cluster, database]
-home: https://github.com/couchdiscover/couchdiscover
+home: https://github.com/your.account/couchdiscover
 annotations:
   licenses: Apache-2.0
 dependencies:

@@ -6,6 +6,6 @@ version: 1.0.0
 appVersion: 1.0.0
 kubeVersion: ">= 1.29.0-0"
 keywords: [couchdb, cluster]
-home: https://github.com/couchdiscover/couchdiscover
+home: https://github.com/your.account/couchdiscover
 annotations:
   licenses: Apache-2.0

@@ -1,6 +1,6 @@
 # The defaults fit the official CouchDB chart in the same release. README.md says what the hooks do.
 
-image: ghcr.io/couchdiscover/couchdiscover:1.0.0
+image: localhost/couchdiscover:1.0.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 

@@ -26,7 +26,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: wait-for-couchdb
-          image: ghcr.io/couchdiscover/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.0.0
           # This command changes nothing. It waits until the system databases answer: add your own with
           # --ensure-db. A node that is down is only a warning, so it does not stop the application.
           args: [check, --for=serving, --wait, --statefulset=couchdb, --timeout=10m]

@@ -57,7 +57,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: couchdiscover
-          image: ghcr.io/couchdiscover/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.0.0
           args: [check, --wait, --write-test, --statefulset=couchdb, --timeout=5m]
           env:
             - name: COUCHDB_USER

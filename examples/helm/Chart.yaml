@@ -9,5 +9,5 @@ dependencies:
   - name: couchdiscover
     version: 1.0.0
     condition: couchdiscover.enabled
-    # If you copy this folder: oci://ghcr.io/couchdiscover/charts, once version 1.0.0 is published.
+    # If you copy this folder: oci://ghcr.io/your.account/charts, once version 1.0.0 is published.
     repository: file://../../charts/couchdiscover

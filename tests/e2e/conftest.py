@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.examples import OUR_IMAGE
 from tests.support.helm import ClusterRelease, Release, example_chart, example_values
 from tests.support.kubectl import IMAGES, Namespace
 
@@ -54,7 +55,7 @@ other_namespace = pytest.fixture(_create_namespace, name="other_namespace")
 @pytest.fixture
 def release(namespace: Namespace, tmp_path: Path) -> Release:
     """``examples/helm`` in the namespace. It is not installed yet."""
-    ours = namespace.images["ghcr.io/couchdiscover/couchdiscover"]
+    ours = namespace.images[OUR_IMAGE]
     couchdb = namespace.images["docker.io/library/couchdb"]
     return Release(namespace.name, example_chart(tmp_path), ours, couchdb)
 

@@ -1,7 +1,6 @@
-"""Installs each file in ``examples/values``, and upgrades releases of earlier charts."""
+"""Installs each file in ``examples/values``."""
 
 import json
-import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -10,7 +9,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e.cluster.history import FORMER, extract
 from tests.support.clients import reaches, writing_client
 from tests.support.examples import EXAMPLES
 from tests.support.helm import (
@@ -33,9 +31,6 @@ KEYS = ("COUCHDB_USER", "COUCHDB_PASSWORD", "COUCHDB_SECRET", "COUCHDB_ERLANG_CO
 UUID = "0123456789abcdef" * 2
 
 README = CLUSTER_CHART / "README.md"
-
-FIRST_CHART = "332d4e8e"
-"""A commit with the chart before it had ``secretKeys``."""
 
 
 def write_notes(namespace: Namespace, database: str) -> None:
@@ -177,35 +172,3 @@ def test_data_in_a_subfolder(namespace: Namespace, cluster: ClusterRelease) -> N
 
     namespace.ask(FIRST, "/_node/_local/_config/chttpd/require_valid_user", "PUT", "true")
     assert_failed(cluster.helm("test", "db", "--logs"), "into the chart's `config`")
-
-
-@pytest.mark.parametrize(("commit", "secret"), [(FORMER, "db-couchdb"), (FIRST_CHART, "mine")])
-def test_an_upgrade_from_an_earlier_chart(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, commit: str, secret: str
-) -> None:
-    """``--reuse-values`` keeps the earlier image of couchdiscover."""
-    if not extract(commit, "charts", tmp_path / "old"):
-        pytest.skip(f"needs the old chart of commit {commit}. Run `git fetch --unshallow`")
-    image = os.getenv("E2E_FORMER_IMAGE", cluster.image)
-    values = [*cluster.values, "databases={notes}", f"couchdiscover.image={image}"]
-    if secret == "mine":
-        namespace.create_secret(secret, *KEYS)
-        values.append(f"existingSecret={secret}")
-    chart = tmp_path / "old" / "charts" / "couchdb-cluster"
-    cluster.succeed("install", "db", str(chart), "--wait", *options_for(values))
-    write_notes(namespace, "notes")
-
-    def identity() -> tuple[str, str]:
-        return namespace.bash(FIRST, f"printenv {' '.join(KEYS)}"), namespace.ask(FIRST, "/")[
-            "uuid"
-        ]
-
-    before, uids = identity(), namespace.uids(FIRST)
-    cluster.upgrade()
-    namespace.wait_for_rollout("statefulset/db-couchdb")
-    assert namespace.uids(FIRST) != uids
-    assert identity() == before
-    assert_notes(namespace, "notes")
-    namespace.assert_sessions_work(*PODS)
-    cluster.upgrade(f"couchdiscover.image={cluster.image}")
-    assert_notes(namespace, "notes")

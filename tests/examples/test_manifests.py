@@ -10,6 +10,7 @@ import yaml
 from tests.support.examples import (
     EXAMPLES,
     FOLDERS,
+    OUR_IMAGE,
     STATEFULSETS,
     Document,
     container,
@@ -97,7 +98,9 @@ def test_the_image_is_set_in_one_place() -> None:
     for folder in {document.path.parent for document in PODS}:
         content = yaml.safe_load((folder / "kustomization.yaml").read_text())
         components = [(folder / name).resolve() for name in content.get("components", ())]
-        files = [path for path in folder.glob("*.yaml") if "image: ghcr.io/" in path.read_text()]
+        files = [
+            path for path in folder.glob("*.yaml") if f"image: {OUR_IMAGE}" in path.read_text()
+        ]
         assert components == ([EXAMPLES / "image"] if files else []), folder
 
 

@@ -212,7 +212,7 @@ HOOK = {"postStart": {"exec": {"command": ["sh", "-c", "exec timeout 130 couchdi
 @pytest.mark.parametrize(
     ("image", "lifecycle", "context", "obstacle"),
     [
-        ("ghcr.io/couchdiscover/couchdb:1.0.0", {}, {"runAsUser": 1000}, "vm.args"),
+        ("localhost/couchdiscover/couchdb:1.0.0", {}, {"runAsUser": 1000}, "vm.args"),
         ("example.com/team/db:1", HOOK, {"runAsUser": 1000}, "vm.args"),
         ("example.com/team/db:1", HOOK, {"runAsNonRoot": True}, ""),
         ("example.com/team/db:1", {}, {"runAsUser": 1000}, ""),

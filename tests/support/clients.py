@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from tests.support.examples import OUR_IMAGE
 from tests.support.kubectl import Namespace
 
 DATABASES = ("orders", "users", "events")
@@ -57,7 +58,7 @@ def writing_client(
     )
     container = {
         "name": "client",
-        "image": namespace.images["ghcr.io/couchdiscover/couchdiscover"],
+        "image": namespace.images[OUR_IMAGE],
         "command": ["/opt/couchdiscover/bin/python3", "-c", WRITER, f"http://{service}:5984"],
         "args": databases,
         "resources": {

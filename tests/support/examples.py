@@ -19,6 +19,11 @@ FOLDERS = sorted(
 STATEFULSETS = ["job", "initcontainer", "poststart", "restore"]
 """The folders that contain a CouchDB StatefulSet."""
 
+OUR_IMAGE: str = yaml.safe_load((EXAMPLES / "image" / "kustomization.yaml").read_text())["images"][
+    0
+]["name"]
+"""The name of couchdiscover's image, without a tag. It depends on the repository's owner."""
+
 FOR_HELM = {"helm", "values"}
 NO_MANIFESTS = {"kustomization.yaml", "workflow.yaml"}
 

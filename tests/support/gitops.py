@@ -10,7 +10,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.support.examples import EXAMPLES, ROOT
+from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
 from tests.support.kubectl import Json, Namespace
 from tests.support.waiting import wait_until
 
@@ -39,7 +39,7 @@ def read_application(repository: Path, namespace: Namespace) -> Json:
     own = source["helm"]["valuesObject"]
     values = yaml.safe_load((EXAMPLES / "values" / "strict.yaml").read_text())
     values["couchdiscover"] |= own.pop("couchdiscover")
-    values["couchdiscover"]["image"] = namespace.images["ghcr.io/couchdiscover/couchdiscover"]
+    values["couchdiscover"]["image"] = namespace.images[OUR_IMAGE]
     values["image"] = namespace.images["docker.io/library/couchdb"]
     own |= values
     return application

@@ -15,13 +15,13 @@ from typing import Any
 
 import yaml
 
-from tests.support.examples import EXAMPLES
+from tests.support.examples import EXAMPLES, OUR_IMAGE
 from tests.support.waiting import wait_until
 
 IMAGES = {
-    "ghcr.io/couchdiscover/couchdiscover": "E2E_IMAGE",
+    OUR_IMAGE: "E2E_IMAGE",
     "docker.io/library/couchdb": "E2E_COUCHDB_IMAGE",
-    "ghcr.io/couchdiscover/couchdb": "E2E_POSTSTART_IMAGE",
+    f"{OUR_IMAGE}/couchdb": "E2E_POSTSTART_IMAGE",
 }
 """The images in the examples, and the variables with the images to test instead."""
 

@@ -24,7 +24,6 @@ from pathlib import Path
 
 from couchdiscover_sandbox.conda import UnavailableError, has_builds, install
 from couchdiscover_sandbox.release import chosen_homes, download_couchdb
-from tests.e2e.cluster.history import FORMER, extract
 from tests.e2e.cluster.programs import ARGO_CD, HELM, HELM_3, KIND, KUBERNETES
 
 CANNOT_START = 77
@@ -55,10 +54,8 @@ def main(command: Sequence[str]) -> int:
         if dist := os.getenv("E2E_DIST"):
             package_charts(Path(dist) / "charts")
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
-            if not dist:  # only the long tests need these
-                if has_builds():
-                    install(ARGO_CD, print)
-                extract(FORMER, "couchdiscover", Path(work) / "former")
+            if not dist and has_builds():  # only the long tests need it
+                install(ARGO_CD, print)
             engine = find_engine()
             code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START
             return run_with_packages(Path(work), command) if code == CANNOT_START else code

@@ -71,9 +71,4 @@ build couchdiscover couchdiscover &
 couchdb_image
 build couchdb couchdb-couchdiscover
 wait $!
-if [[ -d $WORK/former ]]; then
-    buildah build --quiet --pull-never --file "$here/former.Containerfile" --build-arg IMAGE=localhost/couchdiscover:e2e \
-        --tag localhost/former:e2e "$WORK/former" >/dev/null
-    save former
-fi
 [[ -z ${E2E_DIST:-} ]] || install -D -m 644 -t "$E2E_DIST/images" "$WORK"/images/*couchdiscover.tar

@@ -1,0 +1,79 @@
+"""``.ci/set-owner``, in a copy of the repository. These tests also pass after it was used."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.examples import ROOT
+
+OWNER = "A-Long-Account-With-Capitals-0123456789"
+FOLDERS = (".ci", ".github", "charts", "couchdiscover", "docs", "examples", "sandbox")
+OWN_PAGES = {"RELEASING.md", ".ci/set-owner"}
+
+ACCOUNTS = re.compile(r"(?:github\.com|ghcr\.io)/([\w.-]+)/(?:couchdiscover|charts)|--owner (\S+)")
+UNPUBLISHED = re.compile(r"is (not )?published|[= ]IMAGE\b|In a clone of this|localhost/couchdisc")
+
+
+@pytest.fixture
+def copy(tmp_path: Path) -> Path:
+    left_out = shutil.ignore_patterns("__pycache__", "tests", "build", ".*_cache")
+    for folder in FOLDERS:
+        shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True, ignore=left_out)
+    for path in (*ROOT.glob("*.md"), ROOT / "Containerfile", ROOT / "pyproject.toml"):
+        shutil.copy(path, tmp_path)
+    return tmp_path
+
+
+def set_owner(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, str(folder / ".ci" / "set-owner"), *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def texts(folder: Path) -> dict[str, str]:
+    files = {str(path.relative_to(folder)): path for path in folder.rglob("*") if path.is_file()}
+    return {name: files[name].read_text(errors="replace") for name in files.keys() - OWN_PAGES}
+
+
+def accounts(folder: Path) -> set[str]:
+    return {"".join(match) for text in texts(folder).values() for match in ACCOUNTS.findall(text)}
+
+
+def test_the_files_name_one_account(copy: Path) -> None:
+    assert len({account.lower() for account in accounts(copy)}) == 1
+
+
+def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy: Path) -> None:
+    assert set_owner(copy, OWNER).returncode == 0
+    assert accounts(copy) == {OWNER, OWNER.lower()}
+    after = texts(copy)
+    assert [name for name, text in after.items() if UNPUBLISHED.search(text)] == []
+    assert f"pipx install git+https://github.com/{OWNER}/couchdiscover@v" in after["README.md"]
+    assert f"--install db oci://ghcr.io/{OWNER.lower()}/charts/" in after["README.md"]
+    assert not any(f"ghcr.io/{OWNER}" in text for text in after.values())
+
+
+def test_it_can_be_repeated_and_corrected(copy: Path) -> None:
+    set_owner(copy, OWNER)
+    first = texts(copy)
+    for owner in (OWNER, "Typo", OWNER):
+        assert set_owner(copy, owner).returncode == 0
+        assert accounts(copy) == {owner, owner.lower()}
+    assert texts(copy) == first
+
+
+def test_the_check_fails_for_another_owner_and_changes_nothing(copy: Path) -> None:
+    before = texts(copy)
+    assert "name another owner" in set_owner(copy, "--check", "Another-One").stderr
+    assert texts(copy) == before
+    set_owner(copy, OWNER)
+    assert set_owner(copy, "--check", OWNER).returncode == 0
+    assert set_owner(copy, "--check", "Another-One").returncode == 1
+
+
+@pytest.mark.parametrize("owner", ["your.account", "two words", f"{OWNER}0", ""])
+def test_an_impossible_account_is_refused(copy: Path, owner: str) -> None:
+    assert "is not a GitHub account" in set_owner(copy, owner).stderr
