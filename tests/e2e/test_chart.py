@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -127,7 +128,7 @@ def test_the_advice_for_an_impatient_helm(namespace: Namespace, cluster: Cluster
     history = json.loads(cluster.succeed("history", "db", "--output=json"))
     (revision,) = (entry["revision"] for entry in history if entry["status"] == "deployed")
     page = (CHART / "README.md").read_text()
-    (advice,) = (span for span in code(page) if span.startswith("helm rollback RELEASE"))
+    (advice,) = re.findall(r"`(helm rollback RELEASE[^`]*)`", page)
     cluster.succeed(*advice.replace("RELEASE REVISION", f"db {revision}").split()[1:])
     namespace.assert_data_on(FIRST, 4)
 

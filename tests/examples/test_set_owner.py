@@ -74,6 +74,13 @@ def test_the_check_fails_for_another_owner_and_changes_nothing(copy: Path) -> No
     assert set_owner(copy, "--check", "Another-One").returncode == 1
 
 
+def test_the_check_finds_a_single_foreign_image(copy: Path) -> None:
+    set_owner(copy, OWNER)
+    values = copy / "charts" / "couchdiscover" / "values.yaml"
+    values.write_text(values.read_text().replace(OWNER.lower(), "another-one"))
+    assert set_owner(copy, "--check", OWNER).returncode == 1
+
+
 @pytest.mark.parametrize("owner", ["your.account", "two words", f"{OWNER}0", ""])
 def test_an_impossible_account_is_refused(copy: Path, owner: str) -> None:
     assert "is not a GitHub account" in set_owner(copy, owner).stderr
