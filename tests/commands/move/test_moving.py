@@ -207,11 +207,11 @@ def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(
 ) -> None:
     sandbox = grown(make_sandbox)
     path = copied_by_hand(sandbox, "couchdb-3", uuid)
-    ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "10s")
+    ended = run(sandbox, "drain", "--replicas", "3")
     named = sandbox.node("couchdb-0").volume.shards[path]
-    ended.expect(4)
+    ended.expect(6, "Do not remove the drained pods")
     assert named.get("own") is None
-    assert path in ended.last_line
+    assert path in str(ended.json["warnings"])
 
 
 def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox: Make) -> None:
