@@ -1,11 +1,13 @@
 """Which local documents are equal, and which are those of clients."""
 
+import msgspec
 import pytest
 
 from couchdiscover.commands.move.journal import digest
-from couchdiscover.couch.local_documents import LocalDocument, local_document_of
+from couchdiscover.couch.local_documents import local_rows_in
 from tests.support.nodes import Make, ask, put
 from tests.support.runs import form_cluster, run
+from tests.support.shard_files import local_document_of
 from tests.support.waiting import wait_until
 
 FIRST = {"_rev": "0-7", "z": {"b": 1, "a": [2]}, "a": None}
@@ -15,10 +17,23 @@ REORDERED = {"a": None, "z": {"a": [2], "b": 1}, "_rev": "0-7"}
 def test_the_order_of_keys_is_kept_but_does_not_count() -> None:
     first = local_document_of(FIRST)
     assert (first.revision, str(first.content())) == (7, str(FIRST))
-    assert local_document_of(REORDERED) is first
-    other_thread = LocalDocument(REORDERED, first.digest)
-    assert (other_thread, hash(other_thread)) == (first, hash(first))
-    assert digest({"d": other_thread}) == digest({"d": first})
+    reordered = local_document_of(REORDERED)
+    assert str(reordered.content()) == str(REORDERED)
+    assert (reordered, hash(reordered)) == (first, hash(first))
+    assert digest({"d": reordered}) == digest({"d": first})
+
+
+def test_copies_share_a_document() -> None:
+    page = msgspec.json.encode({"rows": [{"key": "_local/a", "doc": FIRST}]})
+    (first,), (second,) = local_rows_in([page]), local_rows_in([page[:20], page[20:]])
+    assert (first.id, first.document.content()) == ("_local/a", FIRST)
+    assert second.document is first.document
+
+
+@pytest.mark.parametrize("rest", [{}, {"doc": None}, {"doc": []}], ids=str)
+def test_a_row_without_its_document_is_not_left_out(rest: dict[str, object]) -> None:
+    with pytest.raises(msgspec.DecodeError):
+        local_rows_in([msgspec.json.encode({"rows": [{"key": "_local/a", **rest}]})])
 
 
 @pytest.mark.parametrize(

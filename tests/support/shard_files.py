@@ -3,6 +3,9 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgspec
+
+from couchdiscover.couch.local_documents import LocalDocument
 from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.couchdb.volume import File, has_hash
 from couchdiscover_sandbox.testbed import AnyVolume
@@ -153,3 +156,8 @@ def start_on_volumes(
     sandbox = make(len(order), volumes=mounted, **{"namespace": "restored", **options})
     sandbox.network.skip(60)
     return sandbox
+
+
+def local_document_of(content: object) -> LocalDocument:
+    """Returns a local document as the program holds it."""
+    return LocalDocument(msgspec.json.encode(content))
