@@ -17,6 +17,18 @@ from tests.support.couchdb import (
     read_setting,
 )
 
+# -- time
+
+
+def test_a_simulation_leaves_the_clock_as_simulated_as_it_was() -> None:
+    running, simulated = Network(), Clock()
+    for network in (running, simulated):
+        with network.simulated():
+            network.sleep(5)
+    assert running.moment is None
+    assert simulated.moment == Clock().moment + 5
+
+
 # -- members
 
 

@@ -61,12 +61,14 @@ class Clock:
 
     @contextmanager
     def simulated(self) -> Iterator[None]:
-        """Simulates time, so that waiting takes none. The clock continues from there afterwards."""
-        self.moment = self.now()
+        """Simulates time, so that waiting takes none. If the clock ran by itself before, it
+        continues from there afterwards."""
+        was_running, self.moment = self.moment is None, self.now()
         try:
             yield
         finally:
-            self._ahead, self.moment = self.moment - time.monotonic(), None
+            if was_running:
+                self._ahead, self.moment = self.moment - time.monotonic(), None
 
     def skip(self, seconds: float) -> None:
         """Advances the clock, and runs the events that are due then."""

@@ -31,11 +31,14 @@ def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def with_databases(make: Make, nodes: int = 3, names: Sequence[str] = NAMES) -> Sandbox:
-    """CouchDB's synchronization needs 15 s for all ``NAMES``."""
+    """CouchDB's synchronization needs 15 s for all ``NAMES``.
+
+    Time is simulated between runs, too. Otherwise CouchDB would get ahead on a busy machine.
+    """
     sandbox = form_cluster(make(nodes, pace=1.0))
-    with sandbox.network.simulated():
-        for name in names:
-            sandbox.ask(FIRST, "PUT", f"/{name}?q=1")
+    sandbox.network.moment = sandbox.network.now()
+    for name in names:
+        sandbox.ask(FIRST, "PUT", f"/{name}?q=1")
     sandbox.network.skip(60)
     sandbox.network.replication.sync_rate = 4
     return sandbox
