@@ -70,6 +70,10 @@ class Clock:
             if was_running:
                 self._ahead, self.moment = self.moment - time.monotonic(), None
 
+    def keep_simulated(self) -> None:
+        """Simulates time from now on, so that a busy machine cannot bring an event forward."""
+        self.moment = self.now()
+
     def skip(self, seconds: float) -> None:
         """Advances the clock, and runs the events that are due then."""
         if self.moment is None:
