@@ -63,7 +63,8 @@ class Clock:
     def simulated(self) -> Iterator[None]:
         """Simulates time, so that waiting takes none. If the clock ran by itself before, it
         continues from there afterwards."""
-        was_running, self.moment = self.moment is None, self.now()
+        was_running = self.moment is None
+        self.moment = self.now()
         try:
             yield
         finally:
