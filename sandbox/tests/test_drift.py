@@ -4,7 +4,6 @@ If they differ, correct the simulator: the other tests rely on it.
 """
 
 import functools
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
@@ -73,7 +72,10 @@ def cluster_with_data(make: Make, nodes: int) -> Sandbox:
     put(sandbox, "couchdb-0", ANN, USER)
     put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", "/orders/first", {"amount": 1})
-    wait_until(lambda: all(has_equal_copies(sandbox, name) for name in ("orders", "_users")))
+    wait_until(
+        lambda: all(has_equal_copies(sandbox, name) for name in ("orders", "_users")),
+        clock=sandbox.network,
+    )
     return sandbox
 
 
@@ -139,7 +141,9 @@ def two_clusters(make: Make) -> Iterator[object]:
     for pod in sandbox.pods:
         finish_setup(sandbox, pod)
         put(sandbox, pod, "/orders")
-        time.sleep(1)  # file names contain the second in which their database was created
+        sandbox.network.sleep(
+            1
+        )  # file names contain the second in which their database was created
     for command in ("check", "run"):
         yield outcome(sandbox, command)
     yield answers(sandbox)

@@ -144,6 +144,7 @@ def test_only_an_ordinary_container_itself_is_refused(
     containers = statefulset["spec"]["template"]["spec"]["containers"]
     containers.append({"name": "join", "image": "couchdiscover"})
     sandbox.api.put(statefulset)
+    sandbox.network.follow_real_time()
     in_pod = {**os.environ, **sandbox.environment("couchdb-0"), "KUBERNETES_SERVICE_HOST": "api"}
     command = [*pid_namespace(), "sh", "-c", script, "sh", *COMMAND]
     ended = subprocess.run(command, env=in_pod, timeout=MAX_SECONDS, check=False)

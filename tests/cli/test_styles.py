@@ -26,6 +26,7 @@ def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100) -> list[str]:
     screen, terminal = pty.openpty()
     termios.tcsetwinsize(terminal, (24, columns))
     command = [sys.executable, "-m", "couchdiscover", *words]
+    sandbox.network.follow_real_time()
     process = subprocess.Popen(command, env=sandbox.environment(), stdout=terminal, stderr=terminal)
     os.close(terminal)
     data = b""
@@ -100,7 +101,9 @@ def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox: Ma
 def test_the_log_of_a_job_says_everything_once(make_sandbox: Make, level: str) -> None:
     """A container has a pipe for each stream. The size causes a warning."""
     command = [sys.executable, "-m", "couchdiscover", "--size=2", f"--log-level={level}"]
-    variables = make_sandbox(3).environment()
+    sandbox = make_sandbox(3)
+    sandbox.network.follow_real_time()
+    variables = sandbox.environment()
     ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
     for text in ("Added couchdb-1", "ignores the other pods", "The cluster is ready."):
         assert (ended.stdout + ended.stderr).count(text) == 1, text

@@ -55,7 +55,7 @@ def test_a_refill_brings_all_local_documents_of_clients(newest_or_real: Make) ->
     put(sandbox, "couchdb-0", "/app/_local/purge-own-index", {"purge_seq": 0, "type": "own"})
     sandbox.replace("couchdb-1", data=False)
     run(sandbox, pod="couchdb-1").expect(0)
-    wait_until(lambda: ask(sandbox, "couchdb-1", "/_up")["status"] == "ok")
+    wait_until(lambda: ask(sandbox, "couchdb-1", "/_up")["status"] == "ok", clock=sandbox.network)
     (path,) = (p for p in ask(sandbox, "couchdb-1", "/_node/_local/_all_dbs") if "/app." in p)
     rows = ask(sandbox, "couchdb-1", f"/_node/_local/{path.replace('/', '%2F')}/_local_docs")[
         "rows"

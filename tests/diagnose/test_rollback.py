@@ -52,7 +52,10 @@ def upgraded(sandbox: Sandbox, release: Release = NEW) -> Sandbox:
     roll(sandbox, release)
     put(sandbox, "couchdb-0", "/orders/since", {})
     create_documents(sandbox, "couchdb-0", "late")
-    wait_until(lambda: has_equal_copies(sandbox, "late") and has_equal_copies(sandbox, "orders"))
+    wait_until(
+        lambda: has_equal_copies(sandbox, "late") and has_equal_copies(sandbox, "orders"),
+        clock=sandbox.network,
+    )
     return sandbox
 
 

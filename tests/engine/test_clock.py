@@ -1,35 +1,40 @@
-"""No result depends on the value at which the clock starts. On Linux, this is the uptime."""
-
-import time
-from types import SimpleNamespace
+"""No result depends on the machine: neither on its load, nor on the value at which its clock
+starts. On Linux, this value is the uptime."""
 
 import pytest
 
 from couchdiscover_sandbox.couchdb import clock
 from tests.support.nodes import Make, create_documents
-from tests.support.runs import form_cluster, run
+from tests.support.runs import form_cluster, run, start
 
 STARTS = [
     100.1,
     pytest.param(1e9, id="30 years", marks=pytest.mark.slow),
     *(
-        pytest.param(start, marks=pytest.mark.slow)
-        for start in (0.0, 0.1, 10.3, 30.7, 70.2, 100.0, 110.9, 200.3, 230.6, 500.1, 1000.7)
+        pytest.param(uptime, marks=pytest.mark.slow)
+        for uptime in (0.0, 0.1, 10.3, 30.7, 70.2, 100.0, 110.9, 200.3, 230.6, 500.1, 1000.7)
     ),
 ]
 """Seconds. Rounding errors change if a wait begins below a power of two and ends above it."""
 
 
-@pytest.mark.parametrize("start", STARTS)
+@pytest.mark.parametrize("uptime", STARTS)
 @pytest.mark.sampled
-def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, start: float) -> None:
+def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, uptime: float) -> None:
     """``drain`` has the most waits, and they restart its deadline."""
-    monkeypatch.setattr(clock, "START", start)
-    standing = SimpleNamespace(monotonic=lambda: 0.0, time=time.time, sleep=time.sleep)
-    monkeypatch.setattr(clock, "time", standing)  # so that each run has the same rounding errors
+    monkeypatch.setattr(clock, "START", uptime)
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, "couchdb-0", "orders")
     ended = run(sandbox, "drain", "--pod", "couchdb-0")
     ended.expect(0)
     assert "restart_node" in ended.step_kinds
     assert " for 0 s" not in ended.err
+
+
+def test_real_time_passes_only_after_a_process_has_started(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    formed_at = sandbox.network.now()
+    sandbox.restart("couchdb-0")
+    assert sandbox.network.now() == formed_at
+    start(sandbox, "--version").wait().expect(0)
+    assert sandbox.network.now() > formed_at

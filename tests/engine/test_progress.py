@@ -112,7 +112,6 @@ def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox: Make) -> No
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.pause_replication("couchdb-2")
     sandbox.lose_volume("couchdb-2")
-    sandbox.network.keep_simulated()
     stop_at = sandbox.network.now() + 4
 
     def stop(_pod: str, _request: Request) -> None:

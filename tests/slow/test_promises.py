@@ -149,7 +149,9 @@ def test_commands_end_while_clients_keep_working(
     command: str, event: Event, actions: set[str], every: int
 ) -> None:
     """The clients act before every so many requests, so also within each observation."""
-    with Sandbox(3, pace=0.1, password=PASSWORD) as sandbox:
+    sandbox = Sandbox(3, pace=0.1, password=PASSWORD)
+    sandbox.network.simulate_from_start()
+    with sandbox:
         pod, requests = event(with_data(sandbox)), itertools.count()
         sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 5, 5.0
         if command == "adopt":

@@ -156,6 +156,7 @@ def measure(
     variables = sandbox.environment(pod) | {"PYTHONPATH": str(folder)}
     if sandbox.is_real:
         return watch(command, variables, code, log)
+    sandbox.network.follow_real_time()
     command.append("--request-timeout=5m")  # the simulator answers one request at a time
     with tempfile.NamedTemporaryFile(buffering=0) as file, _skipping(sandbox, Path(file.name)):
         file.write(DOUBLE.pack(0))

@@ -2,6 +2,7 @@
 
 import functools
 import os
+import random
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
@@ -138,15 +139,21 @@ def api(loop: Loop) -> Iterator[Api]:
 def make_sandbox(request: pytest.FixtureRequest) -> Iterator[Make]:
     """Creates sandboxes, and closes them after the test. Delays are a tenth of CouchDB's.
 
-    CouchDB places shards at random. Simulated nodes do it alike in each run of a test, so that a
-    failure can be repeated. COUCHDISCOVER_SEED chooses other places.
+    So that a failure can be repeated, time is simulated until the test starts a process. The
+    random places of shards and the program's random pauses are alike in each run of a test.
+    COUCHDISCOVER_SEED chooses other places and pauses.
     """
+    seed = f"{request.node.nodeid} {os.getenv('COUCHDISCOVER_SEED')}"
+    random.seed(seed)
     sandboxes: list[Sandbox] = []
 
     def make(nodes: int = 3, **options: Any) -> Sandbox:
         options = {"pace": 0.1, "password": PASSWORD, **options}
         sandbox = Sandbox(nodes, **options)
-        sandbox.network.random.seed(f"{request.node.nodeid} {os.getenv('COUCHDISCOVER_SEED')}")
+        sandbox.network.random.seed(seed)
+        has_own_clock = "beside" not in options
+        if has_own_clock and not sandbox.needs_sockets:
+            sandbox.network.simulate_from_start()
         sandboxes.append(sandbox.__enter__())
         return sandbox
 

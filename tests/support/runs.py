@@ -33,7 +33,8 @@ def run(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: st
 
 
 def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: str) -> Running:
-    """Starts the command in a separate process, and does not wait."""
+    """Starts the command in a separate process, and does not wait. Real time passes from now on."""
+    sandbox.network.follow_real_time()
     variables = sandbox.environment(pod) | environment
     check = None if sandbox.is_real else Promises(sandbox, words, pod).check
     running = fork_server().start(*words, environment=variables, real=sandbox.is_real)

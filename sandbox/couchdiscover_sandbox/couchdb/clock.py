@@ -69,11 +69,18 @@ class Clock:
             yield
         finally:
             if was_running:
-                self._ahead, self.moment = self.moment - time.monotonic(), None
+                self.follow_real_time()
 
-    def keep_simulated(self) -> None:
-        """Simulates time from now on, so that a busy machine cannot bring an event forward."""
-        self.moment = self.now()
+    def simulate_from_start(self) -> None:
+        """Makes a new clock advance only when somebody waits, however busy the machine is."""
+        self.moment = START
+        self._epoch = math.floor(self._epoch)  # file names and HTTP dates have whole seconds
+
+    def follow_real_time(self) -> None:
+        """Lets the clock run by itself from now on. Clients in other processes need this."""
+        if self.moment is not None:
+            self._ahead = self.moment - time.monotonic()
+            self.moment = None
 
     def skip(self, seconds: float) -> None:
         """Advances the clock, and runs the events that are due then."""

@@ -164,7 +164,7 @@ def test_snapshots_of_different_moments(make_sandbox: Make) -> None:
 def test_a_rollout_does_not_keep_copies_unequal(newest_or_real: Make) -> None:
     """The settings must wait for the end of the rollout, but its pods need the documents first."""
     sandbox = make_cluster(newest_or_real, 3, ["three"])
-    wait_until(lambda: has_equal_copies(sandbox, "three"))
+    wait_until(lambda: has_equal_copies(sandbox, "three"), clock=sandbox.network)
     older = sandbox.volume("couchdb-0")
     put(sandbox, "couchdb-0", "/three/new?w=3", {})
     volumes = [older, *(sandbox.volume(pod) for pod in sandbox.pods[1:])]

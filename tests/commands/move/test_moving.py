@@ -20,6 +20,7 @@ from tests.support.nodes import (
     create_database_on,
     create_documents,
     intercept,
+    pretend_uptime,
     put,
     remove_member,
     send_request,
@@ -229,6 +230,7 @@ def test_old_files_stay_until_their_node_was_restarted(
 ) -> None:
     """Until then a request could still write to them. Only large ones are worth a sentence."""
     sandbox = grown(make_sandbox)
+    pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
     ended = run(sandbox, "rebalance")
     ended.expect(0)
     assert "Old files" not in ended.err
@@ -253,6 +255,7 @@ def test_a_deletion_that_comes_too_late_is_refused(make_sandbox: Make) -> None:
     """The command was paused right before it, so another run could have used the file
     again."""
     sandbox = grown(make_sandbox)
+    pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
     assert run(sandbox, "rebalance").code == 0
     for pod in THREE:
         sandbox.restart(pod)

@@ -309,7 +309,6 @@ def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
 def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Make) -> None:
     """The new copy has missed a write before it was named, and the old one during a restart."""
     sandbox = grown(make_sandbox)
-    sandbox.network.keep_simulated()
     after(sandbox, 5, lambda: store(sandbox, "cancel", "now"))
     assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
     files = [sandbox.node(pod).volume.shards for pod in sandbox.pods]

@@ -122,7 +122,7 @@ def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real: 
 def test_system_databases_of_single_node_are_not_data(newest_or_real: Make) -> None:
     """CouchDB has created them on the first pod's new volume. The second pod could have data."""
     first = newest_or_real(1, ini=SINGLE)
-    wait_until(lambda: send_request(first, FIRST, "/_replicator").ok)
+    wait_until(lambda: send_request(first, FIRST, "/_replicator").ok, clock=first.network)
     first.stop(FIRST)
     volumes = {FIRST: first.volume(FIRST)}
     sandbox = start_in_order(newest_or_real(1, replicas=2, volumes=volumes))
@@ -185,9 +185,9 @@ def joined_by_hand(make: Make) -> Sandbox:
 
     for pod in (SECOND, THIRD):
         add_member(sandbox, FIRST, sandbox.nodes[pod].name)
-    wait_until(lambda: all(members(pod) == names for pod in sandbox.pods))
+    wait_until(lambda: all(members(pod) == names for pod in sandbox.pods), clock=sandbox.network)
     create_documents(sandbox, FIRST, "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)
     return sandbox
 
 

@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 def form_cluster_with_documents(make: Make) -> Sandbox:
     sandbox = form_cluster(make(3))
     create_documents(sandbox, "couchdb-0", "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)
     return sandbox
 
 
@@ -37,7 +37,7 @@ def test_forming(real_sandbox: Make) -> None:
     steps = ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
     assert ended.steps_except_syncs == steps
     create_documents(sandbox, "couchdb-2", "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)
     assert_whole(sandbox)
     assert run(sandbox, "check").code == 0
 

@@ -70,7 +70,10 @@ def set_backup(sandbox: Sandbox, password: str, *pods: str) -> None:
     """Sets the password of a second administrator. Real nodes hash it a moment later."""
     for pod in pods:
         put(sandbox, pod, BACKUP, password)
-    wait_until(lambda: all(ask(sandbox, pod, BACKUP).startswith("-pbkdf2") for pod in pods))
+    wait_until(
+        lambda: all(ask(sandbox, pod, BACKUP).startswith("-pbkdf2") for pod in pods),
+        clock=sandbox.network,
+    )
 
 
 def uuids(sandbox: Sandbox) -> set[str]:

@@ -33,7 +33,6 @@ def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
 def with_databases(make: Make, nodes: int = 3, names: Sequence[str] = NAMES) -> Sandbox:
     """CouchDB's synchronization needs 15 s for all ``NAMES``."""
     sandbox = form_cluster(make(nodes, pace=1.0))
-    sandbox.network.keep_simulated()
     for name in names:
         sandbox.ask(FIRST, "PUT", f"/{name}?q=1")
     sandbox.network.skip(60)

@@ -154,7 +154,9 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
         settings = {"_security": ANN_ONLY, "_revs_limit": 5000, "_purged_infos_limit": 7000}
         for part, value in {**settings, "_local/state": {"v": 1}}.items():
             put(sandbox, "couchdb-0", f"/n{copies}/{part}", value)
-    wait_until(lambda: of_copies(sandbox, "n3", "_security") == [ANN_ONLY] * 6)
+    wait_until(
+        lambda: of_copies(sandbox, "n3", "_security") == [ANN_ONLY] * 6, clock=sandbox.network
+    )
     for pod in reversed(sandbox.pods):
         sandbox.replace(pod, data=False)
         ended = run(sandbox, pod=pod)

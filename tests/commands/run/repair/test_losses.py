@@ -83,7 +83,10 @@ def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real: Mak
     advice = "If they are gone for good, delete their documents in _nodes."
     run(sandbox, "--timeout=10s", pod="couchdb-1").expect(4, advice)
     remove_member(sandbox, "couchdb-0", gone)
-    wait_until(lambda: gone not in ask(sandbox, "couchdb-1", "/_membership")["cluster_nodes"])
+    wait_until(
+        lambda: gone not in ask(sandbox, "couchdb-1", "/_membership")["cluster_nodes"],
+        clock=sandbox.network,
+    )
     run(sandbox, pod="couchdb-1").expect(0)
     run(sandbox).expect(3, database, reason="shards_lost")
     run(sandbox, "--accept-data-loss").expect(0)
