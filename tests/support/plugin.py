@@ -7,10 +7,13 @@ from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from couchdiscover.couch import reader
+from couchdiscover.couch.catalog import CATALOG
 from couchdiscover_sandbox.http import Loop
 from tests.support.api import Api
 from tests.support.ids import id_of
@@ -117,6 +120,18 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     run_there(pyfuncitem, *marker.args)
     return True
+
+
+@pytest.fixture(autouse=True)
+def forget_databases() -> Iterator[None]:
+    """Takes the names of a test's databases out of the catalog, as the end of a process does.
+
+    Otherwise each lookup of ``_users`` would search the databases of all earlier tests, and a long
+    session would get slower and slower.
+    """
+    with patch.dict(CATALOG._first_numbers), patch.dict(CATALOG._later_numbers):
+        yield
+    reader._known_files.clear()  # it has the forgotten numbers
 
 
 @pytest.fixture(scope="module")
