@@ -88,7 +88,12 @@ def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make) -> None:
     wait_until(lambda: "Waiting for couchdb-2 to join the cluster" in second.read("err"))
     assert (first.poll(), second.poll()) == (None, None)
     results = [start(sandbox, pod="couchdb-2").wait(), second.wait(), first.wait()]
-    assert [ended.json["verified"][:1] for ended in results] == [["1 node"]] * 3
+    for ended in results:
+        ended.expect(0)
+        assert "Timed out" not in ended.err
+    # A pod that has read its own node just before the last join does not call it verified.
+    assert ["1 node"] in [ended.json["verified"][:1] for ended in results]
+    run(sandbox, "check").expect(0, "3 nodes")
     put(sandbox, "couchdb-0", "/orders")
     assert has_equal_copies(sandbox, "orders")
 
