@@ -91,7 +91,7 @@ def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make) -> None:
     for ended in results:
         ended.expect(0)
         assert "Timed out" not in ended.err
-    # A pod that has read its own node just before the last join does not call it verified.
+    # A pod that has read a node just before the last join can become Ready unverified.
     assert ["1 node"] in [ended.json["verified"][:1] for ended in results]
     run(sandbox, "check").expect(0, "3 nodes")
     put(sandbox, "couchdb-0", "/orders")
