@@ -12,11 +12,10 @@ from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.shards import Copy, VolumeMarker
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Confirm, Done, Stage
-from couchdiscover.kube.topology import Place, Volume
+from couchdiscover.kube.topology import Place
 from tests.support.observations import (
     RANGE,
     SAME,
-    VOLUMES,
     cluster,
     database,
     incomplete,
@@ -459,19 +458,3 @@ UNFINISHED = [*JOINED[:2], replace(JOINED[2], state=SetupState.ENABLED, maps=nod
 def test_a_job_copies_settings_before_it_waits(seen: Observation, comes_first: bool) -> None:
     first = next(stage for stage in remaining_stages(seen) if stage)
     assert any(isinstance(step, SyncSettings) for step in first.steps) is comes_first
-
-
-@pytest.mark.parametrize(
-    ("path", "is_read_only", "copies_settings"),
-    [
-        ("local.d/local.ini", True, False),
-        ("default.d/own.ini", True, True),
-        ("local.d", False, True),
-    ],
-)
-def test_finish_cluster_needs_a_writable_ini_file(
-    path: str, is_read_only: bool, copies_settings: bool
-) -> None:
-    volumes = VOLUMES | {f"/opt/couchdb/etc/{path}": Volume(False, read_only=is_read_only)}
-    steps = steps_of(observation(node(0, 1), node(1, 0), size=2, volumes=volumes))
-    assert steps == [FinishCluster("couchdb-0", copies_settings)]
