@@ -129,6 +129,7 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
         "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
         "idle-hook": lambda: databases.idle_hook(turns, size or 10_000),
         "many-real": lambda: databases.read_real(turns, size or 5000, home()),
+        "together": lambda: starts.together(turns, home()),
         "restart": lambda: starts.restart(turns, home()),
         "refill": lambda: starts.refill(turns, size or 1500, home()),
         "catch-up": lambda: starts.catch_up(turns, size or 2000, home(), [starts.Outage()]),

@@ -1,4 +1,4 @@
-"""Measures how long a pod with an empty or outdated volume needs to become Ready, on real nodes.
+"""Measures how long pods with new, empty or outdated volumes need to become Ready, on real nodes.
 
 Times are by the wall clock, from the node's first answer. Without another version, this one takes
 turns with CouchDB alone, whose time ends when it has brought all documents.
@@ -13,7 +13,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+import requests
+
 from couchdiscover.couch.reader import CATCH_UP_RECORD
+from couchdiscover.couch.sessions import expiring_session
 from tests.benchmarks.databases import (
     HERE,
     Results,
@@ -25,7 +28,7 @@ from tests.benchmarks.databases import (
 )
 from tests.benchmarks.measure import Row
 from tests.support.many import measure
-from tests.support.nodes import put
+from tests.support.nodes import ask, put
 from tests.support.refills import (
     clone_databases,
     create_viewed,
@@ -74,6 +77,44 @@ class Outage:
 
 
 HARD_OUTAGES = (Outage(has_writer=True), Outage(backlog=20_000), Outage(share=0.005))
+
+
+@dataclass(frozen=True)
+class Forming:
+    """The seconds until the last pod's ``run`` has exited, and the nodes' slow password hashes."""
+
+    seconds: float
+    hashes: int
+
+
+def together(turns: Turns, home: Path) -> list[Row]:
+    """Three new pods form a cluster, with CouchDB's default number of iterations."""
+    results = turns.take(partial(_form, home))
+    compare = partial(results.rows, "all pods form a cluster, default iterations")
+    return [
+        *compare("time until the last exit", lambda forming: forming.seconds, "s"),
+        *compare("CouchDB's hashes since its start", lambda forming: forming.hashes, ""),
+    ]
+
+
+def _form(home: Path, folder: Path) -> Forming:
+    with Sandbox(3, real=home, password="benchmark") as sandbox, ThreadPoolExecutor(3) as pool:
+        began = time.monotonic()
+        list(pool.map(lambda pod: measure(sandbox, ["run"], pod=pod, folder=folder), sandbox.pods))
+        return Forming(time.monotonic() - began, _count_hashes(sandbox))
+
+
+def _count_hashes(sandbox: Sandbox) -> int:
+    """Asks with a session, which costs no hash. CouchDB 3.3 does not count its hashes."""
+    config = ask(sandbox, "couchdb-0", "/_node/_local/_config")  # this node remembers the password
+    session = expiring_session(config, sandbox.deployment.user, time.time(), 60)
+    headers, hashes = {"Cookie": f"AuthSession={session}"}, 0
+    for host, port in map(sandbox.address, sandbox.pods):
+        url = f"http://{host}:{port}/_node/_local/_stats/couchdb?flush=true"
+        answer = requests.get(url, headers=headers, proxies={"no_proxy": host})
+        answer.raise_for_status()
+        hashes += answer.json().get("password_hashing_slow", {}).get("value", 0)
+    return hashes
 
 
 def restart(turns: Turns, home: Path) -> list[Row]:

@@ -1,7 +1,4 @@
-"""Several runs at the same time, some of which are killed and started again."""
-
-import random
-import time
+"""Clusters and commands that compete. ``commands/run/test_schedules.py`` has starting pods."""
 
 import pytest
 
@@ -11,59 +8,13 @@ from tests.support.nodes import (
     DOCUMENTS,
     Make,
     ask,
-    assert_ready,
     count_documents,
     create_documents,
     finish_setup,
     put,
 )
-from tests.support.processes import Result, Running
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
-
-
-def run_concurrently(sandbox: Sandbox, chance: random.Random, runs: int) -> list[Result]:
-    """Runs the command twice from outside and, if ``runs`` is larger, also in pods."""
-    pods = [None, None, *sandbox.pods][:runs]
-    timeout = "--timeout=90s"  # a killed run's lock expires in real time, but pauses are shortened
-    processes = list[Running]()
-    for pod in chance.sample(pods, runs):
-        process = start(sandbox, "run", timeout, pod=pod)
-        time.sleep(chance.uniform(0, 0.3))
-        if chance.random() < 0.3:
-            process.kill()
-            process = start(sandbox, "run", timeout, pod=pod)
-        # A pod can close its node after a Job has ended, so Jobs are judged last.
-        processes.insert(0 if pod else len(processes), process)
-    return [process.wait() for process in processes]
-
-
-@pytest.mark.parametrize("runs", [2, 5])
-@pytest.mark.parametrize("situation", ["fresh", "restarted", "lost volume", "own _users"])
-@pytest.mark.parametrize("draw", range(DRAWS))
-def test_concurrent_runs(make_sandbox: Make, situation: str, runs: int, draw: int) -> None:
-    chance = random_for("race", situation, runs, draw)
-    sandbox = make_sandbox(3, secret=chance.choice(["", "shared by all"]))
-    sandbox.network.loss = chance.choice([0.0, 0.5])
-    if situation == "own _users":
-        for pod in sandbox.pods:
-            put(sandbox, pod, "/_users")
-    elif situation != "fresh":
-        form_cluster(sandbox)
-    if situation == "restarted":
-        for pod in sandbox.pods:
-            sandbox.restart(pod)
-    elif situation == "lost volume":
-        sandbox.lose_volume(chance.choice(sandbox.pods))
-    guard = Guard(sandbox)
-    results = run_concurrently(sandbox, chance, runs)
-    assert {ended.code for ended in results} == {0}, [ended.err[-2000:] for ended in results]
-    finished = sum(ended.step_kinds.count("finish_cluster") for ended in results)
-    assert finished <= (situation in ("fresh", "own _users"))
-    form_cluster(sandbox)
-    assert guard.harmful == []
-    assert_ready(sandbox)
-    assert run(sandbox).written == set()
+from tests.support.runs import form_cluster, run
+from tests.support.scheduler import Scheduler
 
 
 @pytest.mark.parametrize("draw", range(4 * DRAWS))
@@ -101,11 +52,9 @@ def test_two_commands_that_move_data(make_sandbox: Make, draw: int) -> None:
     sandbox.scale(4)
     guard = Guard(form_cluster(sandbox))
     second = chance.choice([("rebalance",), ("drain", "--replicas=3")])
-    processes = []
-    for command in (("rebalance",), second):
-        processes.append(start(sandbox, *command, "--timeout=5m"))
-        time.sleep(chance.uniform(0, 0.3))
-    results = [process.wait() for process in processes]
+    with Scheduler(sandbox) as scheduler:
+        processes = [scheduler.start(*words, "--timeout=5m") for words in (("rebalance",), second)]
+        results = [scheduler.wait(process) for process in processes]
     assert {ended.code for ended in results} == {0}, [ended.err[-2000:] for ended in results]
     assert guard.harmful == []
     shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]

@@ -19,6 +19,7 @@ from tests.support.nodes import (
 from tests.support.processes import REAL_PASSWORD
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
+from tests.support.scheduler import run_together
 from tests.support.waiting import wait_until
 
 
@@ -30,9 +31,9 @@ def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
 def test_simultaneous_runs(real_sandbox: Make) -> None:
     """In each pod and in two Jobs. All finish the cluster through the same node."""
     sandbox = real_sandbox(3)
-    started = [start(sandbox, pod=pod) for pod in (*sandbox.pods, None, None)]
-    results = [running.wait() for running in started]
+    results = run_together(sandbox, [*sandbox.pods, None, None])
     assert {result.code for result in results} == {0}, [result.err for result in results]
+    assert [result.json["warnings"] for result in results[:3]] == [[], [], []]
     finished = {step for result in results for step in result.steps if step.startswith("finish")}
     assert finished == {"finish_cluster couchdb-0"}
     assert_ready(sandbox)

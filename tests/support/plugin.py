@@ -7,16 +7,14 @@ from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from couchdiscover.couch import reader
-from couchdiscover.couch.catalog import CATALOG
 from couchdiscover_sandbox.http import Loop
 from tests.support.api import Api
 from tests.support.ids import id_of
+from tests.support.in_process import forgetting_databases
 from tests.support.long_pages import only_listed_pages
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
@@ -124,14 +122,9 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 @pytest.fixture(autouse=True)
 def forget_databases() -> Iterator[None]:
-    """Takes the names of a test's databases out of the catalog, as the end of a process does.
-
-    Otherwise each lookup of ``_users`` would search the databases of all earlier tests, and a long
-    session would get slower and slower.
-    """
-    with patch.dict(CATALOG._first_numbers), patch.dict(CATALOG._later_numbers):
+    """Lets no test see the databases of earlier tests."""
+    with forgetting_databases():
         yield
-    reader._known_files.clear()  # it has the forgotten numbers
 
 
 @pytest.fixture(scope="module")

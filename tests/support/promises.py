@@ -19,7 +19,7 @@ import json
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Flag, auto
 from weakref import WeakKeyDictionary
 
@@ -219,10 +219,11 @@ class Promises:
     def _nodes(self) -> dict[str, Node]:
         return {pod: self._sandbox.node(pod) for pod in self._sandbox.nodes}
 
-    def check(self, result: Result) -> Result:
+    def check(self, result: Result, excuses: Sequence[Excuse] = ()) -> Result:
         """Returns the result. Raises AssertionError if it promises what a client would not get."""
         if result.code == 0:
             claims = Claims.of(result, self._sandbox.pods, self._own_pod)
+            claims = replace(claims, excuses=[*claims.excuses, *excuses])
             with self._sandbox.network.lock:
                 broken = [*self._find_broken(claims)]
                 if self._before_move is not None:

@@ -139,7 +139,7 @@ class Network(Clock):
     def started(self, node: Member) -> None:
         """Connects a started node to the members that it lists, and to the nodes that list it."""
         self.links[node.name] = set()
-        known = [self.nodes[name] for name in node.members & self.nodes.keys()]
+        known = [self.nodes[name] for name in sorted(node.members & self.nodes.keys())]
         self.exchange([(node, peer) for peer in known if peer is not node])
         for peer in tuple(self.nodes.values()):
             if peer.running and node.name in peer.members and peer.name not in node.members:
@@ -182,7 +182,7 @@ class Network(Clock):
         reached = [start]
         rest = {name for name, peers in self.links.items() if peers and name != start.name}
         for node in reached:
-            for name in rest & self.links.get(node.name, set()) & node.members:
+            for name in sorted(rest & self.links.get(node.name, set()) & node.members):
                 rest.discard(name)
                 peer = self.nodes[name]
                 new = set() if self._lost() else peer.membership.absorb(node.membership, members)
@@ -196,7 +196,7 @@ class Network(Clock):
         return [
             (node, self.nodes[name])
             for node in reached
-            for name in members & node.members & self.nodes.keys()
+            for name in sorted(members & node.members & self.nodes.keys())
             if name != node.name
         ]
 

@@ -93,19 +93,24 @@ class ClusterSetup:
         network.pause(0.02)
         with network.lock:
             network.settle()
-            peers = [network.nodes[name] for name in node.members if name != node.name]
-            for peer in peers:
-                for user, password_hash in admins.items():
-                    peer.config.set("admins", user, password_hash)
-                peer.config.set("couchdb", "uuid", uuid)
-            has_failed = any(peer.config.write_error for peer in peers)
-            if has_failed or (peers and node.config.secret is None):
-                raise refusal(500, "setup_error", "Cluster setup unable to sync admin passwords")
-            for peer in peers:
-                peer.config.set("chttpd_auth", "secret", node.config.secret)
+            for user, password_hash in admins.items():
+                self._sync("admins", user, password_hash)
+            self._sync("couchdb", "uuid", uuid)
+            self._sync("chttpd_auth", "secret", node.config.secret)
             if all(self._databases.openable(name) for name in dbs):
                 raise bad_request("Cluster is already finished")
             self._create_missing(dbs)
+
+    def _sync(self, section: str, key: str, value: str | None) -> None:
+        """Sets one value on all other members. CouchDB gives the same reason for each failure
+        (src/setup/src/setup.erl, ``sync_config``)."""
+        peers = [self._network.nodes[name] for name in self._node.members - {self._node.name}]
+        if value is not None:
+            for peer in peers:
+                peer.config.set(section, key, value)
+        if any(value is None or peer.config.write_error for peer in peers):
+            raise refusal(500, "setup_error", "Cluster setup unable to sync admin passwords")
+        self._network.midway()
 
     def _wait_connected(self) -> None:
         network = self._network
@@ -131,7 +136,8 @@ class ClusterSetup:
         """Tries to connect to all members, and returns the names of those for which it failed."""
         node, network = self._node, self._network
         missing = node.members - {node.name} - network.links[node.name]
-        network.exchange((node, network.nodes[name]) for name in missing & network.nodes.keys())
+        known = sorted(missing & network.nodes.keys())
+        network.exchange((node, network.nodes[name]) for name in known)
         return node.members - {node.name} - network.links[node.name]
 
     def _create_missing(self, dbs: Sequence[str]) -> None:

@@ -21,8 +21,9 @@ from tests.support.nodes import (
     send_request,
     stop_pods,
 )
-from tests.support.runs import call_after_requests, form_cluster, run, start
+from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.scheduler import Scheduler
 from tests.support.shard_files import start_on_volumes
 from tests.support.waiting import wait_until
 
@@ -183,13 +184,15 @@ def test_reads_during_the_adoption(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox, 3)
     sandbox.rename(namespace="restored")
     sandbox.network.skip(60)
-    adopting, seen = start(sandbox, "adopt"), set()
-    while adopting.poll() is None:
-        for pod in sandbox.pods:
-            answer = send_request(sandbox, pod, "/two/_all_docs")
-            seen.add(answer.json().get("total_rows", answer.status_code))
-    assert adopting.wait().code == 0
-    assert seen <= {500, DOCUMENTS}
+    with Scheduler(sandbox) as scheduler:
+        adopting, seen = scheduler.start("adopt"), set()
+        while adopting.result is None:
+            for pod in sandbox.pods:
+                answer = sandbox.ask(pod, "GET", "/two/_all_docs")
+                seen.add(answer.get("total_rows", answer.get("error")))
+            scheduler.sleep(0.005)
+    adopting.result.expect(0)
+    assert seen == {"internal_server_error", DOCUMENTS}
     assert_readable(sandbox)
 
 

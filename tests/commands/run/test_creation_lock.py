@@ -1,9 +1,5 @@
 """No two runs create a database at the same time, and no run keeps the others out for ever."""
 
-import contextlib
-import threading
-import time
-
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
@@ -11,6 +7,7 @@ from couchdiscover_sandbox.testbed import Proceed
 from tests.support.nodes import Make, ask, assert_ready, finish_setup
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
+from tests.support.scheduler import Scheduler
 
 ENTRIES = "/_node/_local/_config/couchdiscover"
 BUSY = "another request could still be creating databases"
@@ -37,26 +34,27 @@ def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
         form_cluster(sandbox)
     if missing == "_replicator":
         ask(sandbox, "couchdb-0", "/_replicator", "DELETE")
-    both, creating, overlaps = threading.Barrier(2), list[str](), list[str]()
+    scheduler = Scheduler(sandbox)
+    entries, creating, overlaps = list[str](), list[str](), list[str]()
 
     def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
         if request.method == "PUT" and request.path.startswith(ENTRIES):
-            with contextlib.suppress(threading.BrokenBarrierError):
-                both.wait(2)
-            both.abort()
+            entries.append(request.path)
+            scheduler.wait_until(lambda: len(entries) > 1)
         if not creates_database(request):
             return proceed()
         overlaps.extend(creating)
         creating.append(request.path)
-        time.sleep(0.3)
+        scheduler.sleep(0.3)
         try:
             return proceed()
         finally:
             creating.pop()
 
     sandbox.intercept = intercept
-    for job in [start(sandbox, "run", "--ensure-db=orders") for _ in range(2)]:
-        job.wait().expect(0)
+    with scheduler:
+        for job in [scheduler.start("run", "--ensure-db=orders") for _ in range(2)]:
+            scheduler.wait(job).expect(0)
     assert overlaps == []
     assert {"_users", "_replicator", "orders"} <= {*ask(sandbox, "couchdb-2", "/_all_dbs")}
     assert_ready(sandbox)

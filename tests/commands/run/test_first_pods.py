@@ -12,8 +12,8 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run, start
-from tests.support.waiting import wait_until
+from tests.support.runs import form_cluster, run
+from tests.support.scheduler import Load, Scheduler
 
 pytestmark = pytest.mark.slow
 
@@ -80,19 +80,20 @@ def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
 # --- a first installation with Parallel ---
 
 
-def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make) -> None:
+@pytest.mark.parametrize("load", Load)
+def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make, load: Load) -> None:
     sandbox = make_sandbox(3)
-    first = start(sandbox, pod="couchdb-0")
-    wait_until(lambda: "couchdb-1, couchdb-2 to join the cluster" in first.read("err"))
-    second = start(sandbox, pod="couchdb-1")
-    wait_until(lambda: "Waiting for couchdb-2 to join the cluster" in second.read("err"))
-    assert (first.poll(), second.poll()) == (None, None)
-    results = [start(sandbox, pod="couchdb-2").wait(), second.wait(), first.wait()]
+    with Scheduler(sandbox, load) as scheduler:
+        first = scheduler.start(pod="couchdb-0")
+        scheduler.wait_until(lambda: "couchdb-1, couchdb-2 to join" in first.err.getvalue())
+        second = scheduler.start(pod="couchdb-1")
+        scheduler.wait_until(lambda: "Waiting for couchdb-2 to join" in second.err.getvalue())
+        assert (first.result, second.result) == (None, None)
+        results = [*map(scheduler.wait, [scheduler.start(pod="couchdb-2"), second, first])]
     for ended in results:
         ended.expect(0)
-        assert "Timed out" not in ended.err
-    # A pod that has read a node just before the last join can become Ready unverified.
-    assert ["1 node"] in [ended.json["verified"][:1] for ended in results]
+        assert ended.json["verified"][:1] == ["1 node"]
+        assert ended.json["warnings"] == []
     run(sandbox, "check").expect(0, "3 nodes")
     put(sandbox, "couchdb-0", "/orders")
     assert has_equal_copies(sandbox, "orders")

@@ -13,7 +13,7 @@ from tests.support.nodes import (
     intercept,
     start_in_order,
 )
-from tests.support.runs import form_cluster, run, start
+from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 
 
@@ -23,21 +23,6 @@ def own(sandbox: Sandbox, pod: str, *words: str) -> list[str]:
     ended.expect(0)
     assert {step.rpartition(" ")[2] for step in ended.steps} <= {pod, "couchdb-0"}
     return ended.step_kinds
-
-
-@pytest.mark.parametrize("order", [(2, 1, 0), (0, 1, 2)])
-def test_all_at_once(any_sandbox: Make, order: tuple[int, ...]) -> None:
-    """The last one finishes the cluster, through the lowest ordinal; two may be it at once."""
-    sandbox = any_sandbox(3, running=False)
-    started = []
-    for ordinal in order:
-        sandbox.start(f"couchdb-{ordinal}")
-        started.append(start(sandbox, pod=f"couchdb-{ordinal}"))
-    steps = [step for each in started for step in each.wait().steps]
-    assert {each.returncode for each in started} == {0}
-    assert {step for step in steps if step.startswith("finish")} == {"finish_cluster couchdb-0"}
-    assert_ready(sandbox)
-    assert [own(sandbox, pod) for pod in sandbox.pods] == [[], [], []]
 
 
 def test_one_after_the_other(make_sandbox: Make) -> None:

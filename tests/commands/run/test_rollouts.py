@@ -16,8 +16,9 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run, start
+from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.scheduler import run_together
 
 pytestmark = pytest.mark.slow
 
@@ -93,8 +94,8 @@ def test_a_new_cookie_stops_the_rollout_until_all_pods_restart(newest_or_real: M
     for pod in sandbox.pods:
         start_pod(sandbox, pod)
         sandbox.restart(pod)
-    for running in [start(sandbox, pod=pod) for pod in sandbox.pods]:
-        running.wait().expect(0)
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0)
     for pod in sandbox.pods:
         assert len(ask(sandbox, pod, "/orders/_all_docs")["rows"]) == 20
 
@@ -141,7 +142,7 @@ def test_a_new_statefulset_with_two_versions_accepts_all_logins(
 ) -> None:
     """The cluster is finished through a node whose password hash all nodes can read."""
     sandbox = make_sandbox(3, version=OLD, pod_options={newer: {"version": NEW}})
-    started = [start(sandbox, pod=pod) for pod in (sandbox.pods if in_pods else [None])]
-    assert {running.wait().code for running in started} == {0}
+    for ended in run_together(sandbox, sandbox.pods if in_pods else [None]):
+        ended.expect(0)
     assert_logins(sandbox)
     assert_ready(sandbox)

@@ -33,6 +33,7 @@ from tests.support.nodes import (
 from tests.support.processes import MAX_SECONDS, Result
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.scheduler import run_together
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -218,6 +219,19 @@ def test_a_real_node_cannot_write_its_ini_file(real_sandbox: Make) -> None:
         for ended in (succeed(sandbox), succeed(sandbox, "check")):
             assert warns(ended, "The next restart loses")
     assert_ready(sandbox)
+
+
+@pytest.mark.slow
+def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox: Make) -> None:
+    """No mount shows this, as with a file of root in the image."""
+    sandbox = real_sandbox(3, ini=QUICK_LOGINS)
+    with ExitStack() as files:
+        for node in sandbox.nodes.values():
+            assert isinstance(node, RealNode)
+            files.enter_context(read_only(node.folder / "local.ini"))
+        for ended in run_together(sandbox, sandbox.pods):
+            ended.expect(0)
+        assert_ready(sandbox)
 
 
 @contextmanager

@@ -1,0 +1,142 @@
+"""Follows each section of docs/how-to/rotation.md, and restarts another pod between two steps.
+
+What could go wrong: the restarted pod gives a peer an old value, or the rotation cannot end.
+"""
+
+import itertools
+from collections.abc import Callable, Iterator
+from functools import partial
+
+import pytest
+
+from couchdiscover_sandbox.couchdb.config import hash_password, verify
+from tests.support.in_process import run_here
+from tests.support.nodes import Make, assert_ready
+from tests.support.processes import PASSWORD
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scheduler import run_together
+
+NEW = "c" * 32
+FORMER = {"COUCHDB_FORMER_PASSWORD": PASSWORD}
+ADMIN, BACKUP, SECRET, UUID = "admins/admin", "admins/backup", "chttpd_auth/secret", "couchdb/uuid"
+
+Steps = Iterator[None]
+"""Yields between two steps."""
+
+
+def restart(sandbox: Sandbox, pod: str) -> None:
+    """Without the promises of ``run(…)``: sessions can fail during a rollout, as the page says. A
+    pod with a new cookie may stay out."""
+    sandbox.network.skip(30)
+    sandbox.restart(pod)
+    run_here(sandbox, ["--timeout=10s"], sandbox.environment(pod) | FORMER)
+
+
+def set_on(sandbox: Sandbox, pod: str, key: str, value: str | None) -> None:
+    section, name = key.split("/")
+    sandbox.node(pod).config.set(section, name, value)
+
+
+def pods_with(sandbox: Sandbox, key: str, wanted: str | None) -> set[str]:
+    values = {pod: sandbox.node(pod).config.get(*key.split("/")) for pod in sandbox.pods}
+    return {
+        pod
+        for pod, value in values.items()
+        if value == wanted or (value and wanted and verify(value, wanted))
+    }
+
+
+def roll_out(sandbox: Sandbox, **values: str) -> Steps:
+    sandbox.rotate(**values)
+    yield
+    sandbox.set_rollout(is_running=True)
+    for pod in reversed(sandbox.pods):
+        restart(sandbox, pod)
+        yield
+    sandbox.set_rollout(is_running=False)
+
+
+def restart_all(sandbox: Sandbox, **values: str) -> Steps:
+    sandbox.rotate(**values)
+    yield
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0)
+
+
+def copy_from_one_node(sandbox: Sandbox, key: str) -> Steps:
+    set_on(sandbox, "couchdb-1", key, NEW)
+    yield
+    run(sandbox, "--sync-settings-from=couchdb-1").expect(0)
+
+
+def delete_administrator(sandbox: Sandbox) -> Steps:
+    password_hash = hash_password(NEW)
+    for pod in sandbox.pods:
+        set_on(sandbox, pod, BACKUP, password_hash)
+    for pod in sandbox.pods:
+        set_on(sandbox, pod, BACKUP, None)
+        yield
+
+
+def change_configured_uuid(sandbox: Sandbox) -> Steps:
+    sandbox._ini["couchdb"] = {"uuid": NEW}
+    sandbox.rotate()
+    yield
+    yield from copy_from_one_node(sandbox, UUID)
+
+
+ROTATIONS: dict[str, tuple[Callable[[Sandbox], Steps], str, str | None]] = {
+    # the steps, and the setting that all nodes have in the end
+    "password": (partial(roll_out, password=NEW), ADMIN, NEW),
+    "new administrator": (partial(copy_from_one_node, key=BACKUP), BACKUP, NEW),
+    "deleted administrator": (delete_administrator, BACKUP, None),
+    "configured secret": (partial(roll_out, secret=NEW), SECRET, NEW),
+    "generated secret": (partial(copy_from_one_node, key=SECRET), SECRET, NEW),
+    "lost Secret": (partial(restart_all, password=NEW, secret=NEW, cookie=NEW), ADMIN, NEW),
+    "cookie": (partial(restart_all, cookie=NEW), ADMIN, PASSWORD),
+    "UUID": (change_configured_uuid, UUID, NEW),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pod", ["couchdb-0", pytest.param("couchdb-2", marks=pytest.mark.release)])
+@pytest.mark.parametrize("name", ROTATIONS)
+def test_a_restart_between_any_two_steps(make_sandbox: Make, name: str, pod: str) -> None:
+    rotate, key, value = ROTATIONS[name]
+    options = {"secret": False} if name == "generated secret" else {}
+    for moment in itertools.count():
+        sandbox = form_cluster(make_sandbox(3, ini={"couchdb": {"uuid": "a" * 32}}, **options))
+        for number, _ in enumerate(rotate(sandbox)):
+            if number == moment:
+                changed_peers = pods_with(sandbox, key, value) - {pod}
+                restart(sandbox, pod)
+                assert changed_peers <= pods_with(sandbox, key, value), moment
+        assert pods_with(sandbox, key, value) == {*sandbox.pods}, moment
+        assert_ready(sandbox)
+        if moment == number:
+            break
+
+
+@pytest.mark.parametrize("old_pods", [1, 2])
+@pytest.mark.parametrize("key", [ADMIN, SECRET, UUID])
+def test_pods_return_with_local_d_on_an_old_pvc(
+    make_sandbox: Make, key: str, old_pods: int
+) -> None:
+    """They have missed a change. Even as a majority, they do not undo it on a peer."""
+    sandbox = form_cluster(make_sandbox(3, secret=False))
+    returning, changed = sandbox.pods[:old_pods], sandbox.pods[old_pods:]
+    for pod in returning:
+        sandbox.stop(pod)
+    for pod in changed:
+        set_on(sandbox, pod, key, NEW)
+    if key == ADMIN:
+        sandbox.rotate(password=NEW)
+    for pod in returning:
+        sandbox.start(pod)  # unlike `restart`, it keeps the saved settings
+    assert pods_with(sandbox, key, NEW) == {*changed}
+    for pod in returning:
+        run(sandbox, pod=pod, **FORMER).expect(0)
+        assert pods_with(sandbox, key, NEW) >= {*changed}

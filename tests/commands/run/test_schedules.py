@@ -1,0 +1,79 @@
+"""Pods that start together, in an order that a seed decides: see tests/support/starts.py."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run import plan
+from couchdiscover.commands.run.creation_lock import CreationLock
+from couchdiscover.diagnose.identity import Repair
+from couchdiscover.engine.second_look import SecondLook
+from tests.support.examples import ROOT
+from tests.support.guard import DRAWS, random_for
+from tests.support.starts import CASES, Schedule
+
+RANDOM_SCHEDULES = 60
+"""They take about a minute of processor time."""
+
+
+def play(seed: int) -> None:
+    schedule = Schedule(seed).play()
+    assert not schedule.faults, schedule.report
+
+
+@pytest.mark.parametrize("seed", range(len(CASES)))
+def test_each_situation(seed: int) -> None:
+    play(seed)
+
+
+def test_a_pod_gets_its_address_during_the_second_look_of_another() -> None:
+    play(411)
+
+
+@pytest.mark.slow
+@pytest.mark.sampled
+@pytest.mark.parametrize("draw", range(RANDOM_SCHEDULES * DRAWS))
+def test_a_random_schedule(draw: int) -> None:
+    play(random_for("schedules").randrange(10**6) + draw)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [3, 8])
+def test_the_printed_command_repeats_a_schedule_exactly(seed: int) -> None:
+    schedule = Schedule(seed).play()
+    _, *words = schedule.report.splitlines()[0].partition(": ")[2].split()
+    variables = os.environ | {"PYTHONHASHSEED": "1"}  # sets get another order than in this process
+    printed = subprocess.check_output([sys.executable, *words], cwd=ROOT, env=variables, text=True)
+    assert printed.splitlines()[:-1] == [*schedule.details()]
+
+
+def nothing_for_peers(observation: Observation, difference: Repair) -> Repair:
+    is_own = observation.node(difference.pod) in observation.verifiable_nodes
+    return difference if is_own else Repair(difference.pod, difference.source, ())
+
+
+NEEDED_RULES: dict[str, tuple[object, str, object, str, int]] = {
+    # what replaces the rule, the fault that follows, and a seed that has shown it
+    "the second look": (SecondLook, "review", lambda _, verdict: verdict, "warning", 38),
+    "settings for peers": (plan, "_allowed_part", nothing_for_peers, "the last check", 592),
+    "the creation lock": (CreationLock, "take", lambda _: True, "finished twice", 2),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", NEEDED_RULES)
+def test_the_schedules_need_each_rule(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The search begins at the known seed, and stays in its situation."""
+    owner, name, replacement, fault, first = NEEDED_RULES[rule]
+    for seed in range(first, first + 100 * len(CASES), len(CASES)):
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, replacement)
+            faults = Schedule(seed).play().faults
+        if fault in str(faults):
+            print("seed", seed)  # noqa: T201 - note it above if the search takes long
+            play(seed)
+            return
+    pytest.fail("No schedule needs this rule.")
