@@ -229,6 +229,7 @@ def test_names_arrive_as_they_are(api: Api, name: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 def test_a_real_node_finds_documents_with_odd_names(real_sandbox: Make) -> None:
     sandbox = real_sandbox(1)
     access = wire.CouchAccess(Credentials(sandbox.deployment.user, sandbox.deployment.password))

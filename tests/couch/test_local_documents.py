@@ -45,6 +45,7 @@ def test_any_other_difference_counts(change: dict[str, object]) -> None:
     assert digest({"d": first}) != digest({"d": other})
 
 
+@pytest.mark.in_ci
 def test_a_refill_brings_all_local_documents_of_clients(newest_or_real: Make) -> None:
     """They fill several pages, and some have names like CouchDB's own checkpoints."""
     sandbox = form_cluster(newest_or_real(2))

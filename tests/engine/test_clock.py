@@ -19,7 +19,6 @@ STARTS = [
 
 
 @pytest.mark.parametrize("uptime", STARTS)
-@pytest.mark.sampled
 def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, uptime: float) -> None:
     """``drain`` has the most waits, and they restart its deadline."""
     monkeypatch.setattr(clock, "START", uptime)

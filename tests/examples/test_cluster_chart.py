@@ -58,6 +58,7 @@ def template(*values: str) -> Any:
     [[], EVERYTHING, *([example_values(name), UUID] for name in EXAMPLE_VALUES)],
     ids=["defaults", "everything", *EXAMPLE_VALUES],
 )
+@pytest.mark.in_ci
 def test_objects_are_valid_restricted_and_always_the_same(values: list[str]) -> None:
     objects = render(CLUSTER_CHART, *values)
     assert objects == render(CLUSTER_CHART, *values)

@@ -54,6 +54,7 @@ def test_the_cron_job_forms_no_cluster(make_sandbox: Make) -> None:
     assert ended.written == set()
 
 
+@pytest.mark.in_ci
 def test_restored_volumes(newest_or_real: Make) -> None:
     sandbox = form_cluster(newest_or_real(3))
     put(sandbox, "couchdb-0", "/orders")

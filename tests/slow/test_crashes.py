@@ -131,8 +131,8 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
 
 
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.sampled
 @pytest.mark.timeout(1800)  # a drain is killed after each of its many writes
+@pytest.mark.release
 def test_killed_after_every_write(
     make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

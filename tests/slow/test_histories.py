@@ -139,6 +139,7 @@ FOUND = {
 
 
 @pytest.mark.parametrize("case", FOUND)
+@pytest.mark.in_ci
 def test_a_history_that_has_failed_before(case: str) -> None:
     HISTORIES.play(FOUND[case])
 

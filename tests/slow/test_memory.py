@@ -41,6 +41,7 @@ def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, li
     ("checkpoint", "devices"),
     [pytest.param(of_pouchdb, 8000, id="PouchDB"), pytest.param(of_couchdb, 400, id="CouchDB")],
 )
+@pytest.mark.release
 def test_a_refill_with_many_checkpoints_fits_into_its_pod(
     checkpoint: Checkpoint, devices: int
 ) -> None:

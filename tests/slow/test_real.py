@@ -28,6 +28,7 @@ def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
     ended.expect(0)
 
 
+@pytest.mark.in_ci
 def test_simultaneous_runs(real_sandbox: Make) -> None:
     """In each pod and in two Jobs. All finish the cluster through the same node."""
     sandbox = real_sandbox(3)
@@ -39,6 +40,7 @@ def test_simultaneous_runs(real_sandbox: Make) -> None:
     assert_ready(sandbox)
 
 
+@pytest.mark.in_ci
 def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: Path) -> None:
     """A restarted node cannot resolve the other nodes' names yet. Until it is connected, it reads
     only its own copies, which lack the latest documents."""
@@ -92,7 +94,6 @@ def test_killed_and_run_again(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-@pytest.mark.sampled
 def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
     """Reads during the adoption fail or return all documents."""
     sandbox = form_cluster(real_sandbox(3))

@@ -1,6 +1,7 @@
 """Shared fixtures that create sandboxes, and the selection of tests. pyproject.toml loads it."""
 
 import functools
+import gc
 import os
 import random
 from collections import Counter
@@ -43,6 +44,8 @@ TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "slow": 900}
 """Seconds by mark, after which a test fails with a stack trace. The first mark counts.
 pyproject.toml has the limit of the other tests."""
 
+gc.set_threshold(50_000)  # simulations create many objects that live for one request
+
 # Hypothesis gets no time limit, since a busy machine is no failure.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
@@ -80,17 +83,19 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests in ``SLOW_FOLDERS`` as slow tests, and leaves most ``sampled`` cases to the
-    release."""
+    """Marks the tests in ``SLOW_FOLDERS`` as slow, and the slow cases that CI leaves out as
+    ``release``: those on real nodes, and most cases of a table, unless the test is ``in_ci``."""
     cases = Counter[str]()
     for item in items:
         if item.path.parent in SLOW_FOLDERS:
             item.add_marker(pytest.mark.slow)
-        if item.get_closest_marker("sampled"):
-            test = item.nodeid.partition("[")[0]
-            if cases[test] % SAMPLE_STEP:
-                item.add_marker(pytest.mark.release)
-            cases[test] += 1
+        marks = {mark.name for mark in item.iter_markers()}
+        if "slow" not in marks or marks & {"in_ci", "release"}:
+            continue
+        test = item.nodeid.partition("[")[0]
+        if "real" in marks or cases[test] % SAMPLE_STEP:
+            item.add_marker(pytest.mark.release)
+        cases[test] += "real" not in marks
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

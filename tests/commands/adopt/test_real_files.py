@@ -239,6 +239,7 @@ def test_a_shard_map_that_names_a_dead_node(real_sandbox: Make) -> None:
     succeed(sandbox, "check")
 
 
+@pytest.mark.in_ci
 def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
     """Documents that were purged or deleted after the move stay away, also without shard maps."""
     sandbox = form_cluster(real_sandbox(3))

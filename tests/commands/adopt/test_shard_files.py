@@ -373,6 +373,7 @@ def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: 
 
 
 @pytest.mark.parametrize("copies", [1, 2])
+@pytest.mark.in_ci
 def test_documents_are_written_to_a_copy_that_was_never_filled(
     make_sandbox: Make, copies: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -121,6 +121,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("copies", "phase"), CASES)
+@pytest.mark.in_ci
 def test_each_write_in_each_phase(make_sandbox: Make, copies: int, phase: str) -> None:
     database = Database(make_sandbox, copies)
     done = act_once(database.sandbox, lambda: getattr(database, phase), database.change_everything)
@@ -376,6 +377,7 @@ def is_waiting(database: Database) -> Callable[[], bool]:
 
 
 @pytest.mark.parametrize("is_purged", [True, False])
+@pytest.mark.in_ci
 def test_a_busy_document_stays_deleted(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_purged: bool
 ) -> None:
@@ -404,6 +406,7 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
 
 
 @pytest.mark.parametrize("has_fill_marker", [True, False])
+@pytest.mark.in_ci
 def test_clients_purge_and_update_between_two_runs(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_fill_marker: bool
 ) -> None:

@@ -196,6 +196,7 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_ten_thousand_databases() -> None:
     """From three nodes to five."""
     maps, sizes = many(10_000)

@@ -117,6 +117,7 @@ def test_the_lock_lasts_for_many_slow_requests(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 def test_simultaneous_jobs_leave_no_conflicts(real_sandbox: Make) -> None:
     """With more nodes than copies, CouchDB chooses other nodes for each request."""
     sandbox = real_sandbox(4)

@@ -43,6 +43,7 @@ def test_forming(real_sandbox: Make) -> None:
 
 
 @pytest.mark.slow  # test_run.py has it on simulated nodes for the usual tests
+@pytest.mark.in_ci
 def test_a_scale_up(real_sandbox: Make) -> None:
     sandbox = form_cluster_with_documents(real_sandbox)
     sandbox.scale(4)
@@ -53,6 +54,7 @@ def test_a_scale_up(real_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 def test_a_rolling_restart(real_sandbox: Make) -> None:
     """A restarted container has another password hash and UUID."""
     sandbox = form_cluster_with_documents(real_sandbox)

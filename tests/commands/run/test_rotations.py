@@ -102,7 +102,7 @@ ROTATIONS: dict[str, tuple[Callable[[Sandbox], Steps], str, str | None]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pod", ["couchdb-0", pytest.param("couchdb-2", marks=pytest.mark.release)])
+@pytest.mark.parametrize("pod", ["couchdb-0", "couchdb-2"])
 @pytest.mark.parametrize("name", ROTATIONS)
 def test_a_restart_between_any_two_steps(make_sandbox: Make, name: str, pod: str) -> None:
     rotate, key, value = ROTATIONS[name]

@@ -34,7 +34,6 @@ def test_a_pod_gets_its_address_during_the_second_look_of_another() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sampled
 @pytest.mark.parametrize("draw", range(RANDOM_SCHEDULES * DRAWS))
 def test_a_random_schedule(draw: int) -> None:
     play(random_for("schedules").randrange(10**6) + draw)
@@ -65,6 +64,7 @@ NEEDED_RULES: dict[str, tuple[object, str, object, str, int]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", NEEDED_RULES)
+@pytest.mark.in_ci
 def test_the_schedules_need_each_rule(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The search begins at the known seed, and stays in its situation."""
     owner, name, replacement, fault, first = NEEDED_RULES[rule]

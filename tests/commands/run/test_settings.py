@@ -222,6 +222,7 @@ def test_a_real_node_cannot_write_its_ini_file(real_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox: Make) -> None:
     """No mount shows this, as with a file of root in the image."""
     sandbox = real_sandbox(3, ini=QUICK_LOGINS)

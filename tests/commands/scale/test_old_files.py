@@ -90,6 +90,7 @@ def test_a_checkpoint_with_a_lost_copy_proves_nothing() -> None:
 
 @slow
 @pytest.mark.parametrize(("updates", "code"), [(REVS_LIMIT, 0), (REVS_LIMIT + 1, 6)])
+@pytest.mark.in_ci
 def test_a_late_update_of_a_document_that_clients_keep_editing(updates: int, code: int) -> None:
     """It may be copied for as long as the copies remember the revision with its number."""
     with SCALING.after("replicas=4: create a q=1; upgrade 5; before 3") as actions:
@@ -144,6 +145,7 @@ def test_a_write_that_couchdb_is_about_to_push_is_not_refused() -> None:
 @pytest.mark.parametrize("forget", FORGETTING)
 class TestForgottenRevisions:
     @pytest.mark.parametrize("large", [0, 1])
+    @pytest.mark.in_ci
     def test_a_range_was_only_on_drained_pods(self, forget: str, large: int) -> None:
         with SCALING.after(f"replicas=6 large={large}:") as actions:
             last = {*map(actions.cluster.name_of, actions.cluster.pods[3:])}
@@ -154,14 +156,12 @@ class TestForgottenRevisions:
             actions.play(forget)
             assert drain_again(actions) == 0
 
-    @pytest.mark.sampled
     @pytest.mark.parametrize("lost", "012")
     @pytest.mark.parametrize("n", [2, 3])
     def test_a_volume_is_lost(self, forget: str, n: int, lost: str) -> None:
         with SCALING.after(f"n={n} {TWICE_MOVED}; lose {lost}; wait; {forget}") as actions:
             drain_again(actions)
 
-    @pytest.mark.sampled
     @pytest.mark.parametrize("n", [1, 2, 3])
     @pytest.mark.parametrize("drain", ["wait", "before 3"])
     def test_the_file_is_from_a_scale_up(self, forget: str, n: int, drain: str) -> None:
@@ -177,6 +177,7 @@ class TestForgottenRevisions:
             actions.play("settle 3")
             assert are_saved(actions, late)
 
+    @pytest.mark.in_ci
     def test_a_late_write_is_saved_and_then_deleted(self, forget: str) -> None:
         with SCALING.after(f"replicas=4: before 3; late a; before 3; {forget}") as actions:
             assert drain_again(actions) == 6
@@ -200,6 +201,7 @@ def is_moving(actions: Actions) -> bool:
 
 
 @slow
+@pytest.mark.release
 def test_all_blocking_files_are_named_before_a_move_begins() -> None:
     with SCALING.after("large=1: create a q=8; upgrade 6; wear a; before 3") as actions:
         files = OLD_FILE.findall(said(actions.last))
@@ -243,6 +245,7 @@ def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch: pytest.MonkeyPatch)
 
 
 @slow
+@pytest.mark.release
 def test_a_blocked_share_gets_a_warning_whose_advice_helps() -> None:
     with SCALING.after("replicas=4 large=1 feed=1: upgrade 3; purge a; upgrade 4") as actions:
         assert "old files block moves" in said(actions.last.expect(0))

@@ -28,7 +28,6 @@ def assert_all_in(cluster: Release) -> None:
     assert (cluster.ready_pods, outsiders(cluster)) == (cluster.pods, [])
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("old", "new"), [(5, 5), (6, 6), (6, 5), (5, 6), (7, 7)])
 def test_pods_return(kind: str, old: int, new: int) -> None:
@@ -113,9 +112,9 @@ def test_the_probe_of_the_example_with_a_job(size: int) -> None:
 # --- healthy pods start ---
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("history", ["upgrade 5", "upgrade 5; before 3"])
+@pytest.mark.release
 def test_healthy_cold_start(kind: str, history: str) -> None:
     with SCALING.after(f"{kind}: {history}") as actions:
         start(actions.cluster, 0)
@@ -123,9 +122,9 @@ def test_healthy_cold_start(kind: str, history: str) -> None:
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("event", ["restart", "cold start", "partition", "conflict"])
+@pytest.mark.release
 def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) -> None:
     with SCALING.after(f"{kind}:") as actions:
         cluster = actions.cluster
@@ -155,6 +154,7 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) 
 
 @pytest.mark.parametrize("history", ["", "before 3"])
 @pytest.mark.parametrize("keeps_volume", [True, False])
+@pytest.mark.release
 def test_healthy_pod_and_a_peer_that_is_cut_off(history: str, keeps_volume: bool) -> None:
     with SCALING.after(f"replicas=5: {history}") as actions:
         cluster = actions.cluster

@@ -137,7 +137,6 @@ def run_and_kill(sandbox: Sandbox, *words: str, placeholder: str) -> None:
     process.wait()
 
 
-@pytest.mark.in_ci
 def test_up_and_down_with_a_kill(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
     create(sandbox, "orders", "q=4")

@@ -139,6 +139,7 @@ def test_pods_that_need_no_drain(
         (data_not_on_the_claim, 4),
     ],
 )
+@pytest.mark.in_ci
 def test_pods_that_go_only_with_the_option(make_sandbox: Make, prepare: Prepare, code: int) -> None:
     sandbox = form_cluster(make_sandbox(3))
     prepare(sandbox)
@@ -241,6 +242,7 @@ def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("then", "code"), [("answers", 6), ("stops", 4)])
+@pytest.mark.in_ci
 def test_a_pod_starts_during_the_drain_and_gets_a_database(
     make_sandbox: Make, then: str, code: int
 ) -> None:

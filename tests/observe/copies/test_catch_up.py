@@ -92,6 +92,7 @@ def test_nothing_is_pushed(make_sandbox: Make, nodes: int, pod: str | None) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["write before", "write at the start", "write later", "run"])
+@pytest.mark.in_ci
 def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> None:
     sandbox = miss_writes(with_databases(make_sandbox), ["db50", LAST])
     sandbox.network.replication.sync_rate = 2

@@ -117,6 +117,7 @@ def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 def test_no_view_is_short_on_real_nodes(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
     put(sandbox, FIRST, "/app")

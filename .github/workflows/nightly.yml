@@ -1,0 +1,32 @@
+# Runs all slow tests, with new random cases each night. .ci/run runs only a sample of them.
+name: Nightly
+on:
+  schedule:
+    - cron: "43 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  nightly:
+    name: ${{ matrix.session }}, seed ${{ github.run_number }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        session: [slow(simulated), slow(real), slow(moves), dist]
+    env:
+      SESSION: ${{ matrix.session }}
+      COUCHDISCOVER_SEED: ${{ github.run_number }}
+      PYTEST_ADDOPTS: --require-real-nodes
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - name: Allow the network namespaces of some tests
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: pip install --quiet nox
+      - run: nox --session "$SESSION"
