@@ -179,6 +179,8 @@ class Guard:
         """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
         owner = node.config.get("couchdiscover", "maintenance")
         is_leaving = owner == "drain"
+        if owner == "refilled" and node.maintenance == request.json() == "false":
+            return UNNECESSARY  # another run has just ended it
         # A Job can change the owner while a pod begins the mode. The pod then sets it again.
         owners = ("refill", "refilled") if request.json() == "true" else ("refill",)
         if owner not in owners and not is_leaving:

@@ -33,6 +33,10 @@ def test_a_pod_gets_its_address_during_the_second_look_of_another() -> None:
     play(411)
 
 
+def test_a_pod_that_is_about_to_join_gets_its_copy_of_the_users() -> None:
+    play(1454)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("draw", range(RANDOM_SCHEDULES * DRAWS))
 def test_a_random_schedule(draw: int) -> None:
