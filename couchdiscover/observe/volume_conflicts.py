@@ -14,7 +14,7 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
 
     Volumes of one cluster have the same shard maps, or one has an earlier revision. Two maps
     without a common history hide the documents of one side. So does a map that was created again
-    since the nodes have their new names. Raises CouchFailure.
+    after the nodes got their new names, and before their adoption. Raises CouchFailure.
     """
     observation = readers.observation
     if len(observation.clusters) < 2:
@@ -34,9 +34,16 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
         is_on_present_nodes = latest.names & observation.available_names
         is_created_again = older.suffix != latest.suffix and is_on_present_nodes
         is_unrelated = older.revision in unknown_by_owner[owner].get(older.database, ())
-        if is_created_again or is_unrelated:
+        if is_unrelated or (is_created_again and not _is_adopted(observation, owner, older)):
             conflicts[node.pod] = f"{older.database} is another one on {owner.pod}"
     return conflicts
+
+
+def _is_adopted(observation: Observation, node: Node, old_map: ShardMap) -> bool:
+    """Whether a node lists none of a map's old names any more. Then clients could read the
+    database, and so have deleted it on purpose."""
+    old_names = old_map.names - observation.present_names_for(node)
+    return node.volume_marker is not None and not old_names & node.members
 
 
 class _Difference(NamedTuple):

@@ -1,6 +1,7 @@
 """Reads tables, anchors and code spans in Markdown."""
 
 import re
+from textwrap import dedent
 
 
 def rows(text: str, head: str) -> list[list[str]]:
@@ -29,5 +30,10 @@ def code(text: str) -> list[str]:
 
 
 def shell_blocks(text: str) -> list[str]:
-    """Returns the fenced blocks with shell commands."""
-    return re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
+    """Returns the fenced blocks with shell commands, without the indentation of a list."""
+    return [*map(dedent, re.findall(r"```sh\n(.*?)```", text, re.DOTALL))]
+
+
+def section(text: str, title: str) -> str:
+    """Returns the text below a heading of the second level."""
+    return text.split(f"\n## {title}\n")[1].split("\n## ", maxsplit=1)[0]

@@ -54,6 +54,12 @@ class Sandbox(sandbox.Sandbox):
         """Whether a removed pod would return with its volume."""
         return pod in self._volumes
 
+    def restore_claim(self, pod: str, snapshot: AnyVolume) -> None:
+        """Creates the PVC of a pod that does not exist yet, with a copy of a volume."""
+        self._volumes[pod] = self._copy(snapshot)
+        metadata = {"name": f"data-{pod}", "namespace": self.deployment.namespace}
+        self.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})
+
     def delete_claim(self, pod: str) -> None:
         """Deletes the PVC and the volume of a pod that ``scale_with_claims`` has removed."""
         self.api.remove("PersistentVolumeClaim", self.deployment.namespace, f"data-{pod}")

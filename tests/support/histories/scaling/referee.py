@@ -33,10 +33,12 @@ def judge_success(cluster: Release, new_pods: Collection[str]) -> None:
         for owners in shards.by_range.values():
             expect({*owners} <= names, Fault.REMOVED_POD_MAPPED, shards)
             expect(len(owners) >= fewest, Fault.TOO_FEW_COPIES, shards)
+            expect(len(owners) <= 3, Fault.TOO_MANY_COPIES, shards)
             copies.update(owners if shards.name == "a" or not cluster.values.large else ())
     for pod, node in nodes.items():
         expect(node.maintenance in (None, "false"), Fault.MAINTENANCE_STAYS, pod)
         expect(node.members == names, Fault.WRONG_MEMBERS, pod, node.members ^ names)
+    expect(not cluster.unready_pods, Fault.NOT_READY, cluster.unready_pods)
     zones = {pod: cluster.places.get(pod, {}).get("zone") for pod in nodes}
     for pod in nodes.keys() & new_pods:
         usual = mean(copies[nodes[other].name] for other in nodes if zones[other] == zones[pod])
