@@ -98,6 +98,7 @@ def test_a_late_update_of_a_document_that_clients_keep_editing(updates: int, cod
         old, *_ = (f for n in nodes for path, f in n.volume.shards.items() if "/a." in path)
         old.put(edit(old.docs["d0"], "d0", {"value": "late"}, old.docs["d0"].winner.name))
         actions.ledger.write("a", "d0", times=updates)
+        actions.could_revive = code != 0
         assert drain_again(actions) == code
         late = old.docs["d0"]
         assert [file.lacks(late) for file in mapped(actions, "d0")] == [bool(code)] * 3
