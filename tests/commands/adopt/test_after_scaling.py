@@ -60,6 +60,11 @@ def test_a_late_volume_stays_out_while_no_member_answers() -> None:
             actions.play(action)
 
 
+def test_a_drained_volume_is_restored_in_place_without_an_initcontainer() -> None:
+    changes = "create b q=2; upgrade 3; drop b; create a q=2"
+    SCALING.play(f"replicas=4 init=0 luck=8: {changes}; restore same all; adopt; settle 3")
+
+
 def test_volumes_that_were_left_out_of_an_adoption_can_follow() -> None:
     changes = "create b q=2; upgrade 4; drop b; create a q=2; create c q=4&n=1"
     with SCALING.after(f"replicas=5: {changes}; restore other then; kubectl 3") as actions:
