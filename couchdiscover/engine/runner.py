@@ -22,7 +22,7 @@ from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.engine.history import Attempts
 from couchdiscover.engine.planner import Applier, OwnStep, Planner
 from couchdiscover.engine.session import Session
-from couchdiscover.engine.steps import Outcome, Step
+from couchdiscover.engine.steps import Outcome, Step, StepResult
 from couchdiscover.engine.verdicts import Apply, Verdict, Wait
 from couchdiscover.engine.waiting import Waiting, failed_to
 from couchdiscover.errors import Incomplete
@@ -154,22 +154,24 @@ class StepRunner(Generic[OwnStep]):
             failure, status = str(error), error.status
         if failure:
             yield from (
-                Outcome(step, failure, status=status) for step in steps if step not in ended
+                Outcome(step, StepResult.FAILED, failure, status)
+                for step in steps
+                if step not in ended
             )
 
     def _record(self, outcome: Outcome) -> None:
         step, failure = outcome.step, outcome.failure
         previous = self._attempts.pop(step, Attempts())  # so that the last step is at the end
-        changed = previous.changed or (outcome.changed and not failure)
+        changed = previous.changed or outcome.result is StepResult.CHANGED
         now = self._session.runtime.clock.now()
         self._attempts[step] = Attempts(previous.count + 1, now, failure, changed)
         self._session.watchdog.note_step(outcome)
         self._waiting.note_outcome(outcome)
-        if outcome.final:
+        if outcome.result is StepResult.FAILED_FOR_GOOD:
             raise Incomplete(failed_to(step, failure))
         if not failure:
             self._session.memory = step.remember(self._session.memory)
-        if outcome.changed and not failure:
+        if outcome.result is StepResult.CHANGED:
             self._log_once(step)
 
     def _log_once(self, step: Step) -> None:

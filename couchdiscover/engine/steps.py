@@ -1,7 +1,7 @@
 """What all steps have in common. Each command has its own steps, in its ``steps.py``."""
 
 from collections.abc import Sequence
-from enum import Enum
+from enum import Enum, auto
 from operator import attrgetter
 from string import Formatter
 from typing import Any, ClassVar
@@ -127,18 +127,24 @@ class SetupStep(Step, frozen=True):
         return ""
 
 
-class Outcome(Struct, frozen=True):
-    """The result of a step.
+class StepResult(Enum):
+    """How a step has ended."""
 
-    ``failure`` says why it failed, and is empty if it succeeded. ``final`` is true if another try
-    cannot help. ``changed`` is false if there was nothing to change, because another run was
-    faster. ``answered`` is false if ``run`` got no answer, so the step could still take effect.
-    ``status`` is as in ``CouchFailure``.
-    """
+    CHANGED = auto()
+    UNCHANGED = auto()
+    """There was nothing to change, because another run was faster."""
+    FAILED = auto()
+    FAILED_FOR_GOOD = auto()
+    """Another try cannot help."""
+    UNANSWERED = auto()
+    """``run`` got no answer, so the step could still take effect."""
+
+
+class Outcome(Struct, frozen=True):
+    """The end of a step. ``failure`` says why it failed, and is empty if it succeeded. ``status``
+    is as in ``CouchFailure``."""
 
     step: Step
+    result: StepResult = StepResult.CHANGED
     failure: str = ""
-    final: bool = False
-    changed: bool = True
-    answered: bool = True
     status: int = 0

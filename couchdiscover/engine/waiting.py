@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from couchdiscover.couch.answers import Failure
 from couchdiscover.engine.planner import OwnStep, Planner
 from couchdiscover.engine.session import Session
-from couchdiscover.engine.steps import Outcome, Step
+from couchdiscover.engine.steps import Outcome, Step, StepResult
 from couchdiscover.engine.verdicts import (
     CORRECT_FIRST,
     TRY_AGAIN,
@@ -86,7 +86,7 @@ class Waiting:
             if last is not None and last.failure == outcome.failure:
                 outcome = last  # the rest of a stage repeats the failure of its first step
             self._failed, wait = outcome, Wait(reason=failed_to(outcome.step, outcome.failure))
-            if last is None and not outcome.final:
+            if last is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
                 self._log(wait)
             self._last_wait = wait
 

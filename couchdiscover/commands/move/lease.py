@@ -17,6 +17,7 @@ import math
 import secrets
 import threading
 from collections.abc import Iterator, Mapping
+from enum import Enum, auto
 
 from msgspec import Struct
 
@@ -68,6 +69,27 @@ class _Stored(Struct, frozen=True):
         return cls(uptime, int(ends_at) if ends_at.isdecimal() else math.inf, owner, cancel)
 
 
+class _State(Enum):
+    """What this run knows of its lease."""
+
+    NOT_TAKEN = auto()
+    WAITING = auto()
+    """Another run had the lease at the last try."""
+    TAKEN = auto()
+    """Another run could have taken it at the same moment. This run has changed nothing yet."""
+    CONFIRMED = auto()
+    FORGOTTEN = auto()
+    """It was confirmed, and then the lease node has restarted."""
+
+    @property
+    def is_held(self) -> bool:
+        return self in (_State.TAKEN, _State.CONFIRMED)
+
+    @property
+    def was_confirmed(self) -> bool:
+        return self in (_State.CONFIRMED, _State.FORGOTTEN)
+
+
 class _Busy(NotReadyYet):
     retry_after = KEEP_SECONDS
 
@@ -97,9 +119,7 @@ class Lease(Lock):
         self._pool: ReaderPool | None = None
         self._lease_node: NodeWriter | None = None
         self._pods: frozenset[str] = frozenset()
-        self._is_held = False
-        self._was_confirmed = False
-        self._has_waited = False
+        self._state = _State.NOT_TAKEN
         self._renewed_at = self._tried_at = -math.inf
         self._known_cancel: str | None = None
         self._ending: str | None = None
@@ -111,32 +131,23 @@ class Lease(Lock):
             return False
         if unavailable := observation.unavailable.get(pod):
             if unavailable.kind is not Unavailability.NO_ANSWER:
-                self._lease_node = (
-                    None  # it refuses the credentials, or another node has its address
-                )
+                # It refuses the credentials, or another node has its address.
+                self._lease_node = None
             return False
         with self._mutex:
             self._pods = chosen_pods(observation.topology, self._goal)
             lease_node = self._lease_node = self._connect(observation, pod)
-            if self._is_held:
+            if self._state.is_held:
                 return False
             self._ask_drains_to_stop(lease_node)
-            stored = self._read(lease_node)
-            self._has_waited = self._is_busy(stored)
-            if self._has_waited:
-                raise _Busy(STILL_RUNNING if isinstance(self._goal, CancelDrain) else RUNNING)
-            self._write(lease_node, stored.uptime + LEASE_SECONDS)
-            self._is_held = True
-            self._renewed_at = self._tried_at = self._clock.now()
-            if not self._was_confirmed:
-                self.taken_at = self._renewed_at
+            self._acquire(lease_node)
         return True
 
     def keep(self) -> None:
         """Renews the lease if it is time. If that fails, the next ``confirm`` finds out why."""
         if self._ending is not None:
             raise Incomplete(self._ending)
-        is_due = self._is_held and self._clock.now() - self._tried_at >= KEEP_SECONDS
+        is_due = self._state.is_held and self._clock.now() - self._tried_at >= KEEP_SECONDS
         if is_due and self._mutex.acquire(blocking=False):
             try:
                 with contextlib.suppress(CouchFailure):
@@ -149,11 +160,11 @@ class Lease(Lock):
         anything. It waits like any run that comes second."""
         with self._mutex:
             self._renew()
-            self._was_confirmed = True
+            self._state = _State.CONFIRMED
 
     def confirm_if_due(self) -> None:
         """Confirms the lease between the requests of a step, unless it was just renewed."""
-        if not self._is_held or self._clock.now() - self._renewed_at >= KEEP_SECONDS:
+        if not self._state.is_held or self._clock.now() - self._renewed_at >= KEEP_SECONDS:
             self.confirm()
 
     def release(self) -> None:
@@ -184,21 +195,35 @@ class Lease(Lock):
             request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
             lease_node.set_in_memory(LEASE_SECTION, CANCEL_KEY, request)
 
+    def _acquire(self, lease_node: NodeWriter) -> None:
+        stored = self._read(lease_node)
+        if self._is_busy(stored):
+            self._state = _State.WAITING
+            raise _Busy(STILL_RUNNING if isinstance(self._goal, CancelDrain) else RUNNING)
+        if self._state is _State.WAITING:
+            self._state = _State.NOT_TAKEN  # the wait is over, also if the write fails
+        self._write(lease_node, stored.uptime + LEASE_SECONDS)
+        self._renewed_at = self._tried_at = self._clock.now()
+        if self._state is _State.FORGOTTEN:
+            self._state = _State.CONFIRMED
+        else:
+            self._state, self.taken_at = _State.TAKEN, self._renewed_at
+
     def _is_busy(self, stored: _Stored) -> bool:
         """After a restart of the lease node, the run for which this one has waited comes first."""
         if stored.owner is None:
-            return self._has_waited and stored.uptime < LEASE_SECONDS
+            return self._state is _State.WAITING and stored.uptime < LEASE_SECONDS
         return stored.owner != self._owner and stored.uptime < stored.ends_at
 
     def _renew(self) -> None:
         """Raises CouchFailure unless the lease is renewed."""
         lease_node = self._lease_node
-        if lease_node is None or not self._is_held:
+        if lease_node is None or not self._state.is_held:
             raise CouchFailure("this run does not have the lease for moving data")
         try:
             stored = self._read(lease_node)
             if stored.owner != self._owner:
-                self._is_held = False
+                self._state = _State.FORGOTTEN if self._state.was_confirmed else _State.NOT_TAKEN
                 raise CouchFailure("this run must take the lease for moving data again")
             self._write(lease_node, stored.uptime + LEASE_SECONDS)
             self._renewed_at = self._clock.now()
@@ -216,7 +241,7 @@ class Lease(Lock):
         self._known_cancel = stored.cancel
         if is_new and self._is_cancelled_by(stored.cancel):
             self._ending = CANCELLED
-        elif self._was_confirmed and stored.owner not in (None, self._owner):
+        elif self._state.was_confirmed and stored.owner not in (None, self._owner):
             self._ending = TAKEN
         if self._ending is not None:
             raise Incomplete(self._ending)

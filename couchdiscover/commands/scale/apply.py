@@ -3,7 +3,7 @@
 from couchdiscover.commands.scale.plan import changed_meanwhile
 from couchdiscover.commands.scale.steps import Change, SetReplicas
 from couchdiscover.engine.session import Session
-from couchdiscover.engine.steps import Outcome
+from couchdiscover.engine.steps import Outcome, StepResult
 from couchdiscover.errors import NotReadyYet
 from couchdiscover.kube.statefulset import StatefulSet
 
@@ -28,7 +28,7 @@ def set_replicas(session: Session, step: SetReplicas) -> Outcome:
         session.lock.confirm()
         discovery.kube.set_replicas(discovery.target.namespace, statefulset, change.new)
     except NotReadyYet as failure:
-        return Outcome(step, str(failure))
+        return Outcome(step, StepResult.FAILED, str(failure))
     finally:
         session.forget_topology()
     return Outcome(step)

@@ -220,7 +220,7 @@ def test_the_check_objects_if_the_source_always_wins(
     monkeypatch.setattr(file_settings, "is_source_newer", differs)
     database = Database(make_sandbox, 1)
     act_once(database.sandbox, lambda: database.is_restarting, database.change_everything)
-    monkeypatch.setattr("couchdiscover.commands.move.journal.Journal.is_copied", lambda *_: False)
+    monkeypatch.setattr("couchdiscover.commands.move.journal.Copied.includes", lambda *_: False)
     with pytest.raises(AssertionError, match=r"_local/edited is .* was acknowledged"):
         run(database.sandbox, *DRAIN)
 

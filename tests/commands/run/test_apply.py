@@ -11,7 +11,7 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run import steps
 from couchdiscover.commands.run.apply import apply_steps
 from couchdiscover.commands.run.creation_lock import CreationLock
-from couchdiscover.engine.steps import Outcome
+from couchdiscover.engine.steps import Outcome, StepResult
 from couchdiscover.net.address import Address
 from tests.support.observations import DEAD, RANGE, database, name, node, observation
 from tests.support.scripted import Answers, ScriptedNodes, error, rows
@@ -50,7 +50,8 @@ class Applied:
 )
 def test_what_an_error_means(status: int, reason: str, failed: bool, final: bool) -> None:
     outcome = Applied(steps.EnableCluster(POD), {SET_UP: error(status, "error", reason)}).outcome
-    assert (bool(outcome.failure), outcome.final) == (failed, final)
+    assert bool(outcome.failure) == failed
+    assert (outcome.result is StepResult.FAILED_FOR_GOOD) == final
     assert outcome.failure.endswith("(the node's volume is full)" if final else reason) == failed
 
 

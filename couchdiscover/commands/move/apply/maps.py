@@ -5,8 +5,6 @@ from functools import partial
 
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.internals import MapChange
-from couchdiscover.commands.move.journal import map_digest
-from couchdiscover.commands.move.observe import find_revived
 from couchdiscover.commands.run.repair.apply.listeners import announce_edits, restart_peruser
 from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
 from couchdiscover.couch.shards import NodeNames, ShardMap
@@ -37,7 +35,7 @@ def edit_maps(
             _wait_until_replicated(context, [document["_id"] for document in others])
         _put_and_wait_until_used(context, last)
     finally:  # also if an answer is lost, or if a member does not answer
-        context.journal.maps_changed_at = context.clock.now()
+        context.journal.maps.changed_at = context.clock.now()
     for name in with_peruser:  # the next observation can be hours away
         restart_peruser(context.writer(name))
 
@@ -65,13 +63,13 @@ def edit_maps_without_waiting(
 def _changed_documents(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
-    for shard_map in find_revived(context.readers, context.journal):
+    for shard_map in context.map_edits.find_revived(context.readers):
         context.first_node.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
     documents = list[Document]()
     for document in context.first_node.map_documents(databases).values():
         shard_map = shard_map_of(document)
-        context.journal.replaced_maps.add(map_digest(shard_map))
+        context.map_edits.add(shard_map)
         changed = change(shard_map)
         if updated := update_document(document, changed.by_range, changed.moving):
             documents.append(updated)
