@@ -117,7 +117,6 @@ class Waiting:
     def wait(self, wait: Wait) -> None:
         if isinstance(wait, ObserveAgain):
             return
-        self._session.warn(wait.warnings)
         self._count(wait.failure)
         self._log(wait)
         pause = random.uniform(*OBSERVATION_PAUSE) if wait.pause is None else wait.pause  # noqa: S311

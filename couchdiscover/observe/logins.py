@@ -30,17 +30,29 @@ LOCKOUT_SECONDS = 300.0
 """The period in which CouchDB counts refused logins (``[chttpd_auth_lockout]``)."""
 
 
+def login_tries(pool: ReaderPool, *, is_ready: bool) -> int:
+    """Returns after how many refused logins a run gives up on the node of a pod.
+
+    CouchDB counts them by the client's address. Through a forwarded port, that is the pod's own, so
+    a lockout would also fail probes that log in. And a Ready pod is past its first start.
+    """
+    risks_probes = pool.access.route.is_local and is_ready
+    return LOGIN_TRIES if pool.deadline.allows_waiting and not risks_probes else 1
+
+
 class Logins(Struct):
-    """The refused logins at one pod.
+    """The logins at one pod.
 
     ``times`` are those with the present credentials, in seconds. ``last_refusal`` is valid until
-    ``next_login_at``, which is infinite if there will be no further login.
+    ``next_login_at``, which is infinite if there will be no further login. ``last_tried`` are the
+    credentials of the last login.
     """
 
     clock: Clock
     last_refusal: UnavailableNode | None = None
     next_login_at: float = -math.inf
     times: list[float] = field(default_factory=list)
+    last_tried: Credentials | None = None
     _former_refused_at: float = -math.inf
 
     @property
@@ -72,15 +84,16 @@ class Logins(Struct):
         """Returns the result for a pod after ``count_refusal``.
 
         The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
-        the password may change from pod to pod, so it is not final.
+        the password may change from pod to pod, so it is not final. The next login then waits for
+        a new pod, for new credentials, or until CouchDB has forgotten the refusals.
         """
         is_locked = failure.status == 403
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
         message = f"to accept the credentials: {refusal.reason}"
         self.last_refusal = UnavailableNode(message, address, refusal=refusal)
         if rollout and not is_locked:
-            if len(self.times) >= LOGIN_TRIES:
-                self.next_login_at = self.times[0] + LOCKOUT_SECONDS
+            if len(self.times) >= tries:
+                self.next_login_at = self.times[-tries] + LOCKOUT_SECONDS
         elif is_locked or len(self.times) >= tries:
             self.next_login_at = math.inf
             self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED, refusal)
@@ -96,7 +109,7 @@ class Logins(Struct):
 
     def allow_others(self) -> None:
         """Allows a login at once, because the credentials have changed."""
-        self._former_refused_at = -math.inf
+        self.last_tried, self._former_refused_at = None, -math.inf
         if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
             self.last_refusal = None
 

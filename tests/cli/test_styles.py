@@ -21,13 +21,15 @@ USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z ")
 
 
-def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100) -> list[str]:
+def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100, password: str = "") -> list[str]:
     """Runs the command on a pseudo-terminal, and returns the lines."""
     screen, terminal = pty.openpty()
     termios.tcsetwinsize(terminal, (24, columns))
     command = [sys.executable, "-m", "couchdiscover", *words]
     sandbox.network.follow_real_time()
-    process = subprocess.Popen(command, env=sandbox.environment(), stdout=terminal, stderr=terminal)
+    login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": password} if password else {}
+    variables = {**sandbox.environment(), **login}
+    process = subprocess.Popen(command, env=variables, stdout=terminal, stderr=terminal)
     os.close(terminal)
     data = b""
     with suppress(OSError):  # Linux reports the end of a terminal as an error
@@ -159,3 +161,26 @@ def test_the_readme_links_each_step_to_its_function() -> None:
 def without_address(line: str) -> str:
     """The addresses are random, and decide whether their column fits."""
     return re.sub(r"(ADDRESS|127[\d.]+:\d+) +", "", line)
+
+
+@pytest.mark.parametrize("size", [3, pytest.param(7, id="more pods than the last line names")])
+def test_a_wrong_password_is_said_once(make_sandbox: Make, size: int) -> None:
+    lines = on_terminal(make_sandbox(size), "check", password="of-another-cluster")
+    text = " ".join(" ".join(lines).split())
+    assert (text.count("Name or password is incorrect"), text.count("Details:")) == (1, 1)
+    assert "your.account" not in text
+    assert lines[-1].endswith("docs/reference/problems.md#credentials_refused")
+
+
+@pytest.mark.parametrize("option", ["--for=healthy", "--for=serving"])
+def test_pods_with_the_same_cause_share_a_line(make_sandbox: Make, option: str) -> None:
+    sandbox = form_cluster(make_sandbox(5))
+    for pod in sandbox.pods[1:]:
+        sandbox.stop(pod)
+    text = " ".join(" ".join(on_terminal(sandbox, "check", option)).split())
+    assert "couchdb-1, couchdb-2, couchdb-3, couchdb-4 to answer: connection refused" in text
+    assert text.count("connection refused") == 1
+
+
+def test_a_typo_gets_one_punctuation_mark(make_sandbox: Make) -> None:
+    assert "Did you mean 'check'? Run" in run(make_sandbox(1), "chek").out

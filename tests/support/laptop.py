@@ -34,10 +34,10 @@ class Laptop:
     def environment(self) -> dict[str, str]:
         return {"PATH": str(self.folder), "FAKE_KUBECTL": str(self.folder)}
 
-    def start(self, sandbox: Sandbox, *words: str, via: str = "auto") -> Running:
+    def start(self, sandbox: Sandbox, *words: str, via: str = "auto", **variables: str) -> Running:
         pods = {pod: sandbox.address(pod) for pod in sandbox.pods}
         (self.folder / "pods.json").write_text(json.dumps(pods))
-        return start(sandbox, *words, f"--via={via}", **self.environment)
+        return start(sandbox, *words, f"--via={via}", **self.environment, **variables)
 
     @property
     def calls(self) -> list[list[Any]]:
