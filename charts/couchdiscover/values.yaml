@@ -23,7 +23,7 @@ rebalance: false
 # Whether a drained pod that an upgrade keeps stays drained. Otherwise keeping the old size takes back a scale-down that
 # has failed halfway.
 keepDrains: false
-# Two ways past a refusal of the first hook. Set them for one upgrade only: `--reuse-values` would keep them.
+# Two ways past a refusal of the drain hook. Set them for one upgrade only: `--reuse-values` would keep them.
 # Lets new pods start with old volumes. Keep clients away until these pods have joined.
 reuseClaims: false
 # Pods that a scale-down removes without reading them, unless they are connected members. Their data is left behind.
@@ -48,7 +48,7 @@ resources:
     memory: 48Mi
   limits:
     memory: 128Mi
-# For the two hooks, which move data. This is merged into `resources`, and wins where both set a number. Moves need 45 MiB,
+# For the drain and join hooks, which move data. This is merged into `resources`, and wins where both set a number. Moves need 45 MiB,
 # and 4 MiB for each 1,000 databases. For 100,000: {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
 # The parent chart sets the default, because a dependency's new default would also change upgrades with `--reuse-values`.
 moveResources: {}

@@ -3,7 +3,7 @@
 
 couchdiscover:
   rebalance: true # gives new nodes their share of the data
-  # For the two hooks, which move data: enough for 100,000 databases. This is merged into couchdiscover.resources, and wins
+  # For the drain and join hooks, which move data: enough for 100,000 databases. This is merged into couchdiscover.resources, and wins
   # where both set a number.
   moveResources:
     requests:
@@ -16,7 +16,7 @@ couchdb:
   # Change only this number to scale up or down.
   clusterSize: 3
 
-  # No volume is ever deleted for you. After a scale-down, delete the PVCs that the first hook names. It refuses to
+  # No volume is ever deleted for you. After a scale-down, delete the PVCs that the drain hook names. It refuses to
   # scale up onto them: this chart's probe would give such a pod clients before it is a member.
   persistentVolumeClaimRetentionPolicy:
     enabled: true

@@ -10,7 +10,7 @@ couchdiscover:
   resources:
     requests: {cpu: 50m, memory: 48Mi}
     limits: {cpu: "1", memory: 128Mi}
-  moveResources: # for the two hooks, which take their CPU from `resources` above
+  moveResources: # for the drain and join hooks, which take their CPU from `resources` above
     requests: {memory: 128Mi}
     limits: {memory: 512Mi}
 

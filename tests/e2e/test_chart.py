@@ -99,15 +99,6 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert namespace.ask("db-couchdb-2", "/shop/first")["_id"] == "first"
 
 
-def test_a_first_installation_is_corrected(namespace: Namespace, cluster: ClusterRelease) -> None:
-    """As in the chart's README. The rollout would wait for a pod that waits for the others."""
-    failed = cluster.helm(*cluster.installation("image=localhost/missing:3.5"), "--timeout=45s")
-    assert_failed(failed, TIMED_OUT)
-    assert_failed(cluster.helm(*cluster.installation(), "--timeout=45s"), TIMED_OUT)
-    namespace.kubectl("delete", "pods", "--selector=couchdiscover/statefulset=db-couchdb")
-    cluster.succeed(*cluster.installation())
-
-
 @pytest.mark.timeout(2400)
 def test_the_advice_for_an_impatient_helm(namespace: Namespace, cluster: ClusterRelease) -> None:
     """As in "If a hook fails". The quota makes the scale-up longer than Helm's timeout."""

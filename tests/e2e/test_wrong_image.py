@@ -1,0 +1,113 @@
+"""The way out of an image that does not exist, with the commands of the pages.
+
+On a cluster with data, these commands could replace the Secret, or stop all pods at once.
+"""
+
+import shlex
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from couchdiscover.credentials.job import SAME_INSTALLATION
+from couchdiscover_sandbox.conda import PackageSet
+from tests.e2e.cluster.programs import HELM, HELM_3
+from tests.support.copied import copy_example
+from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
+from tests.support.helm import CLUSTER_CHART, ClusterRelease, program
+from tests.support.kubectl import Namespace
+from tests.support.markdown import section, shell_blocks
+from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until
+
+MISSING = "localhost/missing:3.5"
+
+
+def wait_for_the_error(namespace: Namespace) -> None:
+    wait_until(lambda: "ImagePullBackOff" in namespace.kubectl("get", "pods"), 240, pause=2)
+
+
+def write_order(namespace: Namespace, pod: str) -> None:
+    assert namespace.ask(pod, "/orders", "PUT")["ok"]
+    assert namespace.ask(pod, "/orders/first", "PUT", {"items": 7})["ok"]
+
+
+def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
+    terminal, image = Terminal(namespace, tmp_path), namespace.images[OUR_IMAGE]
+    copy_example("initcontainer", terminal.folder)
+    page = section((EXAMPLES / "README.md").read_text(), "Change the image")
+    create_secret, apply, replace_pods = shell_blocks(page)
+
+    def change_to(image: str) -> None:
+        terminal.name_images("examples", image)
+        assert terminal.run(create_secret + apply + replace_pods)
+        namespace.assert_ready(3)
+        for pod in namespace.pods():
+            assert namespace.get("pod", pod)["spec"]["initContainers"][-1]["image"] == image
+
+    terminal.name_images("examples", MISSING)
+    assert terminal.run("kubectl apply -k examples/initcontainer")
+    wait_for_the_error(namespace)
+    assert [pvc["status"]["phase"] for pvc in namespace.get("pvc")["items"]] == ["Bound"] * 3
+    time.sleep(SAME_INSTALLATION.total_seconds())
+    terminal.name_images("examples", image)
+    assert not terminal.run("kubectl apply -k examples/initcontainer")  # "field is immutable"
+    change_to(image)
+
+    write_order(namespace, "couchdb-0")
+    secret = namespace.get("secret", "couchdb-admin")["data"]
+    uuid, uids = namespace.ask("couchdb-0", "/")["uuid"], namespace.uids("couchdb-0", "couchdb-1")
+    terminal.name_images("examples", MISSING)
+    assert terminal.run(create_secret + apply)
+    wait_until(lambda: "Init:ImagePullBackOff" in namespace.kubectl("get", "pods"), 240, pause=2)
+    change_to(image)
+    assert namespace.uids("couchdb-0", "couchdb-1") == uids
+
+    change_to(f"{image}-newer")
+    assert namespace.get("secret", "couchdb-admin")["data"] == secret
+    assert namespace.ask("couchdb-2", "/")["uuid"] == uuid
+    assert namespace.ask("couchdb-2", "/orders/first")["items"] == 7
+
+    namespace.kubectl("delete", "secret", "couchdb-admin")
+    assert terminal.run(create_secret)
+    assert "couchdb-admin" not in namespace.kubectl("get", "secrets"), "a lost Secret is replaced"
+
+
+@pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
+@pytest.mark.parametrize("key", ["couchdiscover.image", "image"])
+def test_the_chart(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, key: str, version: PackageSet
+) -> None:
+    terminal = Terminal(namespace, tmp_path)
+    terminal.install(Path(program(version)))
+    (terminal.folder / "charts").symlink_to(ROOT / "charts")
+    page = section((CLUSTER_CHART / "README.md").read_text(), "A wrong image")
+    upgrade, delete_pods = shell_blocks(page)
+    right = cluster.couchdb_image if key == "image" else cluster.image
+
+    def upgrade_to(image: str) -> str:
+        return upgrade.replace("couchdiscover.image=IMAGE", f"{key}={image}")
+
+    def has_right_template() -> bool:
+        return MISSING not in str(namespace.get("statefulsets")["items"])
+
+    def take_way_out_of(mistake: str) -> None:
+        helm = terminal.start(f"exec {mistake}")
+        wait_for_the_error(namespace)
+        helm.send_signal(signal.SIGINT)
+        assert helm.wait(60) != 0
+        helm = terminal.start(upgrade_to(right))
+        wait_until(has_right_template, 240, pause=2)  # the page's minute
+        assert terminal.run(delete_pods)
+        assert helm.wait(600) == 0
+
+    take_way_out_of(shlex.join(["helm", *cluster.installation(f"{key}={MISSING}")]))
+    write_order(namespace, "db-couchdb-0")
+    secret = namespace.get("secret", "db-couchdb")["data"]
+    uids = namespace.uids("db-couchdb-0", "db-couchdb-1")
+
+    take_way_out_of(upgrade_to(MISSING))
+    assert namespace.uids("db-couchdb-0", "db-couchdb-1") == uids
+    assert namespace.get("secret", "db-couchdb")["data"] == secret
+    assert namespace.ask("db-couchdb-2", "/orders/first")["items"] == 7
