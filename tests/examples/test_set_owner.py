@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from couchdiscover import __version__
 from tests.support.examples import ROOT
+from tests.support.markdown import section, shell_blocks
 
 OWNER = "A-Long-Account-With-Capitals-0123456789"
 FOLDERS = (".ci", ".github", "charts", "couchdiscover", "docs", "examples", "sandbox")
@@ -53,6 +55,8 @@ def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy: Pat
     assert [name for name, text in after.items() if UNPUBLISHED.search(text)] == []
     assert f"pipx install git+https://github.com/{OWNER}/couchdiscover@v" in after["README.md"]
     assert f"--install db oci://ghcr.io/{OWNER.lower()}/charts/" in after["README.md"]
+    pages = f"https://github.com/{OWNER}/couchdiscover/blob/main/docs"
+    assert f'DOCS = "{pages}"' in after["couchdiscover/output/report.py"]
     assert not any(f"ghcr.io/{OWNER}" in text for text in after.values())
 
 
@@ -84,3 +88,22 @@ def test_the_check_finds_a_single_foreign_image(copy: Path) -> None:
 @pytest.mark.parametrize("owner", ["your.account", "two words", f"{OWNER}0", ""])
 def test_an_impossible_account_is_refused(copy: Path, owner: str) -> None:
     assert "is not a GitHub account" in set_owner(copy, owner).stderr
+
+
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_one_command_makes_the_next_version(copy: Path) -> None:
+    pytest.importorskip("bumpversion", reason="needs the extra `dev`")
+    set_owner(copy, OWNER)
+    before = texts(copy)
+    (command,) = shell_blocks(section((ROOT / "RELEASING.md").read_text(), "Each release"))
+    command = command.replace(".venv/bin", str(Path(sys.executable).parent))
+    subprocess.run(["bash", "-ec", command], cwd=copy, check=True)
+
+    release, _, patch = __version__.rpartition(".")
+    new, after = f"{release}.{int(patch) + 1}", texts(copy)
+    assert f'__version__ = "{new}"' in after["couchdiscover/__init__.py"]
+    old = re.compile(rf"(?<![\d.]){re.escape(__version__)}\b")
+    about_the_past = {".ci/notes", "CHANGELOG.md", "pyproject.toml"}
+    for name in after.keys() - about_the_past:
+        assert after[name] == old.sub(new, before[name]), name
