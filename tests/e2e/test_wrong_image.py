@@ -3,6 +3,7 @@
 On a cluster with data, these commands could replace the Secret, or stop all pods at once.
 """
 
+import re
 import shlex
 import signal
 import time
@@ -87,7 +88,7 @@ def test_the_chart(
     right = cluster.couchdb_image if key == "image" else cluster.image
 
     def upgrade_to(image: str) -> str:
-        return upgrade.replace("couchdiscover.image=IMAGE", f"{key}={image}")
+        return re.sub(r"couchdiscover\.image=\S+", f"{key}={image}", upgrade)
 
     def has_right_template() -> bool:
         return MISSING not in str(namespace.get("statefulsets")["items"])

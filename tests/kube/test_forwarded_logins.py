@@ -65,9 +65,11 @@ def test_the_parts_of_a_command_remember_the_former_password(
     assert most_failed_logins(sandbox) == 1
 
 
-def test_a_starting_node_may_refuse_the_right_password(make_sandbox: Make, laptop: Laptop) -> None:
+def test_a_starting_node_may_refuse_the_right_password(
+    make_sandbox: Make, laptop: Laptop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sandbox, refused = make_sandbox(2), list[Request]()
-    sandbox.is_ready = lambda pod: pod != "couchdb-1"
+    monkeypatch.setattr(sandbox, "is_ready", lambda pod: pod != "couchdb-1")
     sandbox.publish()
 
     def refuse_once(pod: str, request: Request) -> Response | None:

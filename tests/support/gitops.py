@@ -12,6 +12,7 @@ import yaml
 
 from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
 from tests.support.kubectl import Json, Namespace
+from tests.support.markdown import section, shell_blocks
 from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs" / "how-to" / "gitops.md"
@@ -21,10 +22,12 @@ FINAL_PHASES = ("Succeeded", "Failed", "Error")
 
 
 def commands_for(symptom: str) -> list[str]:
-    """Returns the commands in the row of the page's table that contains these words."""
-    rows = (line for line in PAGE.read_text().splitlines() if line.startswith("|"))
-    (remedy,) = (row.split("|")[2] for row in rows if symptom in row.split("|")[1])
-    return re.findall(r"`((?:argocd|kubectl) [^`]+)`", remedy)
+    """Returns the commands below the heading that has these words."""
+    remedies = section(PAGE.read_text(), "Argo CD").split("\n#### ")[1:]
+    (remedy,) = (text for text in remedies if symptom in text.splitlines()[0])
+    commands = "".join(shell_blocks(remedy)).splitlines()
+    assert commands, remedy
+    return commands
 
 
 def read_application(repository: Path, namespace: Namespace) -> Json:
