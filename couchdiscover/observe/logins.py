@@ -85,7 +85,7 @@ class Logins(Struct):
 
         The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
         the password may change from pod to pod, so it is not final. The next login then waits for
-        a new pod, for new credentials, or until CouchDB has forgotten the refusals.
+        a new pod, new credentials, ``end_rollout``, or until CouchDB has forgotten the refusals.
         """
         is_locked = failure.status == 403
         self.next_login_at = self.clock.now() + LOGIN_PAUSE
@@ -106,6 +106,11 @@ class Logins(Struct):
             self._former_refused_at = now
         else:
             self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
+
+    def end_rollout(self) -> None:
+        """Allows a last login, unless all tries are used: a new pod can have the old address."""
+        if self.next_login_at < math.inf and len(self.times) < LOGIN_TRIES:
+            self.next_login_at = min(self.next_login_at, self.clock.now() + LOGIN_PAUSE)
 
     def allow_others(self) -> None:
         """Allows a login at once, because the credentials have changed."""

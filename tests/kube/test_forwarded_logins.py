@@ -13,6 +13,7 @@ from tests.support.nodes import Make, intercept
 from tests.support.runs import form_cluster
 from tests.support.sandbox import Sandbox
 from tests.support.situations import configure
+from tests.support.waiting import wait_until
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
 COMMANDS = [
@@ -63,6 +64,23 @@ def test_the_parts_of_a_command_remember_the_former_password(
     ).wait()
     ended.expect(0)
     assert most_failed_logins(sandbox) == 1
+
+
+@pytest.mark.parametrize(("password", "code", "failed"), [("the-new-one", 0, 1), ("wrong", 5, 2)])
+def test_a_rollout_brings_a_new_password(
+    make_sandbox: Make, laptop: Laptop, password: str, code: int, failed: int
+) -> None:
+    """The new pods keep their addresses, so only the end of the rollout shows that they are new."""
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.rotate(password="the-new-one")
+    sandbox.set_rollout(is_running=True)
+    running = laptop.start(sandbox, "run", COUCHDB_USER="admin", COUCHDB_PASSWORD=password)
+    wait_until(lambda: sum(sent.status == 401 for sent in sandbox.requests()) == 2)
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    sandbox.set_rollout(is_running=False)
+    running.wait().expect(code)
+    assert most_failed_logins(sandbox) == failed
 
 
 def test_a_starting_node_may_refuse_the_right_password(

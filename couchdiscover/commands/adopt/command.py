@@ -1,12 +1,10 @@
 """Ties ``adopt`` to the loop."""
 
-from functools import partial
-
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.adopt import plan
-from couchdiscover.commands.adopt.apply import apply_adoption
+from couchdiscover.commands.adopt.apply import AdoptApplier
 from couchdiscover.commands.adopt.observe import count_replications
 from couchdiscover.commands.adopt.steps import AdoptStep
 from couchdiscover.diagnose.keys import ProblemKey
@@ -27,7 +25,7 @@ def adopt(session: Session) -> str:
     planner = Adoption(session)
     if session.settings.dry_run:
         return inspect(session, planner)
-    return converge(session, planner, partial(apply_adoption, session, planner.record))
+    return converge(session, planner, AdoptApplier(session, planner.record).apply)
 
 
 class Adoption(Planner[AdoptStep]):

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import requests
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import SECRET, Config
@@ -201,3 +202,11 @@ def test_nothing_is_written_if_the_secret_has_changed_meanwhile(step: steps.RunS
     applied = Applied(step, {f"GET {CONFIG}": {"chttpd_auth": {"secret": "newer"}}})
     assert applied.outcome.failure
     assert applied.bodies == {}
+
+
+def test_a_step_without_an_answer_could_still_take_effect() -> None:
+    def stay_silent(_: object) -> None:
+        raise requests.ReadTimeout
+
+    outcome = Applied(steps.EnableCluster(POD), {SET_UP: stay_silent}).outcome
+    assert outcome.result is StepResult.UNANSWERED
