@@ -103,6 +103,7 @@ def test_one_command_makes_the_next_version(copy: Path) -> None:
     release, _, patch = __version__.rpartition(".")
     new, after = f"{release}.{int(patch) + 1}", texts(copy)
     assert f'__version__ = "{new}"' in after["couchdiscover/__init__.py"]
+    assert f'current_version = "{new}"' in after["pyproject.toml"]
     old = re.compile(rf"(?<![\d.]){re.escape(__version__)}\b")
     about_the_past = {".ci/notes", "CHANGELOG.md", "pyproject.toml"}
     for name in after.keys() - about_the_past:
