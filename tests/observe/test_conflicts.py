@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Unaware
-from couchdiscover.couch.shards import ShardMap
+from couchdiscover.couch.shards import ShardMap, VolumeMarker
 from couchdiscover.observe.join_conflicts import find_join_conflicts
 from couchdiscover.observe.volume_conflicts import find_volume_conflicts
-from tests.support.observations import DEAD, database, node, observation
+from tests.support.observations import DEAD, database, name, node, observation
 from tests.support.scripted import ScriptedNodes, error, knowing
 
 REVS_DIFF = "POST /_node/_local/_dbs/_revs_diff"
@@ -101,3 +101,20 @@ def test_volumes_with_different_shard_maps(
     nodes = ScriptedNodes(seen, {f"couchdb-2 {REVS_DIFF}": knowing(*history, latest.revision)})
     expected = {"couchdb-1": "orders is another one on couchdb-2"} if is_conflict else {}
     assert find_volume_conflicts(nodes.readers) == expected
+
+
+@pytest.mark.parametrize(
+    ("old_members", "is_conflict"),
+    [
+        pytest.param((), False, id="adopted, so a client has deleted the old database"),
+        pytest.param((DEAD,), True, id="the adoption has only begun"),
+    ],
+)
+def test_a_database_that_was_created_again_on_a_marked_volume(
+    old_members: tuple[str, ...], is_conflict: bool
+) -> None:
+    marker = VolumeMarker(name(2), "2", {})
+    owner = node(2, *old_members, maps=[CREATED_AGAIN], volume_marker=marker)
+    seen = observation(node(0), node(1, maps=[OLDER]), owner)
+    nodes = ScriptedNodes(seen, {f"couchdb-2 {REVS_DIFF}": knowing("1-a", "3-c")})
+    assert bool(find_volume_conflicts(nodes.readers)) is is_conflict
