@@ -7,6 +7,8 @@ import pytest
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
 from couchdiscover_sandbox.testbed import API, Proceed
+from tests.support.examples import ROOT
+from tests.support.markdown import shell_blocks
 from tests.support.nodes import (
     QUICK,
     Make,
@@ -18,6 +20,7 @@ from tests.support.nodes import (
     put,
     send_request,
 )
+from tests.support.pages import shell
 from tests.support.processes import REAL_PASSWORD, Result
 from tests.support.releases import real_releases
 from tests.support.runs import form_cluster, run
@@ -286,3 +289,27 @@ def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) ->
     assert_refused(run(sandbox, pod="couchdb-0"))
     ask(sandbox, "couchdb-0", MARKER, "DELETE")
     assert run(sandbox, "check").code == 0
+
+
+@pytest.mark.real
+def test_the_way_back_by_compaction(make_sandbox: Make) -> None:
+    """With the commands of docs/how-to/upgrades.md."""
+    old, new = two_releases()
+    ini = checksums("true")
+    sandbox = upgraded(on_release(make_sandbox, 2, old, ini=ini), new)
+    page = (ROOT / "docs/how-to/upgrades.md").read_text().partition("**Compaction.**")[2]
+    compact, delete_marker = shell_blocks(page)
+    login = {"admin": f"{sandbox.deployment.user}:{sandbox.deployment.password}"}
+
+    def on_each_pod(commands: str) -> None:
+        for pod in sandbox.pods:
+            shell(commands.replace("localhost:5984", "{}:{}".format(*sandbox.address(pod))), login)
+
+    ini |= checksums("false")
+    sandbox.rotate()  # writes the ini files again
+    roll(sandbox, new)
+    on_each_pod(compact)
+    wait_until(lambda: "compaction" not in str(ask(sandbox, "couchdb-0", "/_active_tasks")))
+    on_each_pod(delete_marker)
+    roll(sandbox, old)
+    assert_nothing_is_missing(sandbox)

@@ -1,4 +1,4 @@
-"""Runs the commands of a page of the documentation on a real cluster."""
+"""Runs the commands of a page of the documentation."""
 
 import os
 import subprocess
@@ -24,3 +24,9 @@ def run_block(namespace: Namespace, page: Path, start: str, **variables: str) ->
     return subprocess.check_output(
         ["bash", "-ec", aliases + block], text=True, timeout=900, env=os.environ | variables
     )
+
+
+def shell(commands: str, variables: dict[str, str]) -> str:
+    """Runs commands that need no Kubernetes, and returns their output."""
+    words = ["bash", "-euo", "pipefail", "-c", commands]
+    return subprocess.check_output(words, text=True, env={"PATH": os.environ["PATH"], **variables})

@@ -1,9 +1,7 @@
 """Scaling that is repeated or taken back, on real nodes."""
 
 import json
-import os
 import secrets
-import subprocess
 import time
 from functools import partial
 from typing import Any
@@ -17,6 +15,7 @@ from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE
 from tests.support.markdown import shell_blocks
 from tests.support.nodes import Make, ask, put, send_request
+from tests.support.pages import shell
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -109,11 +108,6 @@ def follow_the_page(sandbox: Sandbox, refusal: Result, user: str = "") -> None:
         for name in (name for name in lacking if user and name.startswith("late-")):
             shell(save, variables | {"id": name, "rev": lacking[name]["missing"][0]})
         shell(delete, variables)
-
-
-def shell(commands: str, variables: dict[str, str]) -> str:
-    words = ["bash", "-euo", "pipefail", "-c", commands]
-    return subprocess.check_output(words, text=True, env={"PATH": os.environ["PATH"], **variables})
 
 
 def test_pods_that_return_together_join_before_they_are_ready(real_sandbox: Make) -> None:
