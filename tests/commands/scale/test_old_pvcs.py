@@ -140,6 +140,7 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) 
             actions.ledger.ask(pod, "PUT", f"/b/{pod}", {})
             cluster.network.skip(5)
         if event == "conflict":  # the majority's map wins
+            actions.commands.has_conflict = True
             ask, path = actions.ledger.ask, "/_node/_local/_dbs/b"
             assert ask("couchdb-0", "PUT", path, ask("couchdb-0", "GET", path))
             cluster.network.skip(5)
