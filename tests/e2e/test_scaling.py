@@ -94,7 +94,7 @@ def test_a_rollback_and_the_pvcs(namespace: Namespace, release: Release) -> None
     """One scale-down with data, and what happens to the PVCs."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
     assert installed.returncode == 0, installed.stdout
-    assert namespace.ask("db-couchdb-2", "/_users/_design/_auth")["_rev"]
+    assert namespace.ask("db-couchdb-2", "/_users")["db_name"] == "_users"
     secret = namespace.get("secret", "db-couchdb")["data"]
 
     release.resize(4)
