@@ -8,7 +8,7 @@ FIRST = "db-couchdb-0"
 
 
 def install(namespace: Namespace, release: Release) -> None:
-    """Installs three nodes. Skips the test if they cannot move data."""
+    """Installs three nodes."""
     installed = release.install("--set=couchdiscover.rebalance=false")
     assert installed.returncode == 0, installed.stdout
 
