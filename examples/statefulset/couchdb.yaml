@@ -171,6 +171,7 @@ spec:
                   users=$(get /_users "$login")
                   [[ $users == *" 200 "* ]] || { echo "not in the cluster yet: /_users: $users"; exit 1; }
                   node=$(get "/_node/_local/_nodes/couchdb@$NODENAME" "$login")
+                  [[ $node == *'"_rev":'* ]] || { echo "not known as a member: ${node:-no answer}"; exit 1; }
                   [[ $node != *'"decom":true'* ]] || { echo "drained, and not in the cluster again yet"; exit 1; }
                   touch /tmp/joined
             periodSeconds: 5

@@ -7,7 +7,16 @@ import pytest
 import yaml
 
 from tests.support.examples import EXAMPLES, container, containers, documents, find
-from tests.support.nodes import Make, ask, assert_ready, pretend_uptime, put, start_in_order
+from tests.support.nodes import (
+    Make,
+    ask,
+    assert_ready,
+    fail_requests,
+    intercept,
+    pretend_uptime,
+    put,
+    start_in_order,
+)
 from tests.support.processes import PASSWORD, Result
 from tests.support.runs import fork_server, form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -111,6 +120,18 @@ def test_pods_become_ready_when_they_have_joined(newest_or_real: Make, tmp_path:
     assert all(is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods)
     sandbox.stop("couchdb-1")
     assert [is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods] == [True, False]
+
+
+@pytest.mark.parametrize("status", [404, 500])
+def test_a_pod_is_not_ready_before_its_membership_is_known(
+    make_sandbox: Make, tmp_path: Path, status: int
+) -> None:
+    """An answer without ``decom`` proves nothing if the request has failed."""
+    sandbox = form_cluster(make_sandbox(2))
+    intercept(sandbox, fail_requests("couchdb-1", path="/_node/_local/_nodes/", status=status))
+    assert [is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods] == [True, False]
+    sandbox.intercept = None
+    assert is_ready(sandbox, "couchdb-1", tmp_path)
 
 
 @pytest.mark.moves
