@@ -17,12 +17,14 @@ from requests.auth import HTTPBasicAuth
 from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover_sandbox.couchdb.config import hash_password
+from couchdiscover_sandbox.http import Request
 from couchdiscover_sandbox.manifests import add
 from couchdiscover_sandbox.real import RealNode
 from tests.support.nodes import (
     Make,
     ask,
     assert_ready,
+    intercept,
     pretend_uptime,
     put,
     send_request,
@@ -179,6 +181,26 @@ def test_replacing_a_secret_is_a_warning(make_sandbox: Make) -> None:
     assert succeed(sandbox).json["warnings"] == []
     put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
     assert warns(succeed(sandbox), "couchdb-1 had other values")
+
+
+@pytest.mark.parametrize("is_corrected", [False, True], ids=["by this run", "by another run"])
+def test_only_the_run_that_replaces_a_uuid_warns_of_it(
+    make_sandbox: Make, is_corrected: bool
+) -> None:
+    """The other run corrects the UUID after this run has read the node's settings."""
+    sandbox = form_cluster(make_sandbox(3))
+    of_cluster = ask(sandbox, "couchdb-1", UUID)
+    put(sandbox, "couchdb-1", UUID, CHOSEN)
+
+    def correct(pod: str, request: Request) -> None:
+        if is_corrected and pod == "couchdb-1" and request.path.endswith("/_all_dbs"):
+            sandbox.intercept = None
+            put(sandbox, "couchdb-1", UUID, of_cluster)
+
+    intercept(sandbox, correct)
+    ended = succeed(sandbox, pod="couchdb-1")
+    assert warns(ended, "couchdb-1 had other values") is not is_corrected
+    assert ask(sandbox, "couchdb-1", UUID) == of_cluster
 
 
 def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox: Make) -> None:
