@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -13,7 +14,10 @@ from couchdiscover.diagnose.identity import Repair
 from couchdiscover.engine.second_look import SecondLook
 from tests.support.examples import ROOT
 from tests.support.guard import DRAWS, random_for
-from tests.support.starts import CASES, Schedule
+from tests.support.nodes import Make
+from tests.support.runs import form_cluster
+from tests.support.scheduler import Sent
+from tests.support.starts import CASES, Choices, Facts, Schedule, Situation, last_observation_at
 
 RANDOM_SCHEDULES = 60
 """They take about a minute of processor time."""
@@ -35,6 +39,39 @@ def test_a_pod_gets_its_address_during_the_second_look_of_another() -> None:
 
 def test_a_pod_that_is_about_to_join_gets_its_copy_of_the_users() -> None:
     play(1454)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1446, 1942, 141456, 141695])
+def test_a_schedule_whose_warning_was_reported_as_a_fault(seed: int) -> None:
+    play(seed)
+
+
+def test_a_refill_may_warn_only_of_a_peer_that_was_unavailable(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    facts = Facts(sandbox, replace(Choices.of(0), situation=Situation.LOST_VOLUME))
+    sandbox.lose_volume("couchdb-0")
+    sandbox.set_phase("couchdb-1", "pending")
+
+    def is_allowed(refilled: str, peer: str) -> bool:
+        warning = f"{refilled} was refilled without unavailable nodes: {peer}. It lacks…"
+        return facts.confirm(warning, sandbox.network.now())
+
+    assert is_allowed("couchdb-0", "couchdb-1")
+    assert not is_allowed("couchdb-0", "couchdb-2")
+    assert not is_allowed("couchdb-2", "couchdb-1")
+    sandbox.set_phase("couchdb-1", "running")
+    sandbox.network.skip(1)
+    assert not is_allowed("couchdb-0", "couchdb-1")
+
+
+def test_the_last_observation_of_a_job_begins_when_it_reads_the_statefulset() -> None:
+    """A pod can become Ready between this request and the one for the Endpoints."""
+    statefulset, endpoints = "GET /statefulsets/couchdb", "GET /endpointslices"
+    earlier = [Sent(1, "kubernetes", statefulset), Sent(2, "kubernetes", endpoints)]
+    last = [Sent(3, "kubernetes", statefulset), Sent(4, "kubernetes", endpoints)]
+    without_observation = Sent(5, "kubernetes", statefulset)
+    assert last_observation_at([*earlier, *last, without_observation], pod=None) == last[0].time
 
 
 @pytest.mark.slow

@@ -61,6 +61,8 @@ class Excuse(Enum):
     BLOCKED_SHARE = "keep their ranges off their pods"
     NEWLY_BLOCKING = "Busy documents can make further files block"
     BEFORE_ADOPTION = "clients must wait until it has finished"
+    ZONES_AFTER_ADOPT = "run `couchdiscover run` afterwards, which sets the zones"
+    PARTIAL_COPY = "an interrupted move has left a partial copy"
     NEWER_PVC = "repeats the deletions that the restore has undone"
     OLD_SHARE_RECORD = "the record on a drained pod's old PVC can count again"
     UNFINISHED_REFILL = "A volume that was being refilled can lack settings and local documents"
