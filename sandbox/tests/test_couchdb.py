@@ -1,10 +1,13 @@
 """Concurrency and delays of the simulated CouchDB, which recordings do not show."""
 
 from functools import partial
+from typing import Any
+from urllib.parse import quote
 
 import pytest
 
 from couchdiscover_sandbox.couchdb import Network, Node
+from couchdiscover_sandbox.couchdb.volume import File
 from tests.support.couchdb import (
     INI,
     Clock,
@@ -194,6 +197,58 @@ def test_a_purge_reaches_the_other_copies() -> None:
     assert (documents(first), documents(second)) == (0, 0)
     files = [f for path, f in first.volume.shards.items() if "/db." in path]
     assert any(name.startswith("purge-mem3-") for name in files[0].local)
+
+
+def ask_own_copy(node: Node, path: str) -> Any:
+    """Reads from the node's only copy of the database ``db``."""
+    (file,) = (file for file in node.volume.shards if "/db." in file)
+    return call(node, "GET", f"/_node/_local/{quote(file, safe='')}/{path}").body
+
+
+def test_a_copy_that_has_missed_an_update_rejects_the_next_one() -> None:
+    network = Clock()
+    first, _, outdated = form_cluster(network, 3)
+    call(first, "PUT", "/db?q=1")
+    original = call(first, "PUT", "/db/doc", {}).body["rev"]
+    outdated.stop()
+    missed = call(first, "PUT", "/db/doc", {"_rev": original}).body["rev"]
+    outdated.start()
+    latest = call(first, "PUT", "/db/doc", {"_rev": missed}).body["rev"]
+    assert ask_own_copy(outdated, "doc")["_rev"] == original
+    network.wait(10)
+    assert ask_own_copy(outdated, "doc")["_rev"] == latest
+
+
+@pytest.mark.parametrize("loses_volume", [False, True])
+def test_the_copies_vote_on_security_and_a_new_file_votes_too(*, loses_volume: bool) -> None:
+    network, wanted = Clock(), {"members": {"names": ["ann"]}}
+    nodes = away, second, third = form_cluster(network, 3)
+    call(away, "PUT", "/db?q=1")
+    default = ask_own_copy(away, "_security")
+    away.stop()
+    call(second, "PUT", "/db/_security", wanted)
+    if loses_volume:
+        third.wipe()
+    away.start()
+    network.wait(10)
+    expected = default if loses_volume else wanted
+    assert [ask_own_copy(node, "_security") for node in nodes] == [expected] * 3
+
+
+def test_a_member_that_has_missed_a_deletion_writes_its_own_revision_of_a_shard_map() -> None:
+    network, path = Clock(), "/_node/_local/_dbs/db"
+    first, second = form_cluster(network, 2)
+    call(first, "PUT", "/db")
+    call(first, "DELETE", "/db")
+    network.wait(10)
+    second.volume.dbs = File()
+    call(first, "PUT", "/db")
+    winner = call(first, "GET", f"{path}?conflicts=true").body
+    (revision,) = winner.pop("_conflicts")
+    assert call(first, "GET", f"{path}?rev={revision}").body == {**winner, "_rev": revision}
+    assert (winner["_rev"][0], revision[0]) == ("3", "1")
+    call(first, "DELETE", "/db")  # this deletes both revisions
+    assert [call(node, "GET", path).status for node in (first, second)] == [404, 404]
 
 
 @pytest.mark.slow
