@@ -34,6 +34,24 @@ def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> Non
     assert ended.json["warnings"] == []
 
 
+def test_a_warning_that_ends_while_check_waits_is_not_in_its_result(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    maintenance_mode = "/_node/_local/_config/couchdb/maintenance_mode"
+    put(sandbox, "couchdb-1", maintenance_mode, "true")
+    sandbox.existing["couchdb-2"].initializing = True
+    sandbox.publish()
+    assert "Pods are not Ready" in str(run(sandbox, "check").expect(3).json["warnings"])
+
+    def recover() -> None:
+        put(sandbox, "couchdb-1", maintenance_mode, "false")
+        sandbox.existing["couchdb-2"].initializing = False
+        sandbox.publish()
+
+    observations_before_recovery = 5
+    call_after_requests(sandbox, "/_up", recover, observations_before_recovery * len(sandbox.pods))
+    assert run(sandbox, "check", "--wait").expect(0).json["warnings"] == []
+
+
 def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/maintenance_mode", "nolb")

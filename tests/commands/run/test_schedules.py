@@ -17,7 +17,15 @@ from tests.support.guard import DRAWS, random_for
 from tests.support.nodes import Make
 from tests.support.runs import form_cluster
 from tests.support.scheduler import Sent
-from tests.support.starts import CASES, Choices, Facts, Schedule, Situation, last_observation_at
+from tests.support.starts import (
+    CASES,
+    Choices,
+    Facts,
+    Schedule,
+    Situation,
+    last_observation_at,
+    observed_at,
+)
 
 RANDOM_SCHEDULES = 60
 """They take about a minute of processor time."""
@@ -42,7 +50,7 @@ def test_a_pod_that_is_about_to_join_gets_its_copy_of_the_users() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1446, 1942, 141456, 141695])
+@pytest.mark.parametrize("seed", [1446, 1942, 141456, 141695, 731047])
 def test_a_schedule_whose_warning_was_reported_as_a_fault(seed: int) -> None:
     play(seed)
 
@@ -72,6 +80,16 @@ def test_the_last_observation_of_a_job_begins_when_it_reads_the_statefulset() ->
     last = [Sent(3, "kubernetes", statefulset), Sent(4, "kubernetes", endpoints)]
     without_observation = Sent(5, "kubernetes", statefulset)
     assert last_observation_at([*earlier, *last, without_observation], pod=None) == last[0].time
+
+
+def test_only_a_warning_of_unready_pods_may_date_from_the_end_of_the_moves() -> None:
+    observation = ["GET /statefulsets/couchdb", "GET /endpointslices"]
+    release_lease = "PUT /_node/_local/_config/couchdiscover/moving"
+    lines = [*observation, release_lease, *observation]
+    requests = [Sent(time, "any server", line) for time, line in enumerate(lines)]
+    during_moves, after_moves = 0, lines.index(release_lease) + 1
+    assert observed_at("Pods are not Ready, although…", requests, None) == during_moves
+    assert observed_at("Nodes have no data: couchdb-3.", requests, None) == after_moves
 
 
 @pytest.mark.slow
