@@ -7,6 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from couchdiscover_sandbox.couchdb import Network, Node
+from couchdiscover_sandbox.couchdb.network import DROP_FROZEN, SETUP_TIME
 from couchdiscover_sandbox.couchdb.volume import File
 from tests.support.couchdb import (
     INI,
@@ -86,6 +87,30 @@ def test_a_frozen_member_is_disconnected_after_a_minute() -> None:
     second.thaw()
     network.wait(0.2)
     assert are_connected(nodes)
+
+
+@pytest.mark.parametrize("pace", [0.1, 1.0])
+@pytest.mark.parametrize("path", ["/_active_tasks", "/_reshard/jobs", "/_scheduler/jobs"])
+def test_requests_to_all_nodes_wait_for_a_frozen_member_at_any_pace(path: str, pace: float) -> None:
+    network = Clock(pace=pace)
+    first, second = form_cluster(network, 2)
+    second.freeze()
+    began = network.now()
+    assert call(first, "GET", path).status == 200
+    assert network.now() - began == pytest.approx(DROP_FROZEN, abs=1)
+
+
+@pytest.mark.parametrize("pace", [0.1, 1.0])
+def test_sync_shards_waits_for_a_disconnected_silent_member_at_any_pace(pace: float) -> None:
+    ranges, targets_per_range = 2, 2
+    network = Clock(pace=pace)
+    first, _, third = form_cluster(network, 3)
+    call(first, "PUT", f"/orders?q={ranges}")
+    third.freeze()
+    network.wait(DROP_FROZEN + 1)
+    began = network.now()
+    assert call(first, "POST", "/orders/_sync_shards").status == 202
+    assert network.now() - began == pytest.approx(ranges * targets_per_range * SETUP_TIME, abs=1)
 
 
 def test_seeds_keep_blanks_and_are_restored_at_each_start() -> None:

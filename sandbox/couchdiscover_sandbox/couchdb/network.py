@@ -2,7 +2,7 @@
 
 import random
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from couchdiscover_sandbox.couchdb.clock import Clock
 from couchdiscover_sandbox.couchdb.member import Member
@@ -14,6 +14,12 @@ REPLICATE = 0.07
 RECONNECT_BUSY = 1.0  # a node with databases contacts every member frequently
 RECONNECT_IDLE = 34.0
 DROP_FROZEN = 68.0
+
+SETUP_TIME = 7.0
+"""Seconds after which Erlang stops trying to connect to a node (``net_setuptime``)."""
+
+POLL = 0.05
+"""Seconds between two checks whether a wait for a silent node is over."""
 
 
 class Network(Clock):
@@ -116,10 +122,46 @@ class Network(Clock):
         """
         waited = False
         while any(self.linked(node.name, name) and self.nodes[name].frozen for name in names):
-            self.sleep(0.05)
+            self.sleep(POLL)
             self.settle()
             waited = True
         return waited
+
+    def is_silent(self, node: Member, name: str) -> bool:
+        """Whether ``node`` gets no response from the node with this name, not even a refusal."""
+        peer = self.nodes.get(name, node)
+        return peer is not node and (peer.frozen or self.parted(node.name, name))
+
+    def call_in_turn(self, node: Member, calls: Iterable[tuple[str, Callable[[], None]]]) -> None:
+        """Runs actions on the named nodes one after the other, like a series of ``rpc:call``.
+
+        A call to a silent node blocks the later calls until Erlang gives up, and its action does
+        not run. The series continues even if the client stops waiting, as it does in CouchDB.
+        """
+        left = deque(calls)
+
+        def skip_call() -> None:
+            left.popleft()
+            advance()
+
+        def advance() -> None:
+            while left and node.running:
+                name, action = left[0]
+                if not self.is_silent(node, name):
+                    left.popleft()
+                    action()
+                elif self.linked(node.name, name):
+                    return self.later(0.0, advance, least=POLL)
+                else:
+                    return self.later(0.0, skip_call, least=self.timeout(SETUP_TIME))
+            return left.clear()
+
+        with self.lock:
+            advance()
+            self.settle()
+        while left:
+            self.sleep(POLL)
+            self.settle()
 
     def join(self, a: Member, b: Member) -> None:
         """Schedules that two nodes connect and then replicate, with the measured delays."""
