@@ -1,0 +1,75 @@
+"""Starts CouchDB's internal replication, even if a node that stores a copy is silent.
+
+``POST /{db}/_sync_shards`` goes through the ranges one by one, and calls the source node of each
+replication in turn (src/mem3/src/mem3_httpd.erl, ``sync_shard``). A call to a node that refuses
+connections fails at once. A call to a silent node, such as a pod on a dead Kubernetes node, fails
+only after 7 s. With three copies that is 14 s for each range, so the request always times out.
+
+The request still does its job, because CouchDB continues after the client has left, and starts
+the replications between the other nodes when their turn comes. So we send the request for each
+database without waiting for the response, and CouchDB waits for all of them at the same time.
+"""
+
+from collections.abc import Sequence
+
+from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.observe.readers import Readers
+from couchdiscover.output.log import LOGGER
+from couchdiscover.output.progress import Progress, ReportProgress, Work
+
+SECONDS_PER_RANGE = 0.1
+"""How long to wait for a response once a request has timed out, for each range of the database.
+
+This wait limits the load. Each abandoned request occupies one of CouchDB's connections for 14 s per
+range, so about 140 are open at a time, however many databases and ranges there are.
+"""
+
+
+def request_pushes(
+    writer: NodeWriter, databases: Sequence[str], readers: Readers, report: ReportProgress
+) -> None:
+    """Asks CouchDB to replicate between all copies of these databases.
+
+    Returning proves nothing: only a later observation shows whether the copies have caught up.
+    Raises CouchFailure if the node returns an error or is silent itself, or if the time is up.
+    """
+    remaining = iter(databases)
+    if all(_responds_in_time(writer, database) for database in remaining):
+        return
+    writer.membership()  # raises if this node is the silent one
+    LOGGER.info(
+        "A request to synchronize shard copies timed out, which happens while a node with a copy "
+        "is unreachable. Continuing without waiting for CouchDB's responses."
+    )
+    for sent, database in enumerate(remaining):
+        if readers.pool.deadline.cuts_short:
+            raise CouchFailure("no time is left for the remaining databases")
+        shard_map = readers.observation.maps.get(database)
+        ranges = len(shard_map.by_range) if shard_map else 1
+        _responds_in_time(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
+        report(Progress.reached(Work.REQUESTING_PUSHES, sent))
+
+
+def try_pushes(writer: NodeWriter, databases: Sequence[str]) -> bool:
+    """Starts replications that are only an optimization, and only useful if they start at once.
+    Gives up at the first failure, and returns whether all requests have succeeded."""
+    try:
+        for database in databases:
+            writer.sync_shards(database)
+    except CouchFailure:
+        return False
+    return True
+
+
+def _responds_in_time(
+    writer: NodeWriter, database: str, abandon_after: float | None = None
+) -> bool:
+    """Sends ``_sync_shards``. Returns False after a timeout, and raises any other CouchFailure."""
+    try:
+        writer.sync_shards(database, abandon_after=abandon_after)
+    except NoAnswer as failure:
+        if not failure.timed_out:
+            raise
+        return False
+    return True

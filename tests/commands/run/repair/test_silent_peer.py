@@ -1,0 +1,178 @@
+"""A silent peer, as on a dead Kubernetes node, must not keep a pod from becoming Ready if a peer
+that refuses connections would not.
+
+What could go wrong: a request that waits for the peer blocks a necessary step, or a request whose
+response `run` did not wait for is taken as proof that a copy has caught up.
+"""
+
+import itertools
+import signal
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from couchdiscover.commands.run.repair.apply import pushes
+from couchdiscover_sandbox.couchdb.network import DROP_FROZEN
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.real import RealNode
+from tests.support.copies import paths_by_pod
+from tests.support.nodes import Make, ask, intercept, put
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+PEER, POD, SOURCE = "couchdb-0", "couchdb-1", "couchdb-2"
+NAMES = ("app", "orders", "zones")
+MODE = "/_node/_local/_config/couchdb/maintenance_mode"
+
+Outage = Callable[[Sandbox], None]
+
+
+def refusing(sandbox: Sandbox) -> None:
+    sandbox.stop(PEER, kill=True)
+
+
+def silent_but_still_connected(sandbox: Sandbox) -> None:
+    sandbox.node(PEER).freeze()
+
+
+def silent(sandbox: Sandbox) -> None:
+    sandbox.node(PEER).freeze()
+    sandbox.network.skip(DROP_FROZEN + 1)
+
+
+each_outage = pytest.mark.parametrize("outage", [refusing, silent, silent_but_still_connected])
+
+
+def with_databases(make: Make, names: Sequence[str] = NAMES) -> Sandbox:
+    sandbox = form_cluster(make(3))
+    for name in names:
+        put(sandbox, SOURCE, f"/{name}?q=2")
+        put(sandbox, SOURCE, f"/{name}/first", {})
+    return sandbox
+
+
+def write_to_each_range(sandbox: Sandbox, names: Sequence[str] = NAMES) -> None:
+    for name, number in itertools.product(names, range(6)):
+        put(sandbox, SOURCE, f"/{name}/missed{number}", {})
+
+
+def lose_pushes(sandbox: Sandbox, names: Sequence[str] = NAMES) -> None:
+    """Makes the pod miss writes that CouchDB will not replicate by itself."""
+    put(sandbox, POD, MODE, "true")
+    with pytest.MonkeyPatch.context() as patch:
+        sandbox.network.skip(10)
+        patch.setattr(sandbox.network.replication, "written", lambda *_: None)
+        write_to_each_range(sandbox, names)
+    ask(sandbox, POD, MODE, "DELETE")
+
+
+def databases_behind(sandbox: Sandbox, paths: dict[str, set[str]]) -> list[str]:
+    def counts(pod: str, name: str) -> list[int]:
+        return [ask(sandbox, pod, path)["doc_count"] for path in paths[name]]
+
+    return [name for name in paths if counts(POD, name) != counts(SOURCE, name)]
+
+
+def shard_paths(sandbox: Sandbox, names: Sequence[str] = NAMES) -> dict[str, set[str]]:
+    """Call this before the outage, because it sends requests to the peer."""
+    return {name: {path for _, path in paths_by_pod(sandbox, name)} for name in names}
+
+
+@each_outage
+def test_a_refill_ends_while_clients_write(make_sandbox: Make, outage: Outage) -> None:
+    sandbox, numbers = with_databases(make_sandbox, ["orders"]), itertools.count()
+    sandbox.network.pace = 1.0  # replication must be slow enough for the database to look busy
+    sandbox.network.skip(60)
+    outage(sandbox)
+    sandbox.lose_volume(POD)
+
+    def write_before_each_read(_pod: str, request: Request) -> None:
+        if "orders." in request.path:
+            sandbox.ask(SOURCE, "PUT", f"/orders/new{next(numbers)}", {})
+
+    intercept(sandbox, write_before_each_read)
+    ended = run(sandbox, pod=POD).expect(0)
+    assert f"open_node {POD}" in ended.steps
+    assert ask(sandbox, POD, "/_up")["status"] == "ok"
+
+
+@each_outage
+def test_a_restarted_pod_catches_up(make_sandbox: Make, outage: Outage) -> None:
+    sandbox = with_databases(make_sandbox)
+    paths = shard_paths(sandbox)
+    outage(sandbox)
+    sandbox.stop(POD)
+    write_to_each_range(sandbox)
+    sandbox.start(POD)
+    run(sandbox, pod=POD).expect(0)
+    assert databases_behind(sandbox, paths) == []
+
+
+@each_outage
+def test_lost_pushes_are_repeated_for_every_database(make_sandbox: Make, outage: Outage) -> None:
+    sandbox = with_databases(make_sandbox)
+    paths = shard_paths(sandbox)
+    outage(sandbox)
+    lose_pushes(sandbox)
+    assert databases_behind(sandbox, paths) == [*NAMES]
+    run(sandbox, pod=POD).expect(0)
+    assert databases_behind(sandbox, paths) == []
+
+
+@pytest.mark.slow
+def test_requests_for_many_databases_may_take_longer_than_the_timeout(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pushes, "SECONDS_PER_RANGE", 2.0)  # instead of twenty times the databases
+    names = [f"app{number:02}" for number in range(30)]
+    sandbox = with_databases(make_sandbox, names)
+    paths = shard_paths(sandbox, names)
+    silent(sandbox)
+    lose_pushes(sandbox, names)
+    run(sandbox, "--timeout=60s", pod=POD).expect(0)
+    assert databases_behind(sandbox, paths) == []
+
+
+def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox)
+    silent(sandbox)
+    lose_pushes(sandbox)
+    sandbox.pause_replication(POD)
+    assert "sync_shards" in run(sandbox, "--timeout=60s", pod=POD).expect(4).step_kinds
+
+
+@pytest.mark.slow
+def test_an_error_of_sync_shards_is_still_reported(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox)
+    lose_pushes(sandbox)
+
+    def fail(_pod: str, request: Request) -> Response | None:
+        is_sync = request.path.endswith("/_sync_shards")
+        return Response(500, {"error": "unknown_error", "reason": "badarg"}) if is_sync else None
+
+    intercept(sandbox, fail)
+    run(sandbox, "--timeout=10s", pod=POD).expect(4, "badarg")
+
+
+def test_couchdb_completes_abandoned_requests_beside_a_frozen_peer(real_sandbox: Make) -> None:
+    sandbox = with_databases(real_sandbox)
+    paths, peer = shard_paths(sandbox), sandbox.nodes[PEER]
+    assert isinstance(peer, RealNode)
+    for pod in (POD, SOURCE):  # so that CouchDB does not replicate by itself after a write
+        put(sandbox, pod, "/_node/_local/_config/mem3/sync_frequency", "3600000")
+
+    def has_dropped_peer(pod: str) -> bool:
+        return peer.name not in ask(sandbox, pod, "/_membership")["all_nodes"]
+
+    peer.send_signal(signal.SIGSTOP)
+    try:
+        wait_until(lambda: all(map(has_dropped_peer, (POD, SOURCE))), seconds=2 * DROP_FROZEN)
+        put(sandbox, POD, MODE, "true")
+        write_to_each_range(sandbox)
+        ask(sandbox, POD, MODE, "DELETE")
+        assert databases_behind(sandbox, paths) == [*NAMES]
+        run(sandbox, "--timeout=60s", pod=POD).expect(0)
+        assert databases_behind(sandbox, paths) == []
+    finally:
+        peer.send_signal(signal.SIGCONT)
