@@ -44,7 +44,12 @@ def ask(sandbox: Sandbox, pod: str, path: str, method: str = "GET", body: object
 
 
 def send_request(
-    sandbox: Sandbox, pod: str, path: str, method: str = "GET", body: object = None
+    sandbox: Sandbox,
+    pod: str,
+    path: str,
+    method: str = "GET",
+    body: object = None,
+    seconds: float = MAX_SECONDS,
 ) -> requests.Response:
     """Sends a request as an administrator, and returns the answer, also if it is an error.
 
@@ -60,7 +65,7 @@ def send_request(
             url,
             json=body,
             auth=credentials,
-            timeout=MAX_SECONDS,
+            timeout=seconds,
             proxies={"no_proxy": host},
         )
         if method != "GET" or answer.status_code != 409:

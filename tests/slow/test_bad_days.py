@@ -1,0 +1,38 @@
+"""Restarts, kills, frozen nodes, lost volumes and scale-ups on real nodes, while clients write.
+
+tests/README.md describes what is checked, under "Bad days on real nodes".
+"""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.support.bad_days.history import History, generate
+from tests.support.bad_days.player import play
+from tests.support.guard import DRAWS, random_for
+
+RANDOM_HISTORIES = 2
+
+pytestmark = pytest.mark.timeout(3000)  # a history starts nodes up to twenty times
+
+
+@pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
+def test_a_random_history_loses_no_write_and_keeps_no_pod_down(
+    real_home: Path, tmp_path: Path, draw: int
+) -> None:
+    """Every second history has slowed replication, so that each night has both kinds."""
+    history = generate(random_for("bad days", draw).randrange(1_000_000))
+    history = replace(history, settings=replace(history.settings, slow=1 - draw % 2))
+    outcome = play(history, real_home, tmp_path)
+    # The folder with the logs does not outlast a nightly run, so the message includes the journal.
+    assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
+
+
+def test_the_referee_notices_a_pod_that_does_not_wait_for_its_copies(
+    real_home: Path, tmp_path: Path
+) -> None:
+    """The refill needs about 2,500 small batches, far more than fit into one ``run``."""
+    outcome = play(History.parse("slow=1 documents=5000 wait=0: lose 1"), real_home, tmp_path)
+    assert "couchdb-1 is Ready with wrong values" in outcome.report
+    assert "bad_days 'slow=1 documents=5000 wait=0: lose 1'" in outcome.report

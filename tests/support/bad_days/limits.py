@@ -1,0 +1,113 @@
+"""The only excuses for a wrong value or a warning, and the conditions under which each applies."""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from enum import Enum
+
+from tests.support.bad_days.ledger import LOCAL, SECURITY, Register, Value, Write
+
+QUORUM, COPIES = 2, 3
+"""How many copies have a write when it is acknowledged, and how many have it in the end."""
+
+
+class Limit(Enum):
+    """What couchdiscover does not promise. Each value is a page in docs/reference, and a quote."""
+
+    PEERS_DOWN = "limits.md", "It can then lack writes that only these peers have"
+    BUSY_DOCUMENT = "limits.md", "update continuously can be outdated on a pod that has just become"
+    LOCAL_DOCUMENT_RETURNS = "limits.md", "A local document that was deleted while a pod was down"
+    SECURITY_RESET = "limits.md", "to administrators only, if another pod was down when it was set"
+    SECURITY_RESTRICTED = "limits.md", "if you set it during a refill while another pod is down"
+    NEW_NODE_WITHOUT_DATA = "limits.md", "so new nodes get no existing databases"
+    PURGE_UNDONE = "scaling-reference.md", "document back from another copy also without a move"
+
+
+@dataclass
+class Absence:
+    """The time from an event until its pod is Ready or thawed."""
+
+    pod: str
+    has_lost_volume: bool
+    settled: float
+    """``Ledger.settled`` at the event. The pod had all writes up to that moment."""
+    began: float
+    ended: float = math.inf
+
+    def could_miss(self, write: Write) -> bool:
+        """Whether the pod could have missed a write, or have lost it before it was replicated."""
+        return self.settled <= write.acknowledged and write.sent < self.ended
+
+
+@dataclass(frozen=True)
+class Finding:
+    """A value that the ledger does not allow."""
+
+    pod: str
+    database: str
+    name: str
+    """A document ID, ``SECURITY``, or "" for the existence of the database."""
+    found: Value
+    register: Register
+    moment: float
+    """The reader had to see all writes that were acknowledged before this moment."""
+    holders: Collection[str]
+    """The pods that store a copy of the value."""
+
+    @property
+    def due(self) -> Write | None:
+        """The write that the reader has missed."""
+        return self.register.due(self.moment)
+
+    @property
+    def is_document(self) -> bool:
+        """Whether the value is an ordinary document, which CouchDB replicates."""
+        return bool(self.name) and not self.name.startswith((LOCAL, SECURITY))
+
+    def __str__(self) -> str:
+        due = self.due
+        wanted = "purged" if due and due.is_purge else due and due.value
+        return f"/{self.database}/{self.name} on {self.pod} is {self.found} instead of {wanted}"
+
+
+def lasting_excuse(finding: Finding, absences: Collection[Absence]) -> Limit | None:
+    """Returns the limit by which the value can have changed for good, if any."""
+    if (due := finding.due) is None:
+        return None
+    missed = [one for one in absences if one.pod in finding.holders and one.could_miss(due)]
+    loss = next((absence for absence in missed if absence.has_lost_volume), None)
+    if finding.name.startswith(LOCAL) and due.value is None and missed:
+        return Limit.LOCAL_DOCUMENT_RETURNS
+    if finding.name == SECURITY and loss and len(missed) >= QUORUM:
+        return Limit.SECURITY_RESET if due.sent < loss.began else Limit.SECURITY_RESTRICTED
+    # Clients only purge documents that all copies have, so only a refill still replicates them.
+    if due.is_purge and loss:
+        return Limit.PURGE_UNDONE
+    return None
+
+
+def excuse_at_start(
+    finding: Finding, out_of_reach: Collection[str], settled: float
+) -> Limit | None:
+    """Returns the limit by which a pod that has just become Ready may lack a write, if any.
+
+    ``out_of_reach`` has the pods that ``run`` has reported as unavailable, and the pod that has
+    lost its volume on this day. A write is only excused if all of its copies can have been on these
+    pods. For example, one unavailable peer excuses nothing after an ordinary restart, because the
+    other peer has each acknowledged write that the pod has missed.
+    """
+    if (due := finding.due) is None:
+        return None
+    is_everywhere = due.acknowledged < settled and not finding.name.startswith(LOCAL)
+    if len(set(finding.holders) & set(out_of_reach)) >= (COPIES if is_everywhere else QUORUM):
+        return Limit.PEERS_DOWN
+    if finding.is_document and finding.register.writes[-1] is not due:
+        return Limit.BUSY_DOCUMENT
+    return None
+
+
+def excuse_of_warning(warning: str, added: Collection[str]) -> Limit | None:
+    """Returns the limit by which the last ``check`` may warn, after these pods were added."""
+    if any(warning.startswith(f"Nodes have no data: {pod}.") for pod in added):
+        return Limit.NEW_NODE_WITHOUT_DATA
+    return None

@@ -1,0 +1,153 @@
+"""The parts of the bad days that need no nodes: the generator, the ledger and the excuses."""
+
+import math
+
+import pytest
+
+from tests.support.bad_days.history import PODS, Event, History, Kind, Settings, generate
+from tests.support.bad_days.ledger import SECURITY, Register, Value, Write
+from tests.support.bad_days.limits import (
+    Absence,
+    Finding,
+    Limit,
+    excuse_at_start,
+    excuse_of_warning,
+    lasting_excuse,
+)
+from tests.support.examples import ROOT
+
+SEEDS = range(200)
+
+YESTERDAY, SETTLED, TODAY, RUN_BEGAN, LATER = 10, 20, 30, 40, 50
+"""Moments, in their order. At ``SETTLED``, all copies had the writes of ``YESTERDAY``."""
+
+OWN, PEER, OTHER_PEER, WITHOUT_COPY = "couchdb-0", "couchdb-1", "couchdb-2", "couchdb-3"
+
+
+def written(value: Value, moment: float, *, is_purge: bool = False) -> Write:
+    return Write(value, moment, acknowledged=moment + 1, is_purge=is_purge)
+
+
+def missed(*writes: Write, name: str = "ann1") -> Finding:
+    """Returns the finding that the pod ``OWN`` has a wrong value after these writes."""
+    return Finding(OWN, "orders", name, 0, Register([*writes]), RUN_BEGAN, (OWN, PEER, OTHER_PEER))
+
+
+def away_today(pod: str, *, has_lost_volume: bool = False, since: int = TODAY + 2) -> Absence:
+    return Absence(pod, has_lost_volume, SETTLED, since, ended=RUN_BEGAN)
+
+
+# --- the generator ---
+
+
+def test_a_history_is_read_from_its_text() -> None:
+    first_day = (Event(Kind.LOSE, 0, killed=40), Event(Kind.FREEZE, 2, at=5, seconds=12))
+    history = History.parse("seed=7 wait=0: lose 0 killed=40 + freeze 2 at=5 seconds=12; add 3")
+    assert history == History(Settings(seed=7, wait=0), (first_day, (Event(Kind.ADD, 3),)))
+
+
+def test_the_seed_and_the_printed_text_both_repeat_a_history() -> None:
+    for seed in SEEDS:
+        assert History.parse(str(generate(seed))) == generate(seed)
+
+
+def test_the_generator_draws_every_kind_of_event_and_only_for_existing_pods() -> None:
+    kinds = set[Kind]()
+    for seed in SEEDS:
+        pods = PODS
+        for event in (event for day in generate(seed).days for event in day):
+            assert event.ordinal == pods if event.kind is Kind.ADD else event.ordinal < pods
+            pods += event.kind is Kind.ADD
+            kinds.add(event.kind)
+    assert kinds == set(Kind)
+
+
+@pytest.mark.parametrize("day", ["lose 0 + lose 1", "kill 0 + stop 0"])
+def test_a_day_that_the_referee_cannot_judge_is_refused(day: str) -> None:
+    with pytest.raises(ValueError, match="day"):
+        History.parse(f": {day}")
+
+
+# --- the ledger ---
+
+
+def test_a_reader_may_see_the_last_acknowledged_write_or_a_later_one() -> None:
+    register = Register([written(1, YESTERDAY), written(2, TODAY), written(3, LATER)])
+    assert register.allowed(YESTERDAY) == {None, 1, 2, 3}
+    assert register.allowed(RUN_BEGAN) == {2, 3}
+    assert register.allowed(math.inf) == {3}
+
+
+def test_a_write_without_an_acknowledgement_may_or_may_not_take_effect() -> None:
+    register = Register([written(1, YESTERDAY), Write(None, TODAY)])
+    assert register.allowed(LATER) == {1, None}
+    assert not register.exists
+    assert not register.is_deleted
+
+
+def test_an_acknowledged_deletion_must_not_be_undone() -> None:
+    register = Register([written(1, YESTERDAY), written(None, TODAY)])
+    assert register.allowed(LATER) == {None}
+    assert register.is_deleted
+
+
+# --- the excuses ---
+
+
+@pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
+def test_an_excuse_is_a_sentence_in_our_pages(limit: Limit) -> None:
+    page, quote = limit.value
+    assert (ROOT / "docs" / "reference" / page).read_text().count(quote) == 1
+
+
+def test_a_missing_write_is_excused_only_if_all_of_its_copies_can_be_out_of_reach() -> None:
+    recent, old = missed(written(1, TODAY)), missed(written(1, YESTERDAY))
+    assert excuse_at_start(recent, {PEER, OTHER_PEER}, SETTLED) is Limit.PEERS_DOWN
+    assert excuse_at_start(recent, {OWN, PEER}, SETTLED) is Limit.PEERS_DOWN
+    assert excuse_at_start(recent, {OWN}, SETTLED) is None
+    assert excuse_at_start(recent, {PEER, WITHOUT_COPY}, SETTLED) is None
+    assert excuse_at_start(old, {OWN, PEER}, SETTLED) is None
+    assert excuse_at_start(old, {OWN, PEER, OTHER_PEER}, SETTLED) is Limit.PEERS_DOWN
+
+
+def test_only_a_document_that_was_written_again_during_the_run_counts_as_busy() -> None:
+    before, during = (written(1, YESTERDAY), written(2, TODAY)), written(3, LATER)
+    assert excuse_at_start(missed(*before, during), (), SETTLED) is Limit.BUSY_DOCUMENT
+    assert excuse_at_start(missed(*before), (), SETTLED) is None
+    assert excuse_at_start(missed(*before, during, name="_local/ann1"), (), SETTLED) is None
+
+
+def test_nothing_excuses_a_document_that_stays_lost_or_returns_after_its_deletion() -> None:
+    absences = [away_today(OWN, has_lost_volume=True), away_today(PEER), away_today(OTHER_PEER)]
+    assert lasting_excuse(missed(written(1, TODAY)), absences) is None
+    assert lasting_excuse(missed(written(None, TODAY)), absences) is None
+
+
+def test_a_local_document_may_return_only_if_a_pod_could_miss_its_deletion() -> None:
+    def excuse(write: Write) -> Limit | None:
+        return lasting_excuse(missed(write, name="_local/ann1"), [away_today(PEER)])
+
+    assert excuse(written(None, TODAY)) is Limit.LOCAL_DOCUMENT_RETURNS
+    assert excuse(written(None, YESTERDAY)) is None
+    assert excuse(written(1, TODAY)) is None
+
+
+def test_a_reset_of_security_needs_a_lost_volume_and_another_absent_pod() -> None:
+    finding, lost = missed(written(1, TODAY), name=SECURITY), away_today(OWN, has_lost_volume=True)
+    assert lasting_excuse(finding, [lost, away_today(PEER)]) is Limit.SECURITY_RESET
+    refilling = away_today(OWN, has_lost_volume=True, since=SETTLED)
+    assert lasting_excuse(finding, [refilling, away_today(PEER)]) is Limit.SECURITY_RESTRICTED
+    assert lasting_excuse(finding, [lost]) is None
+    assert lasting_excuse(finding, [away_today(OWN), away_today(PEER)]) is None
+
+
+def test_a_purge_may_be_undone_only_beside_a_refill() -> None:
+    finding = missed(written(None, TODAY, is_purge=True))
+    assert lasting_excuse(finding, [away_today(PEER, has_lost_volume=True)]) is Limit.PURGE_UNDONE
+    assert lasting_excuse(finding, [away_today(PEER)]) is None
+
+
+def test_only_an_added_pod_may_be_without_data_in_the_end() -> None:
+    warning = "Nodes have no data: {}. Run `couchdiscover rebalance`."
+    assert excuse_of_warning(warning.format(WITHOUT_COPY), [WITHOUT_COPY])
+    assert not excuse_of_warning(warning.format(PEER), [WITHOUT_COPY])
