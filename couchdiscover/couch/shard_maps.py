@@ -92,10 +92,14 @@ class ShardMaps(Mapping[str, ShardMap]):
     def _group_index(self, shard_map: ShardMap) -> int:
         """Returns the index of the group with the layout of this map. It adds a missing group."""
         by_range, conflicting, moving = shard_map.by_range, shard_map.conflicting, shard_map.moving
-        key = (*by_range.items(), conflicting, None if moving is None else tuple(moving.items()))
+        has_duplicates = shard_map.has_duplicates
+        moves = None if moving is None else tuple(moving.items())
+        key = (*by_range.items(), conflicting, has_duplicates, moves)
         index = self._group_indexes.setdefault(key, len(self._groups))
         if index == len(self._groups):
-            layout = ShardMap("", by_range, conflicting, moving=moving)
+            layout = ShardMap(
+                "", by_range, conflicting, moving=moving, has_duplicates=has_duplicates
+            )
             self._groups.append(MapGroup(layout, BitMap()))
         return index
 
@@ -114,6 +118,7 @@ class ShardMaps(Mapping[str, ShardMap]):
             CATALOG.suffix(number),
             CATALOG.revision(self._revision_of[number]),
             layout.moving,
+            layout.has_duplicates,
         )
 
     def __getitem__(self, database: str) -> ShardMap:

@@ -69,4 +69,5 @@ def _find_differences(observation: Observation) -> list[_Difference]:
         for node in nodes
         for database in node.maps.differences(observation.maps)
         if database in node.maps
+        if not node.maps[database].lists_same_copies(observation.maps[database])
     ]

@@ -253,6 +253,8 @@ class Guard:
         the old and the new map overlap.
         """
         known = node.dbs.get(str(document["_id"]))
+        if known is not None and document.get("_deleted"):
+            return _check_deleted_duplicate(known, document["_rev"])
         old = known.winner.body if known is not None else {}
         for hash_range, names in document["by_range"].items():  # type: ignore[attr-defined]
             changed = {*names} ^ {*old.get("by_range", {}).get(hash_range, ())}
@@ -358,12 +360,21 @@ def run_and_kill(sandbox: Sandbox, at: int, *words: str, pod: str | None = None)
     return guard
 
 
+def _check_deleted_duplicate(shard_map: Document, revision: object) -> str:
+    """A revision of a shard map may be deleted if it loses to a revision with the same content."""
+    for leaf in shard_map.leaves:
+        if leaf.name == revision:
+            is_duplicate = leaf is not shard_map.winner and leaf.body == shard_map.winner.body
+            return "" if is_duplicate else "the revision is not a duplicate"
+    return UNNECESSARY
+
+
 def conflicting_databases(first: Node, second: Node) -> list[str]:
-    """Returns databases of both nodes whose shard maps have no common revision."""
+    """Returns databases of both nodes whose shard maps differ, and have no common revision."""
     databases = []
     for name in first.dbs.live & second.dbs.live:
         one, other = first.dbs.docs[name], second.dbs.docs[name]
-        if _revisions(one).isdisjoint(_revisions(other)):
+        if one.winner.body != other.winner.body and _revisions(one).isdisjoint(_revisions(other)):
             databases.append(name)
     return databases
 
