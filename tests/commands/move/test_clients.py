@@ -200,6 +200,7 @@ def test_a_purge_during_a_move_gets_a_warning(
     ended = run(database.sandbox, *DRAIN)
     ended.expect(0)
     assert ended.err.count(f"{PURGED}: {database.name}.") == 1
+    assert "only the same revisions again, and skip documents that" in ended.err
 
 
 def test_a_purge_before_a_move_gets_no_warning(make_sandbox: Make) -> None:

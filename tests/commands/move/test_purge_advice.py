@@ -1,0 +1,47 @@
+"""Following the warning about purges during a move removes what came back, and no live data."""
+
+from typing import Any
+
+from tests.support.copies import paths_by_pod
+from tests.support.nodes import Make, ask, put, send_request
+from tests.support.runs import form_cluster
+
+FIRST = "couchdb-0"
+OLD, NEW = {"value": "old"}, {"value": "new"}
+
+
+def test_repeating_the_purges_spares_documents_that_were_created_again(
+    newest_or_real: Make,
+) -> None:
+    """It has a document for each row of the table in docs/reference/scaling-reference.md."""
+    sandbox = form_cluster(newest_or_real(1))
+
+    def send(method: str, path: str, body: object = None) -> Any:
+        return ask(sandbox, FIRST, f"/app/{path}", method, body)
+
+    def read(name: str) -> Any:
+        return send_request(sandbox, FIRST, f"/app/{name}?conflicts=true").json()
+
+    put(sandbox, FIRST, "/app?q=1")
+    names = "came-back", "other-content", "same-content", "came-back-beside-new"
+    purges = {name: [send("PUT", name, OLD)["rev"]] for name in names}
+    send("POST", "_purge", purges)
+    created_again = {"other-content": NEW, "same-content": OLD, "came-back-beside-new": NEW}
+    for name, content in created_again.items():
+        send("PUT", name, content)
+    # This is how internal replication brings a revision back.
+    returning = [{"_id": name, "_rev": purges[name][0], **OLD} for name in names if "back" in name]
+    ((pod, file),) = paths_by_pod(sandbox, "app")
+    ask(sandbox, pod, f"{file}/_bulk_docs", "POST", {"docs": returning, "new_edits": False})
+
+    def has_purged_revision(name: str) -> bool:
+        return purges[name][0] in [read(name)["_rev"], *read(name).get("_conflicts", ())]
+
+    # The revision alone does not show whether the same content came back or was written again.
+    assert [name for name in names if not has_purged_revision(name)] == ["other-content"]
+
+    # The operator skips the document with the same content, and overlooks the other two.
+    send("POST", "_purge", {name: purges[name] for name in names if name != "same-content"})
+    assert read("came-back")["error"] == "not_found"
+    assert {name: {"value": read(name)["value"]} for name in created_again} == created_again
+    assert not has_purged_revision("came-back-beside-new")
