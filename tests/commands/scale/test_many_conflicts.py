@@ -1,0 +1,78 @@
+"""A document with many conflicts does not stop ``scale``, although each revision that couchdiscover
+copies itself costs a request."""
+
+import pytest
+
+from couchdiscover.commands.move.apply import pushes
+from couchdiscover.couch import reader
+from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.couchdb.volume import File
+from couchdiscover_sandbox.http import Request
+from tests.support.nodes import Make, intercept
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import with_data
+
+pytestmark = pytest.mark.slow
+
+CONFLICTS, SINGLE_READS, SECONDS_PER_READ = 150, 5, 2
+SCALE_DOWN = "scale", "--replicas=3", "--timeout=2m"
+"""Its timeout is too short to read all conflicts in one go."""
+
+
+@pytest.fixture
+def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+    """A cluster of four nodes, on which reading a single revision is slow."""
+    for module in (reader, pushes):
+        monkeypatch.setattr(module, "SINGLE_READS", SINGLE_READS)
+    cluster = with_data(make_sandbox, 4)
+
+    def delay(_pod: str, request: Request) -> None:
+        if "orders." in request.path and "rev" in request.query:
+            cluster.network.skip(SECONDS_PER_READ)
+
+    intercept(cluster, delay)
+    return cluster
+
+
+def find_moving_document(sandbox: Sandbox) -> tuple[str, str]:
+    """Returns the path of a file on the last pod, and the id of one of its documents."""
+    files = sandbox.node("couchdb-3").volume.shards.items()
+    return next((path, min(file.docs)) for path, file in files if "/orders." in path and file.docs)
+
+
+def add_conflicts(file: File, name: str, numbers: range) -> None:
+    for number in numbers:
+        file.merge(Document.of(name, f"1-{number:032x}", {}))
+
+
+def count_leaves(sandbox: Sandbox, path: str, name: str) -> list[int]:
+    return [len(sandbox.node(pod).volume.shards[path].docs[name].leaves) for pod in sandbox.pods]
+
+
+def test_a_document_with_many_conflicts_is_moved(sandbox: Sandbox) -> None:
+    path, name = find_moving_document(sandbox)
+    for pod in sandbox.pods:
+        if file := sandbox.node(pod).volume.shards.get(path):
+            add_conflicts(file, name, range(CONFLICTS))
+    run(sandbox, *SCALE_DOWN).expect(0)
+    assert count_leaves(sandbox, path, name) == [1 + CONFLICTS] * 3
+
+
+def test_many_conflicts_that_only_the_drained_node_has_received_are_saved(sandbox: Sandbox) -> None:
+    path, name = find_moving_document(sandbox)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    add_conflicts(sandbox.node("couchdb-3").volume.shards[path], name, range(CONFLICTS))
+    run(sandbox, *SCALE_DOWN).expect(0)
+    assert count_leaves(sandbox, path, name) == [1 + CONFLICTS] * 3
+
+
+def test_a_late_write_to_a_document_with_many_conflicts_is_saved(sandbox: Sandbox) -> None:
+    path, name = find_moving_document(sandbox)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    for pod in sandbox.pods:
+        add_conflicts(sandbox.node(pod).volume.shards[path], name, range(CONFLICTS))
+    late = range(CONFLICTS, CONFLICTS + 1)
+    add_conflicts(sandbox.node("couchdb-3").volume.shards[path], name, late)
+    run(sandbox, *SCALE_DOWN).expect(0)
+    assert count_leaves(sandbox, path, name) == [2 + CONFLICTS] * 3
