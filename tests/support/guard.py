@@ -11,6 +11,7 @@ from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import API, Proceed
+from tests.support.purges import find_checkpoints_of
 from tests.support.runs import run
 from tests.support.sandbox import Sandbox
 
@@ -166,7 +167,9 @@ class Guard:
 
     def _check_member(self, node: Node, name: str, request: Request) -> str:
         if request.method == "DELETE":
-            return "the member is running" if name in node.connected else ""
+            if name in node.connected:
+                return "the member is running"
+            return next(find_checkpoints_of(name, node), "")
         if name not in self._nodes:
             return "no pod has this name"
         if name in node.members:

@@ -8,7 +8,8 @@ let become Ready or has called verified:
   documents and the settings of the other copies;
 * a session from another verified node is accepted.
 
-``moved.py`` adds the promises of a move.
+``moved.py`` adds the promises of a move. With any exit code, the command must not have removed a
+member whose name is still in a purge checkpoint (``purges.py``).
 
 It looks at the simulator's volumes, and trusts nothing that the program has read. The only excuses
 are those in the command's result: a warning, or something that it has not checked. Each covers
@@ -31,6 +32,7 @@ from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.couchdb.volume import AUTH_DESIGN, File, ShardMap, has_hash
 from tests.support.moved import BeforeMove
 from tests.support.processes import Result
+from tests.support.purges import BeforeRemoval
 from tests.support.sandbox import Sandbox
 
 
@@ -212,6 +214,7 @@ class Promises:
             sandbox.network.settle()
             nodes = sandbox.network.nodes.items()
             self._before = {name: _Content.of(node.volume) for name, node in nodes}
+            self._before_removal = BeforeRemoval(self._nodes.values())
             can_move = not MOVING_COMMANDS.isdisjoint(words) and sandbox.pods
             self._before_move = BeforeMove(sandbox.node(sandbox.pods[0])) if can_move else None
 
@@ -221,6 +224,9 @@ class Promises:
 
     def check(self, result: Result, excuses: Sequence[Excuse] = ()) -> Result:
         """Returns the result. Raises AssertionError if it promises what a client would not get."""
+        with self._sandbox.network.lock:
+            left_behind = [*self._before_removal.find_left_behind()]
+        assert not left_behind, "\n".join(["A member was removed too early:", *left_behind[:10]])
         if result.code == 0:
             claims = Claims.of(result, self._sandbox.pods, self._own_pod)
             claims = replace(claims, excuses=[*claims.excuses, *excuses])

@@ -32,6 +32,7 @@ class Applied:
         nodes = ScriptedNodes(seen, answers)
         self.bodies, self.warnings = nodes.bodies, list[str]()
         session: Any = SimpleNamespace(
+            watchdog=SimpleNamespace(report=lambda _: None),
             readers=lambda _: nodes.readers,
             runtime=nodes.readers.pool.runtime,
             observer=SimpleNamespace(copies=None),

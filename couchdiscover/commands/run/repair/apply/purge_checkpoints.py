@@ -1,0 +1,109 @@
+"""Removes the names of former nodes from purge checkpoints, which CouchDB 3.5.2 cannot handle.
+
+A *purge checkpoint* is a local document in a shard file. It records how many purges the file has
+exchanged with another copy, and has a node name in its field ``target``. Before CouchDB 3.5.2
+replicates or compacts a file, it converts each of these names with ``binary_to_existing_atom``
+(src/mem3/src/mem3_rep.erl, ``verify_checkpoint_shard``). That raises an error for a name that the
+node has not seen since it started.
+
+For example, couchdb-3 is drained and removed. Everything works until couchdb-0 restarts, perhaps
+months later in an upgrade from 3.3. From then on, couchdb-0 can neither replicate nor compact a
+file that has exchanged a purge with couchdb-3.
+
+A node reads the names in ``_nodes`` when it starts, so a checkpoint is harmless while its target is
+a member. Therefore we correct the checkpoints first, and remove the member afterwards. If the run
+is killed in between, the next run finds the member and repeats both. Correcting them right after a
+move would be too early, because replications that are still queued write them again.
+
+The placeholders of a move never appear in a checkpoint: CouchDB resolves a redirect before it
+starts to replicate (src/mem3/src/mem3_sync.erl, ``maybe_redirect``).
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+
+from msgspec.structs import replace
+
+from couchdiscover.couch.answers import CouchFailure, Document
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.reader import NodeReader, path_of
+from couchdiscover.couch.shards import DBS, Copy, NodeNames, ShardFile
+from couchdiscover.couch.urls import document_path
+from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.diagnose import volumes
+from couchdiscover.observe.copies.watch import CONNECTIONS
+from couchdiscover.observe.readers import Readers
+from couchdiscover.output.progress import ReportProgress, Work, report_batches
+
+REPLICATED_FILES = (DBS, ShardFile.of("_nodes"))
+"""The files that CouchDB replicates between nodes although they are not shard copies. They have
+purge checkpoints, too, if an administrator has purged a shard map or a member."""
+
+FILES_PER_REPORT = 200
+"""The number of files that are checked between two reports of progress. Each report extends the
+deadline, so that a cluster can have any number of files."""
+
+
+def correct_before_removal(
+    readers: Readers, removed: Collection[str], report: ReportProgress
+) -> None:
+    """Corrects the checkpoints in all files of the cluster, before these names leave ``_nodes``.
+
+    It does nothing unless one of the names belonged to a drained or renamed node. Other obsolete
+    names, such as nonode@nohost, have never shared a range with another node.
+
+    Raises CouchFailure if a file cannot be read or corrected. The names must then stay members.
+    """
+    observation = readers.observation
+    if (observation.cordoned | volumes.names_before_adoption(observation)).isdisjoint(removed):
+        return
+    # For a member outside the StatefulSet, only the shard maps show which files it stores.
+    files = {name: observation.mapped_on(name) for name in observation.connected}
+    files |= {node.name: node.files for node in observation.nodes}
+    files = {name: stored.union(REPLICATED_FILES) for name, stored in files.items() if stored}
+    all_files = FileSet().union(*files.values())
+    readers = replace(readers.with_relays(), connections=CONNECTIONS)
+    batches = report_batches(report, Work.PURGE_CHECKPOINTS, all_files, FILES_PER_REPORT, "files")
+    for batch in batches:
+        copies = (Copy(name, file) for file in batch for name in files if file in files[name])
+        correct_purge_checkpoints(readers, copies, removed)
+
+
+def correct_purge_checkpoints(
+    readers: Readers, copies: Iterable[Copy], removed: Collection[str] = ()
+) -> None:
+    """Corrects the checkpoints in these copies whose target is not a member, or is about to be
+    ``removed``. Raises CouchFailure."""
+    observation = readers.observation
+    members = (observation.listed | observation.available_names).difference(removed)
+    correct = partial(_correct_file, members=members, new_names=volumes.new_names(observation))
+    readers.ask_copies(copies, correct).complete()
+
+
+def _correct_file(
+    reader: NodeReader, file: ShardFile, members: NodeNames, new_names: Mapping[str, str]
+) -> None:
+    """Deletes the checkpoints for nodes that are gone, and updates those for renamed nodes.
+
+    The copy of a renamed node still exists. Without its checkpoint, CouchDB would replicate old
+    purges to it again, which could remove documents that clients have created again since.
+    """
+    writer, outdated = NodeWriter(reader), _outdated_checkpoints(reader, file, members)
+    for name, checkpoint in outdated.items():
+        path = document_path(path_of(file), name)
+        if new_name := new_names.get(str(checkpoint["target"])):
+            writer.put_local_document(path, {**checkpoint, "target": new_name})
+        else:
+            writer.delete_local_document(path, str(checkpoint["_rev"]))
+    if outdated and _outdated_checkpoints(reader, file, members):
+        raise CouchFailure(f"a purge checkpoint in {file.path} still contains a former node name")
+
+
+def _outdated_checkpoints(
+    reader: NodeReader, file: ShardFile, members: NodeNames
+) -> dict[str, Document]:
+    return {
+        name: checkpoint
+        for name, checkpoint in reader.purge_checkpoint_documents(file).items()
+        if "target" in checkpoint and str(checkpoint["target"]) not in members
+    }

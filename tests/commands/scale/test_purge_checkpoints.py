@@ -1,0 +1,241 @@
+"""No purge checkpoint keeps the name of a node that has left the cluster.
+
+``tests/support/purges.py`` also checks after each command that no member was removed too early.
+"""
+
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from couchdiscover.commands.run import apply
+from couchdiscover.commands.run.repair.apply import purge_checkpoints
+from couchdiscover_sandbox.http import Request, Response, Wire
+from tests.support.copies import paths_by_pod
+from tests.support.guard import Guard
+from tests.support.markdown import section, shell_blocks
+from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
+from tests.support.pages import shell
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import with_data
+
+FIRST, DRAINED = "couchdb-0", "couchdb-3"
+PAGE = Path(__file__).parents[3] / "docs/reference/problems.md"
+
+slow = pytest.mark.slow
+
+
+def purge_in_each_range(sandbox: Sandbox) -> None:
+    rows = ask(sandbox, FIRST, "/orders/_all_docs")["rows"][: DOCUMENTS - 2]
+    ask(sandbox, FIRST, "/orders/_purge", "POST", {r["id"]: [r["value"]["rev"]] for r in rows})
+    sandbox.network.skip(60)
+
+
+def targets(sandbox: Sandbox) -> Counter[str]:
+    """Counts the purge checkpoints in all files of all pods by their target."""
+    return Counter(
+        str(body["target"])
+        for pod in sandbox.pods
+        for file in sandbox.node(pod).volume.shards.values()
+        for name, body in file.local.items()
+        if name.startswith("purge-mem3-")
+    )
+
+
+def after_a_drain(make: Make) -> tuple[Sandbox, str]:
+    """Returns a cluster whose drained pod is gone but still a member, and that member's name."""
+    sandbox = with_data(make, 4)
+    purge_in_each_range(sandbox)
+    name = sandbox.nodes[DRAINED].name
+    run(sandbox, "drain", f"--pod={DRAINED}").expect(0)
+    sandbox.scale(3)
+    sandbox.network.skip(60)
+    assert targets(sandbox)[name]
+    return sandbox, name
+
+
+def after_a_rename(make: Make) -> Sandbox:
+    sandbox = with_data(make, 3)
+    purge_in_each_range(sandbox)
+    sandbox.rename(namespace="restored")
+    return sandbox
+
+
+def is_about_checkpoints(request: Request) -> bool:
+    is_listing = request.path.endswith("/_local_docs") and "purge-mem3-~" in str(request.query)
+    return is_listing or "purge-mem3-" in request.path
+
+
+def kill_after(sandbox: Sandbox, requests: int) -> Guard:
+    """Drops every request once the nodes have processed so many requests about checkpoints."""
+
+    def drop(_pod: str, request: Request, proceed: Any) -> Response | Wire:
+        nonlocal requests
+        if requests <= 0:
+            return Wire(reset=True)
+        requests -= is_about_checkpoints(request)
+        answer: Response | Wire = proceed()
+        return answer
+
+    return Guard(sandbox, drop)
+
+
+@slow
+def test_run_deletes_only_the_checkpoints_of_the_drained_node(make_sandbox: Make) -> None:
+    sandbox, name = after_a_drain(make_sandbox)
+    others = {target: count for target, count in targets(sandbox).items() if target != name}
+    guard = Guard(sandbox)
+    run(sandbox, "run").expect(0)
+    assert name not in sandbox.node(FIRST).members
+    assert (targets(sandbox), guard.harmful) == (others, [])
+
+
+def test_adopt_keeps_the_checkpoints_under_the_new_names(make_sandbox: Make) -> None:
+    sandbox = after_a_rename(make_sandbox)
+    before = targets(sandbox)
+    ended = run(sandbox, "adopt").expect(0)
+    assert targets(sandbox) == {
+        name.replace(".default.", ".restored."): count for name, count in before.items()
+    }
+    assert not [r for r in ended.requests if r.method == "DELETE" and "purge-mem3-" in r.path]
+
+
+@slow
+def test_adopt_corrects_names_that_somebody_has_removed_by_hand(make_sandbox: Make) -> None:
+    sandbox = after_a_rename(make_sandbox)
+    for pod in sandbox.pods:
+        for name in sandbox.node(pod).members - {sandbox.nodes[pod].name}:
+            path = f"/_node/_local/_nodes/{name}"
+            ask(sandbox, pod, f"{path}?rev={ask(sandbox, pod, path)['_rev']}", "DELETE")
+    run(sandbox, "adopt").expect(0)
+    assert set() < targets(sandbox).keys() <= sandbox.node(FIRST).members
+
+
+@slow
+@pytest.mark.parametrize("command", ["run", "adopt"])
+def test_a_killed_command_leaves_no_checkpoint_when_it_is_repeated(
+    make_sandbox: Make, command: str
+) -> None:
+    """Each attempt is killed one request later than the previous one, until an attempt succeeds."""
+    sandbox = after_a_drain(make_sandbox)[0] if command == "run" else after_a_rename(make_sandbox)
+    for requests in range(1, 200):
+        guard = kill_after(sandbox, requests)
+        code = run(sandbox, command, "--timeout=10s").code
+        assert not guard.harmful
+        if code == 0:
+            break
+    assert (code, requests > 1) == (0, True)
+    assert set() < targets(sandbox).keys() <= {sandbox.nodes[pod].name for pod in sandbox.pods}
+
+
+@slow
+def test_a_drained_node_stays_a_member_until_all_members_are_available(make_sandbox: Make) -> None:
+    sandbox, name = after_a_drain(make_sandbox)
+    sandbox.stop("couchdb-1")
+    run(sandbox, "run", "--timeout=10s").expect(4, "couchdb-1")
+    assert name in sandbox.node(FIRST).members
+    sandbox.start("couchdb-1")
+    run(sandbox, "run").expect(0)
+    assert name not in sandbox.node(FIRST).members | targets(sandbox).keys()
+
+
+@slow
+@pytest.mark.parametrize("failure", ["an error", "a deletion without effect"])
+def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(
+    make_sandbox: Make, failure: str
+) -> None:
+    sandbox, name = after_a_drain(make_sandbox)
+
+    def fail(_pod: str, request: Request) -> Response | None:
+        if not is_about_checkpoints(request) or "orders" not in request.path:
+            return None
+        if failure == "an error":
+            return Response(500, {"error": "unknown_error"})
+        return Response(200, {"ok": True}) if request.method == "DELETE" else None
+
+    intercept(sandbox, fail)
+    run(sandbox, "run", "--timeout=10s").expect(4, "Failed to remove old node name")
+    assert name in sandbox.node(FIRST).members
+
+
+@slow
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_pod_becomes_ready_and_leaves_the_drained_node_to_a_job(
+    make_sandbox: Make, is_lost: bool
+) -> None:
+    sandbox, name = after_a_drain(make_sandbox)
+    sandbox.replace("couchdb-1", data=not is_lost)
+    intercept(sandbox, lambda _, r: Wire(reset=True) if is_about_checkpoints(r) else None)
+    run(sandbox, "run", "--ensure-db=new", pod="couchdb-1").expect(0, "is a member")
+    assert name in sandbox.node(FIRST).members
+    assert sandbox.node(FIRST).map_of("new")
+
+
+@slow
+def test_checking_many_files_can_take_longer_than_the_timeout(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox, name = after_a_drain(make_sandbox)
+    put(sandbox, FIRST, "/many?q=32")
+    monkeypatch.setattr(purge_checkpoints, "FILES_PER_REPORT", 2)
+    intercept(sandbox, lambda _, r: sandbox.network.skip(1) if is_about_checkpoints(r) else None)
+    run(sandbox, "run", "--timeout=30s").expect(0)
+    assert name not in sandbox.node(FIRST).members
+
+
+@slow
+def test_a_move_corrects_an_old_file_before_it_uses_the_file_again(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    run(sandbox, "drain", f"--pod={DRAINED}").expect(0)
+    for path, file in sandbox.node(DRAINED).volume.shards.items():
+        if "/orders." in path:
+            file.put_local(f"purge-mem3-{file.uuid}-{'0' * 32}", {"target": DEAD, "purge_seq": 0})
+    run(sandbox, "drain", f"--pod={DRAINED}", "--cancel").expect(0)
+    run(sandbox, "drain", f"--pod={FIRST}").expect(0)
+    for pod, path in paths_by_pod(sandbox, "orders"):
+        assert DEAD not in str(ask(sandbox, pod, f"{path}/_local_docs?include_docs=true"))
+
+
+@slow
+def test_the_checks_object_if_the_checkpoints_stay(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox, _ = after_a_drain(make_sandbox)
+    monkeypatch.setattr(apply, "correct_before_removal", lambda *_: None)
+    guard = Guard(sandbox)
+    with pytest.raises(AssertionError, match="A member was removed too early"):
+        run(sandbox, "run")
+    assert "still contains" in guard.harmful[0]
+
+
+@slow
+def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
+    newest_or_real: Make, tmp_path: Path
+) -> None:
+    sandbox = form_cluster(newest_or_real(2))
+    put(sandbox, FIRST, "/a%2Fb?q=1")
+    files = dict(paths_by_pod(sandbox, "a/b"))
+    former, member = (f"_local/purge-mem3-{'0' * 32}-{digit * 32}" for digit in "12")
+
+    def local_ids(pod: str) -> set[str]:
+        return {row["id"] for row in ask(sandbox, pod, f"{files[pod]}/_local_docs")["rows"]}
+
+    for pod, path in files.items():
+        put(sandbox, pod, f"{path}/{former}", {"target": DEAD, "purge_seq": 0})
+        put(sandbox, pod, f"{path}/{member}", {"target": sandbox.nodes[FIRST].name, "purge_seq": 0})
+        put(sandbox, pod, f"{path}/_local/of-a-client", {"target": DEAD})
+
+    text = section(PAGE.read_text(), "Purge checkpoints of a former node")
+    *_, listing, deletion = (f"cd {tmp_path}\n{block}" for block in shell_blocks(text))
+    host, port = sandbox.address(FIRST)
+    variables = {"URL": f"http://{host}:{port}", "PASSWORD": sandbox.deployment.password}
+    assert [line.split()[0] for line in shell(listing, variables).splitlines()] == [DEAD, DEAD]
+    shell(deletion, variables)
+    assert shell(listing, variables) == ""
+    for pod in files:
+        assert local_ids(pod) & {former, member, "_local/of-a-client"} == {
+            member,
+            "_local/of-a-client",
+        }
