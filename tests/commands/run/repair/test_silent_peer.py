@@ -23,6 +23,7 @@ from tests.support.waiting import wait_until
 
 PEER, POD, SOURCE = "couchdb-0", "couchdb-1", "couchdb-2"
 NAMES = ("app", "orders", "zones")
+MANY_NAMES = [f"app{number:02}" for number in range(30)]
 MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 
 Outage = Callable[[Sandbox], None]
@@ -41,7 +42,14 @@ def silent(sandbox: Sandbox) -> None:
     sandbox.network.skip(DROP_FROZEN + 1)
 
 
-each_outage = pytest.mark.parametrize("outage", [refusing, silent, silent_but_still_connected])
+each_outage = pytest.mark.parametrize(
+    "outage",
+    [
+        silent,
+        pytest.param(refusing, marks=pytest.mark.slow),
+        pytest.param(silent_but_still_connected, marks=pytest.mark.slow),
+    ],
+)
 
 
 def with_databases(make: Make, names: Sequence[str] = NAMES) -> Sandbox:
@@ -74,9 +82,21 @@ def databases_behind(sandbox: Sandbox, paths: dict[str, set[str]]) -> list[str]:
     return [name for name in paths if counts(POD, name) != counts(SOURCE, name)]
 
 
-def shard_paths(sandbox: Sandbox, names: Sequence[str] = NAMES) -> dict[str, set[str]]:
+def shard_paths(sandbox: Sandbox) -> dict[str, set[str]]:
     """Call this before the outage, because it sends requests to the peer."""
-    return {name: {path for _, path in paths_by_pod(sandbox, name)} for name in names}
+    return {name: {path for _, path in paths_by_pod(sandbox, name)} for name in NAMES}
+
+
+def note_sync_requests(sandbox: Sandbox) -> list[str]:
+    """Returns a list that collects the database of each ``_sync_shards`` from now on."""
+    requested = list[str]()
+
+    def note(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_sync_shards"):
+            requested.append(request.path.split("/")[1])
+
+    intercept(sandbox, note)
+    return requested
 
 
 @each_outage
@@ -116,22 +136,35 @@ def test_lost_pushes_are_repeated_for_every_database(make_sandbox: Make, outage:
     outage(sandbox)
     lose_pushes(sandbox)
     assert databases_behind(sandbox, paths) == [*NAMES]
+    requested = note_sync_requests(sandbox)
     run(sandbox, pod=POD).expect(0)
+    assert requested[: len(NAMES)] == [*NAMES], "one database has held up the others"
     assert databases_behind(sandbox, paths) == []
+
+
+@pytest.fixture
+def many_behind(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+    """A cluster in which requesting all replications beside a silent peer takes two minutes."""
+    monkeypatch.setattr(pushes, "SECONDS_PER_RANGE", 2.0)  # instead of twenty times the databases
+    sandbox = with_databases(make_sandbox, MANY_NAMES)
+    silent(sandbox)
+    lose_pushes(sandbox, MANY_NAMES)
+    return sandbox
 
 
 @pytest.mark.slow
-def test_requests_for_many_databases_may_take_longer_than_the_timeout(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(pushes, "SECONDS_PER_RANGE", 2.0)  # instead of twenty times the databases
-    names = [f"app{number:02}" for number in range(30)]
-    sandbox = with_databases(make_sandbox, names)
-    paths = shard_paths(sandbox, names)
-    silent(sandbox)
-    lose_pushes(sandbox, names)
-    run(sandbox, "--timeout=60s", pod=POD).expect(0)
-    assert databases_behind(sandbox, paths) == []
+def test_requests_for_many_databases_extend_the_timeout(many_behind: Sandbox) -> None:
+    requested = note_sync_requests(many_behind)
+    run(many_behind, "--timeout=60s", pod=POD).expect(0)
+    assert {*requested} == {*MANY_NAMES}
+
+
+@pytest.mark.slow
+def test_a_pod_that_does_not_wait_for_copies_stops_at_the_timeout(many_behind: Sandbox) -> None:
+    requested = note_sync_requests(many_behind)
+    ended = run(many_behind, "--timeout=100s", "--no-wait-for-copies", pod=POD)
+    ended.expect(0, "after the timeout")
+    assert 0 < len(requested) < len(MANY_NAMES)
 
 
 def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_sandbox: Make) -> None:

@@ -48,7 +48,10 @@ def request_pushes(
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
         _responds_in_time(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
-        report(Progress.reached(Work.REQUESTING_PUSHES, sent))
+        # Progress extends --timeout. That is wrong for a run that must not wait for copies, such
+        # as a postStart hook: if the hook is killed for taking too long, so is CouchDB.
+        if readers.observation.policy.wait_for_copies:
+            report(Progress.reached(Work.REQUESTING_PUSHES, sent))
 
 
 def try_pushes(writer: NodeWriter, databases: Sequence[str]) -> bool:
