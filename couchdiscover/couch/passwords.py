@@ -15,9 +15,19 @@ _PBKDF2 = re.compile(
 """A hash with fewer than ten million rounds. CouchDB's default is 600,000, which take 0.1 s."""
 
 
+def is_plain_password(text: str) -> bool:
+    """Whether an administrator's entry is a password that CouchDB has not hashed yet."""
+    return bool(text) and not text.startswith(("-hashed-", "-pbkdf2"))
+
+
+def is_known_hash(text: str) -> bool:
+    """Whether ``text`` is a hash against which we can check a password."""
+    return _PBKDF2.fullmatch(text) is not None
+
+
 def is_hash_of_another(password: str, text: str) -> bool:
     """Whether ``text`` is certainly a hash of another password."""
-    return _PBKDF2.fullmatch(text) is not None and not is_hash_of(password, text)
+    return is_known_hash(text) and not is_hash_of(password, text)
 
 
 @lru_cache(64)

@@ -1,16 +1,33 @@
-"""Limits refused logins: since 3.4, CouchDB locks an account after five of them. Finds out why
-a login was refused."""
+"""Decides when to log in to a node, so that we neither lock the account nor blame a starting node.
+
+Since 3.4, CouchDB locks an account for a client address after five failed logins, so we can afford
+only a few. However, one failure does not prove that the password is wrong: a starting node opens
+its port while it is still hashing the plain password from its ini file, and until it has finished,
+it responds exactly as it does to a wrong password (``get_admin`` in CouchDB's
+src/couch/src/couch_auth_cache.erl).
+
+We therefore give up only after a last login that follows a pause. Wherever a connected node can
+show us the configuration of the node in question, we rely on that instead: it reveals whether the
+password is hashed yet, and whether the hash matches.
+"""
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct, field
 
 from couchdiscover.cluster.nodes import Node, Refusal, Unavailability, UnavailableNode
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
-from couchdiscover.couch.passwords import is_hash_of, is_hash_of_another
+from couchdiscover.couch.passwords import (
+    is_hash_of,
+    is_hash_of_another,
+    is_known_hash,
+    is_plain_password,
+)
 from couchdiscover.couch.reader import NodeReader, ReaderPool
+from couchdiscover.couch.sessions import SignedSession, accepts_sessions, expiring_session
 from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.kube.topology import Pod
 from couchdiscover.net.address import Address, Credentials
@@ -18,26 +35,37 @@ from couchdiscover.net.deadline import Clock
 from couchdiscover.observe.config import config_of
 from couchdiscover.observe.readers import is_refusal
 
-LOGIN_TRIES = 3
-"""The refused logins after which one run gives up on a node. A former password gets one more try,
-so there can be four."""
+LOGIN_TRIES = 2
+"""The failed logins after which a command gives up on a node. Two commands with a wrong password
+thus stay below CouchDB's limit of five. A previous password is tried once in addition."""
+
+POD_LOGIN_TRIES = 3
+"""The same for ``run`` in a pod, which starts together with CouchDB and therefore often sends its
+first login too early. The additional login follows quickly, so that the pod's start is not delayed.
+"""
 
 LOGIN_PAUSE = 1.0
-"""Seconds between two logins: at its first start, a node refuses the right password for a
-moment."""
+"""Seconds between two logins, unless the second is the last one."""
+
+LAST_LOGIN_PAUSE = 5.0
+"""Seconds before the last login. A longer pause would tolerate slower nodes, but would also delay
+every command that meets a starting node. Hashing took up to 2.3 s on a busy machine."""
 
 LOCKOUT_SECONDS = 300.0
 """The period in which CouchDB counts refused logins (``[chttpd_auth_lockout]``)."""
 
+SIGNED_SESSION_SECONDS = 60
+"""Seconds for which a session that we sign is valid. It only has to last until the member's first
+response, in which CouchDB replaces a session that is about to expire."""
 
-def login_tries(pool: ReaderPool, *, is_ready: bool) -> int:
-    """Returns after how many refused logins a run gives up on the node of a pod.
+Sections = Mapping[str, Mapping[str, str]]
 
-    CouchDB counts them by the client's address. Through a forwarded port, that is the pod's own, so
-    a lockout would also fail probes that log in. And a Ready pod is past its first start.
-    """
-    risks_probes = pool.access.route.is_local and is_ready
-    return LOGIN_TRIES if pool.deadline.allows_waiting and not risks_probes else 1
+
+def login_tries(pool: ReaderPool, *, is_in_pod: bool) -> int:
+    """Returns after how many failed logins a command gives up on a node."""
+    if not pool.deadline.allows_waiting:
+        return 1
+    return POD_LOGIN_TRIES if is_in_pod else LOGIN_TRIES
 
 
 class Logins(Struct):
@@ -85,10 +113,11 @@ class Logins(Struct):
 
         The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
         the password may change from pod to pod, so it is not final. The next login then waits for
-        a new pod, new credentials, ``end_rollout``, or until CouchDB has forgotten the refusals.
+        a new pod, new credentials, or until CouchDB has forgotten the refusals.
         """
         is_locked = failure.status == 403
-        self.next_login_at = self.clock.now() + LOGIN_PAUSE
+        pause = LAST_LOGIN_PAUSE if len(self.times) == tries - 1 else LOGIN_PAUSE
+        self.next_login_at = self.clock.now() + pause
         message = f"to accept the credentials: {refusal.reason}"
         self.last_refusal = UnavailableNode(message, address, refusal=refusal)
         if rollout and not is_locked:
@@ -107,11 +136,6 @@ class Logins(Struct):
         else:
             self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
 
-    def end_rollout(self) -> None:
-        """Allows a last login, unless all tries are used: a new pod can have the old address."""
-        if self.next_login_at < math.inf and len(self.times) < LOGIN_TRIES:
-            self.next_login_at = min(self.next_login_at, self.clock.now() + LOGIN_PAUSE)
-
     def allow_others(self) -> None:
         """Allows a login at once, because the credentials have changed."""
         self.last_tried, self._former_refused_at = None, -math.inf
@@ -119,55 +143,95 @@ class Logins(Struct):
             self.last_refusal = None
 
 
-def possible_credentials(
+def is_still_hashing(pool: ReaderPool, reader: NodeReader, witness: Node, member: str) -> bool:
+    """Whether the node ``member`` is known not to have hashed our user's password yet.
+
+    ``witness`` is a node that is connected to it, and ``reader`` is the witness's reader.
+    """
+    entries = _administrators(_read_config(pool, reader, witness, member))
+    return entries is not None and is_plain_password(entries.get(pool.access.credentials.user, ""))
+
+
+def prepare_logins(
     pool: ReaderPool, reader: NodeReader, own: Node, members: Mapping[Pod, str]
 ) -> dict[Pod, list[Credentials]]:
-    """Returns the credentials that pods could accept, judged by their password hashes. ``members``
-    are their node names, ``own`` is a node that is connected to them, and ``reader`` is its reader.
-    A pod is left out if its hashes cannot be read.
+    """Returns the credentials that each pod could accept, judging by its password hashes.
 
-    This costs no refused login. A pod keeps its address when Kubernetes repeats its container, so
-    the refusals of all tries would add up.
+    ``members`` are the pods' node names, ``own`` is a node that is connected to them, and
+    ``reader`` is its reader. A pod is left out if its hashes are unknown.
+
+    Checking a hash costs no failed login. That matters because a pod keeps its address when
+    Kubernetes restarts its container, so CouchDB would add up the failures of all attempts. If a
+    hash matches, we also leave a signed session in ``pool``, because a login would only make every
+    member compute the same slow hash again.
     """
-    read_hashes = partial(_read_hashes, pool, reader, own)
-    answers = {pod: read_hashes(member) for pod, member in members.items()}
-    hashes_of = {pod: hashes for pod, hashes in answers.items() if hashes is not None}
+    answers = {pod: _read_config(pool, reader, own, member) for pod, member in members.items()}
+    configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
+    hashes_of = {pod: config["admins"] for pod, config in configs.items()}
+    # Without a volume marker, the node could be serving empty copies. Its own hash then has to wait
+    # until the node is in maintenance mode.
+    if own.volume_marker is not None:
+        _check_hashes_in_parallel(pool, reader, own, [*hashes_of.values()])
     credentials = pool.access.credentials
-    other_hash = _first_other_hash(own, hashes_of.values(), credentials.user)
-    if other_hash and (own_hashes := read_hashes(own.name)):
-        _check_at_once(pool, [other_hash, own_hashes.get(credentials.user, "")])
-    return {pod: _matching(credentials, hashes, own) for pod, hashes in hashes_of.items()}
+    possible = {pod: _matching(credentials, hashes, own) for pod, hashes in hashes_of.items()}
+    for pod, candidates in possible.items():
+        for candidate in candidates:
+            if session := _sign_session(configs[pod], candidate.user, reader.server_time):
+                pool.signed_sessions[pod.name, candidate] = session
+    return possible
 
 
-def _read_hashes(
-    pool: ReaderPool, reader: NodeReader, own: Node, member: str
-) -> Mapping[str, str] | None:
-    """Returns a member's hashes by user, None if they are unknown. After a refusal, ``own`` gets no
-    more requests in this observation, because each would be a refused login."""
+def _sign_session(config: Sections, user: str, server_time: float) -> SignedSession | None:
+    """Returns a session for a user whose password ``_matching`` has not ruled out.
+
+    Returns None if the member needs a real login. That includes a hash that we cannot check,
+    because a session would then grant access without anybody having verified the password.
+    """
+    if is_known_hash(config["admins"].get(user, "")) and accepts_sessions(config):
+        with suppress(CouchFailure):  # the member has no session secret
+            return SignedSession(
+                expiring_session(config, user, server_time, SIGNED_SESSION_SECONDS)
+            )
+    return None
+
+
+def _read_config(pool: ReaderPool, reader: NodeReader, own: Node, member: str) -> Sections | None:
+    """Reads a member's configuration through ``own``. Returns None if that fails.
+
+    Once ``own`` has rejected our credentials, we send it no more requests in this observation,
+    because each of them would be another failed login.
+    """
     if own.name in pool.refusals:
         return None
     try:
-        return reader.administrators_of(member)
+        return reader.config(member)
     except CouchFailure as failure:
         if is_refusal(failure):
             pool.refusals[own.name] = str(failure)
         return None
 
 
-def _first_other_hash(own: Node, of_members: Iterable[Mapping[str, str]], user: str) -> str:
-    """Returns a hash of the user that differs from that of ``own``, "" if no member has one."""
-    differing = (hashes for hashes in of_members if not _has_same_hash(own, hashes, user))
-    return next((hashes[user] for hashes in differing if user in hashes), "")
+def _administrators(config: Sections | None) -> Mapping[str, str] | None:
+    """Returns the administrators' entries by user, or None if they are unknown. A node that has
+    only just started lists no administrators, which does not mean that it has none."""
+    return (config or {}).get("admins") or None
 
 
-def _check_at_once(pool: ReaderPool, hashes: Sequence[str]) -> None:
-    """Saves time, and decides nothing: ``is_hash_of`` remembers its results.
+def _check_hashes_in_parallel(
+    pool: ReaderPool, reader: NodeReader, own: Node, of_members: Sequence[Mapping[str, str]]
+) -> None:
+    """Computes the two slow hashes that a restarted pod will need, at the same time.
 
-    The hash of a restarted node differs from that of the members. The password must match their
-    hash before a login, and the node's own hash before ``run`` replaces it.
+    A restarted node has a different hash than the members. Our password must match the members'
+    hash before we contact them, and the node's own hash before ``run`` replaces it. This function
+    decides nothing: it only saves time, because ``is_hash_of`` caches its results.
     """
-    password = pool.access.credentials.password
-    pool.runtime.for_each(hashes, partial(is_hash_of, password), pool.patience)
+    user, password = pool.access.credentials.user, pool.access.credentials.password
+    differing = (hashes for hashes in of_members if not _has_same_hash(own, hashes, user))
+    other_hash = next((hashes[user] for hashes in differing if user in hashes), "")
+    if other_hash and (own_hashes := _administrators(_read_config(pool, reader, own, own.name))):
+        both = [other_hash, own_hashes.get(user, "")]
+        pool.runtime.for_each(both, partial(is_hash_of, password), pool.patience)
 
 
 def _has_same_hash(own: Node, hashes: Mapping[str, str], user: str) -> bool:

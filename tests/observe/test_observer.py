@@ -16,7 +16,7 @@ from couchdiscover.net.address import Credentials
 from couchdiscover.observe.copies.refill_indexes import RefillIndexes
 from couchdiscover.observe.copies.search import Depth
 from couchdiscover.observe.copies.watch import CopyWatch
-from couchdiscover.observe.logins import LOGIN_PAUSE, LOGIN_TRIES
+from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_PAUSE, POD_LOGIN_TRIES
 from couchdiscover.observe.missing_maps import MissingMaps
 from couchdiscover.observe.observer import Observer
 from tests.support.fake_nodes import ADMIN, DAMAGED, REFUSED, FakeFile, FakeNodes, ignore_progress
@@ -197,19 +197,21 @@ def with_former_hash() -> FakeNodes:
 def test_former_credentials_that_alone_can_match_get_all_tries() -> None:
     nodes = with_former_hash()
     observer = observer_of(nodes)
-    for _ in range(LOGIN_TRIES):
+    for _ in range(POD_LOGIN_TRIES):
         nodes[0].admins = {"admin": "unknown scheme"}
         seen = observe(nodes, observer=observer)
-        nodes.sleep(LOGIN_PAUSE)
-    assert [login for pod, login in nodes.logins if pod == "couchdb-1"] == [FORMER] * LOGIN_TRIES
+        nodes.sleep(LAST_LOGIN_PAUSE)
+    logins = [login for pod, login in nodes.logins if pod == "couchdb-1"]
+    assert logins == [FORMER] * POD_LOGIN_TRIES
     assert seen.unavailable["couchdb-1"].kind is Unavailability.DENIED
 
 
 def test_a_password_that_cannot_match_is_not_tried_after_the_former_one() -> None:
     nodes = with_former_hash()
     observer = observer_of(nodes)
-    nodes[0].failures["/admins"] = DAMAGED  # so both passwords are tried once
+    nodes[0].failures[f"{name(1)}/_config"] = DAMAGED  # so both passwords are tried once
     observe(nodes, observer=observer)
+    assert {login for pod, login in nodes.logins if pod == "couchdb-1"} > {FORMER}
     nodes.sleep(LOGIN_PAUSE)
     nodes.logins.clear()
     nodes[0].failures.clear()

@@ -53,7 +53,7 @@ def test_servers_that_repeat_requests(
         return Response(status, body, {"www-authenticate": headers} if pod != API else {})
 
     Guard(sandbox, repeat)
-    ended = run(sandbox, "--timeout=3s", COUCHDISCOVER_LOG_FORMAT=log_format)
+    ended = run(sandbox, "--timeout=8s", COUCHDISCOVER_LOG_FORMAT=log_format)
     assert ended.code == (5 if (failing, status) == ("reads", 401) else 4), ended.err
     for text in (ended.out, ended.err, ended.termination):
         assert [secret for secret in encoded_secrets(sandbox) if secret in text] == []

@@ -74,6 +74,9 @@ class Config:
         self.write_error = ""
         """Erlang's name of the error when the ini file is written, such as ``erofs``."""
         self._stored = copy.deepcopy(sections)
+        admins = sections.get("admins", {}).items()
+        self.plain_passwords = {user: text for user, text in admins if not is_hashed(text, old=old)}
+        """The passwords that the ini files contain in plain text until the node's first start."""
         self.sections: Sections = {}
         self.reload()
 

@@ -301,18 +301,16 @@ def test_whose_credentials_are_taken(make_sandbox: Make, tmp_path: Path) -> None
 
 
 def test_a_wrong_password_locks_nobody_out(any_sandbox: Make) -> None:
-    """CouchDB locks an account after five refusals."""
+    """CouchDB locks an account after five failed logins, so two commands must stay below that."""
     sandbox = any_sandbox(2)
-    ended = run(sandbox, **WRONG)
-    ended.expect(5, reason="credentials_refused", written=set())
-    for pod in sandbox.pods:
-        assert len([each for each in ended.requests if each.pod == pod and each.status == 401]) <= 3
+    for _ in range(2):
+        run(sandbox, **WRONG).expect(5, reason="credentials_refused", written=set())
     assert run(sandbox).code == 0
 
 
 def test_a_locked_account_is_not_asked_again(make_sandbox: Make) -> None:
     sandbox = make_sandbox(1)
-    for _ in range(2):
+    for _ in range(3):
         run(sandbox, **WRONG)
     ended = run(sandbox)
     ended.expect(5, reason="credentials_refused")

@@ -1,0 +1,134 @@
+"""Two commands with a wrong password never lock the account, and a starting node is not blamed."""
+
+from collections import Counter
+
+import pytest
+
+from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_TRIES
+from couchdiscover_sandbox.couchdb.accounts import LOCKOUT_FAILURES
+from couchdiscover_sandbox.couchdb.node import SlowStart
+from tests.support.nodes import Make
+from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.sandbox import Sandbox
+
+WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
+COMMANDS = [
+    "run",
+    "scale --replicas=2",
+    *(
+        pytest.param(command, marks=pytest.mark.slow)
+        for command in (
+            *("plan", "check", "check --wait", "adopt", "rebalance", "drain --replicas=2"),
+            *("drain --cancel", "scale --replicas=4", "scale --phase=after"),
+        )
+    ),
+]
+STARTING = "couchdb-1"
+WITHIN_THE_PAUSE = SlowStart(hashing=LAST_LOGIN_PAUSE - 1)
+MUCH_LONGER = SlowStart(hashing=3 * LAST_LOGIN_PAUSE)
+
+
+def most_failed_logins(sandbox: Sandbox) -> int:
+    """Returns the number of failed logins at the node that has seen the most."""
+    failures = Counter(sent.pod for sent in sandbox.requests() if sent.status in (401, 403))
+    return max(failures.values(), default=0)
+
+
+def restart_slowly(sandbox: Sandbox, slow_start: SlowStart) -> None:
+    sandbox.stop(STARTING)
+    sandbox.node(STARTING).slow_start = slow_start
+    sandbox.restart(STARTING)
+
+
+@pytest.mark.parametrize("is_rolling_out", [False, True])
+@pytest.mark.parametrize("command", COMMANDS)
+def test_two_commands_with_a_wrong_password_do_not_lock_the_account(
+    make_sandbox: Make, command: str, is_rolling_out: bool
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.set_rollout(is_running=is_rolling_out)
+    for _ in range(2):
+        ended = run(sandbox, *command.split(), COUCHDISCOVER_TIMEOUT="20s", **WRONG)
+        assert "Name or password is incorrect" in ended.json["message"]
+        assert ended.code == 5 or is_rolling_out  # then the command waits for the new pods
+    assert most_failed_logins(sandbox) < LOCKOUT_FAILURES
+
+
+def test_the_parts_of_a_command_remember_the_former_password(make_sandbox: Make) -> None:
+    """The Secret has changed, and no pod has restarted yet."""
+    sandbox = form_cluster(make_sandbox(3))
+    former = sandbox.deployment.password
+    run(sandbox, "scale", "--replicas=3", COUCHDB_FORMER_PASSWORD=former, **WRONG).expect(0)
+    assert most_failed_logins(sandbox) == 1
+
+
+@pytest.mark.parametrize(
+    ("password", "code", "failed"), [("the-new-one", 0, 1), ("wrong", 5, LOGIN_TRIES)]
+)
+def test_a_rollout_brings_a_new_password(
+    make_sandbox: Make, password: str, code: int, failed: int
+) -> None:
+    """The new pods keep their addresses, so the command cannot tell that they are new."""
+    sandbox = form_cluster(make_sandbox(2))
+    sandbox.rotate(password="the-new-one")
+    sandbox.set_rollout(is_running=True)
+
+    def finish_the_rollout() -> None:
+        for pod in sandbox.pods:
+            sandbox.restart(pod)
+        sandbox.set_rollout(is_running=False)
+
+    # Kubernetes is read once for each observation, so this happens after the first logins.
+    call_after_requests(sandbox, "/statefulsets/", finish_the_rollout)
+    run(sandbox, COUCHDB_USER="admin", COUCHDB_PASSWORD=password).expect(code)
+    assert most_failed_logins(sandbox) == failed
+
+
+@pytest.mark.parametrize("is_ready", [True, False], ids=["Ready", "not Ready"])
+@pytest.mark.parametrize("pod", [None, STARTING], ids=["from outside", "in the pod"])
+def test_a_new_node_gets_time_to_hash_its_password(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, pod: str | None, is_ready: bool
+) -> None:
+    sandbox = make_sandbox(2)
+    monkeypatch.setattr(sandbox, "is_ready", lambda _: is_ready)
+    restart_slowly(sandbox, WITHIN_THE_PAUSE)
+    run(sandbox, pod=pod).expect(0)
+    assert most_failed_logins(sandbox) > 0
+
+
+def test_a_member_may_take_any_time_to_hash_its_password(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    restart_slowly(sandbox, MUCH_LONGER)
+    ended = run(sandbox, "--timeout=60s").expect(0)
+    assert f"{STARTING} to finish starting" in ended.err
+    assert "password is incorrect" not in ended.json["message"]
+
+
+def test_a_command_that_does_not_wait_does_not_blame_a_starting_member(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    restart_slowly(sandbox, MUCH_LONGER)
+    ended = run(sandbox, "check")
+    assert ended.code not in (0, 5)
+    assert "credentials_refused" not in ended.out
+
+
+@pytest.mark.slow
+def test_a_member_that_starts_with_another_password_is_blamed_afterwards(
+    make_sandbox: Make,
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    old = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
+    sandbox.rotate(password="the-new-one")
+    restart_slowly(sandbox, MUCH_LONGER)
+    ended = run(sandbox, "--timeout=60s", **old).expect(5, reason="credentials_refused")
+    assert f"{STARTING} to finish starting" in ended.err
+    assert "the-new-one" not in ended.err + ended.out
+    assert all(sent.status != 403 for sent in ended.requests)
+
+
+def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    restart_slowly(sandbox, SlowStart(loading=10))
+    ended = run(sandbox, pod="couchdb-0").expect(0)
+    assert any(STARTING in sent.path and sent.status == 200 for sent in ended.requests)
+    assert "password is incorrect" not in ended.err
