@@ -131,6 +131,7 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
         "many-real": lambda: databases.read_real(turns, size or 5000, home()),
         "together": lambda: starts.together(turns, home()),
         "restart": lambda: starts.restart(turns, home()),
+        "lost-volume": lambda: starts.lost_volume(turns, size or 3, home()),
         "refill": lambda: starts.refill(turns, size or 1500, home()),
         "catch-up": lambda: starts.catch_up(turns, size or 2000, home(), [starts.Outage()]),
         "catch-up-hard": lambda: starts.catch_up(turns, size or 2000, home(), starts.HARD_OUTAGES),

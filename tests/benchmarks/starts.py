@@ -5,18 +5,22 @@ turns with CouchDB alone, whose time ends when it has brought all documents.
 """
 
 import random
+import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from hashlib import pbkdf2_hmac
 from pathlib import Path
+from typing import IO
 
 import requests
 
 from couchdiscover.couch.reader import CATCH_UP_RECORD
 from couchdiscover.couch.sessions import expiring_session
+from couchdiscover_sandbox.couchdb.config import Sections
 from tests.benchmarks.databases import (
     HERE,
     Results,
@@ -101,20 +105,32 @@ def _form(home: Path, folder: Path) -> Forming:
     with Sandbox(3, real=home, password="benchmark") as sandbox, ThreadPoolExecutor(3) as pool:
         began = time.monotonic()
         list(pool.map(lambda pod: measure(sandbox, ["run"], pod=pod, folder=folder), sandbox.pods))
-        return Forming(time.monotonic() - began, _count_hashes(sandbox))
+        seconds = time.monotonic() - began
+        config = ask(sandbox, "couchdb-0", "/_node/_local/_config")  # it remembers the password
+        return Forming(seconds, _count_hashes(sandbox, config))
 
 
-def _count_hashes(sandbox: Sandbox) -> int:
-    """Asks with a session, which costs no hash. CouchDB 3.3 does not count its hashes."""
-    config = ask(sandbox, "couchdb-0", "/_node/_local/_config")  # this node remembers the password
+def _count_hashes(sandbox: Sandbox, config: Sections) -> int:
+    """Returns the slow hashes that all nodes have computed since their start (0 before 3.4).
+
+    A login would add to the count, so we query couchdb-0 with a session signed with its ``config``.
+    """
     session = expiring_session(config, sandbox.deployment.user, time.time(), 60)
-    headers, hashes = {"Cookie": f"AuthSession={session}"}, 0
-    for host, port in map(sandbox.address, sandbox.pods):
-        url = f"http://{host}:{port}/_node/_local/_stats/couchdb?flush=true"
-        answer = requests.get(url, headers=headers, proxies={"no_proxy": host})
+    hashes = 0
+    for node in sandbox.nodes.values():
+        answer = _get(
+            sandbox, "couchdb-0", f"/_node/{node.name}/_stats/couchdb?flush=true", session
+        )
         answer.raise_for_status()
         hashes += answer.json().get("password_hashing_slow", {}).get("value", 0)
     return hashes
+
+
+def _get(sandbox: Sandbox, pod: str, path: str, session: str = "") -> requests.Response:
+    """Sends a request without the password, so that the node neither hashes nor caches it."""
+    host, port = sandbox.address(pod)
+    headers = {"Cookie": f"AuthSession={session}"}
+    return requests.get(f"http://{host}:{port}{path}", headers=headers, proxies={"no_proxy": host})
 
 
 def restart(turns: Turns, home: Path) -> list[Row]:
@@ -134,6 +150,75 @@ def restart(turns: Turns, home: Path) -> list[Row]:
 def _restart(sandbox: Sandbox, folder: Path) -> Cost:
     sandbox.replace(POD)
     return measure(sandbox, ["run"], pod=POD, folder=folder).cost
+
+
+@dataclass(frozen=True)
+class LostVolume:
+    """What it costs to take the empty copies of a lost volume out of service and refill them."""
+
+    until_maintenance: float
+    """Seconds from the start of ``run`` until the node was in maintenance mode."""
+    hashes: int
+    """The slow password hashes that all nodes computed."""
+    cpu: float
+    """Processor seconds of ``run`` and the nodes, until ``run`` exited."""
+
+
+def lost_volume(turns: Turns, databases: int, home: Path) -> list[Row]:
+    """Measures for how long a pod with a lost volume serves empty copies after ``run`` has started.
+
+    Most of this time is spent on password hashes, so they have CouchDB's default iterations.
+    """
+    with Sandbox(3, real=home, password="benchmark") as sandbox:
+        measure(sandbox, ["run"])
+        for number in range(databases):
+            ask(sandbox, "couchdb-0", f"/db{number}", "PUT")
+            ask(sandbox, "couchdb-0", f"/db{number}/_bulk_docs", "POST", {"docs": [{}] * DOCUMENTS})
+        results = turns.take(partial(_lose_volume, sandbox))
+    compare = partial(results.rows, "`run` in a pod with a lost volume, default iterations")
+    return [
+        *compare(
+            "time until the maintenance mode begins", lambda lost: lost.until_maintenance, "s"
+        ),
+        *compare("CouchDB's hashes", lambda lost: lost.hashes, ""),
+        *compare("processor time of `run` and the nodes", lambda lost: lost.cpu, "s"),
+    ]
+
+
+def _lose_volume(sandbox: Sandbox, folder: Path) -> LostVolume:
+    config = _replace_the_salt(sandbox)
+    sandbox.replace(POD, data=False)
+    # The empty copies start to do harm once the node has rejoined and knows the databases.
+    wait_until(lambda: _get(sandbox, POD, "/db0").status_code != 404, 120)
+    hashes = _count_hashes(sandbox, config)
+    cpu, began = processor_seconds_of(sandbox), time.monotonic()
+    with log_file() as log, _meanwhile(partial(_maintenance_begins, log)) as begins:
+        cost = measure(sandbox, ["run"], pod=POD, folder=folder, log=log).cost
+    cpu = processor_seconds_of(sandbox) - cpu + cost.cpu
+    hashes = _count_hashes(sandbox, config) - hashes
+    return LostVolume(begins.result() - began, hashes, cpu)
+
+
+def _replace_the_salt(sandbox: Sandbox) -> Sections:
+    """Gives all nodes a new hash of the same password, and returns the resulting configuration.
+
+    This empties their cache of verified passwords, as ten minutes without a login would.
+    """
+    config: Sections = ask(sandbox, "couchdb-0", "/_node/_local/_config")
+    user, salt = sandbox.deployment.user, secrets.token_hex(16)
+    scheme, _, rest = config["admins"][user].rpartition("-")
+    algorithm, rounds = scheme.partition(":")[2] or "sha1", int(rest.split(",")[2])
+    key = pbkdf2_hmac(algorithm, sandbox.deployment.password.encode(), salt.encode(), rounds)
+    config["admins"][user] = f"{scheme}-{key.hex()},{salt},{rounds}"
+    for pod in sandbox.pods:
+        put(sandbox, pod, f"/_node/_local/_config/admins/{user}", config["admins"][user])
+    return config
+
+
+def _maintenance_begins(log: IO[str]) -> float:
+    """Returns when ``run`` logs that step. The log's own timestamps have only whole seconds."""
+    wait_until(lambda: "Started the maintenance mode" in Path(log.name).read_text(), 120)
+    return time.monotonic()
 
 
 def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
