@@ -117,13 +117,17 @@ class Referee:
     def _compare_all(
         self, read: Callable[[str, float], Iterable[Finding]], moment: float
     ) -> list[Finding]:
-        wrong = []
-        for pod in self._sandbox.pods:
-            for finding in read(pod, moment):
-                if limit := lasting_excuse(finding, self._cluster.absences):
-                    self._excuse(finding, limit, is_lasting=True)
-                else:
-                    wrong.append(finding)
+        """Returns the wrong values without an excuse.
+
+        The other wrong values are only abandoned once CouchDB has replicated everything else,
+        because until then they could merely be late.
+        """
+        findings = [finding for pod in self._sandbox.pods for finding in read(pod, moment)]
+        judged = [(one, lasting_excuse(one, self._cluster.absences)) for one in findings]
+        wrong = [finding for finding, limit in judged if limit is None]
+        for finding, limit in judged:
+            if limit and not wrong:
+                self._excuse(finding, limit, is_lasting=True)
         return wrong
 
     def _excuse(self, finding: Finding, limit: Limit, *, is_lasting: bool) -> None:
