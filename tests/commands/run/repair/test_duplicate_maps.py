@@ -175,11 +175,11 @@ def test_adopt_does_not_turn_a_duplicate_into_a_conflict(
 ) -> None:
     """If the snapshots were taken before replication, each volume has only its own revision."""
     sandbox = cluster_with_duplicate(make_sandbox)
-    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
     winner, loser = live_revisions(sandbox, "couchdb-0")
     if not is_replicated:
-        for volume, revision in zip(volumes, (winner, winner, loser), strict=True):
-            volume.dbs.put(Document("orders", (revision,)))
+        for pod, revision in zip(sandbox.pods, (winner, winner, loser), strict=True):
+            sandbox.node(pod).dbs.put(Document("orders", (revision,)))
+    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
     restored = start_on_volumes(make_sandbox, volumes, [0, 1, 2], namespace="restored")
     run(restored, "adopt").expect(0)
     assert_resolved(restored)
@@ -204,10 +204,10 @@ def test_a_node_that_has_only_its_own_revision_can_join(make_sandbox: Make) -> N
 @pytest.mark.moves
 def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox: Make) -> None:
     """One database with a duplicate is deleted, and the other one is moved."""
-    sandbox = form_cluster(real_sandbox(2, ini={"cluster": {"n": "1"}}))
+    sandbox = form_cluster(real_sandbox(4, ini={"chttpd_auth": {"iterations": "10"}}))
     for database in ("orders", "deleted"):
         path = f"/_node/_local/_dbs/{database}"
-        put(sandbox, "couchdb-0", f"/{database}")
+        put(sandbox, "couchdb-0", f"/{database}?q=4")
         duplicate = {**ask(sandbox, "couchdb-0", path), "_rev": f"1-{'0' * 32}"}
         body = {"docs": [duplicate], "new_edits": False}
         ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_bulk_docs", "POST", body)
@@ -215,7 +215,7 @@ def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox: Make) -> None
     put(sandbox, "couchdb-0", "/orders/first", {"amount": 1})
     run(sandbox, "check").expect(0)
     ask(sandbox, "couchdb-0", "/deleted", "DELETE")
-    run(sandbox, "drain", "--replicas=1").expect(0)
+    run(sandbox, "drain", "--replicas=3").expect(0)
     assert "_conflicts" not in ask(sandbox, "couchdb-0", f"{SHARD_MAP}?conflicts=true")
     assert ask(sandbox, "couchdb-0", "/orders/first")["amount"] == 1
     assert "deleted" not in ask(sandbox, "couchdb-0", "/_all_dbs")
