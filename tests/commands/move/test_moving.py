@@ -82,7 +82,8 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
     assert run(sandbox, "check").code == 3
     assert run(sandbox, "check", "--wait", "--timeout", "3s").code == 0
     assert run(sandbox, "rebalance").code == 3
-    assert set(run(sandbox, pod="couchdb-1").step_kinds) == {"remove_old_name"}
+    assert run(sandbox, pod="couchdb-1").expect(0).steps == []  # it leaves the member to a Job
+    assert set(run(sandbox).step_kinds) == {"remove_old_name"}
     sandbox.network.skip(5)
     assert run(sandbox, "check").problems == {}
     assert run(sandbox).steps == []
