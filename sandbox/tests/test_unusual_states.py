@@ -48,7 +48,7 @@ REPLICATION_SECONDS = 12
 
 COMPARED_KEYS = {
     *("doc_count", "doc_del_count", "purge_seq", "state", "status"),
-    *("all_nodes", "cluster_nodes", "shards", "ok", "jobs"),
+    *("all_nodes", "cluster_nodes", "ok", "jobs"),
 }
 
 AWAY_FILE = "shards/00000000-ffffffff/away"
@@ -106,7 +106,7 @@ KNOWN_DIFFERENCES = [
     # CouchDB fails to set this limit unless all copies serve. couchdiscover finds that out from its
     # observation, and does not send the request then (``PurgeLimit.SKIPPED``).
     Difference(
-        "maintenance of .*|.*peers? (is|are) .*",
+        "maintenance .*|.*peers? (is|are) .*",
         "PUT /orders/_purged_infos_limit.*",
         "0|500",
         "200",
@@ -143,6 +143,8 @@ def summarize_object(path: str, body: dict[str, Any]) -> object:
         return sorted((row["id"], len(row["changes"]), "deleted" in row) for row in rows)
     if "rows" in body:
         return sorted({summarize_row(row) for row in body["rows"]})
+    if "shards" in body:  # the order of the nodes depends on the release, and the reader sorts them
+        return {hash_range: sorted(names) for hash_range, names in body["shards"].items()}
     # The sequences of a clustered database are opaque.
     keys = COMPARED_KEYS if path.startswith("/_node") else COMPARED_KEYS - {"purge_seq"}
     return {key: body[key] for key in keys & body.keys()}

@@ -217,14 +217,11 @@ def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Ma
 def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None:
     sandbox, security = make_cluster(make_sandbox), {"members": {"names": ["ann"]}}
     configure(sandbox, sandbox.pods, "cluster/n", "2")
-    for path in sandbox.node("couchdb-2").volume.shards:
-        if "/orders." in path:
-            put(
-                sandbox,
-                "couchdb-2",
-                f"/_node/_local/{path.replace('/', '%2F')}/_security",
-                security,
-            )
+    # Each node gets another value, because CouchDB would spread a value that most copies have.
+    for pod, value in (("couchdb-1", {"members": {"names": ["bob"]}}), ("couchdb-2", security)):
+        for path in sandbox.node(pod).volume.shards:
+            if "/orders." in path:
+                put(sandbox, pod, f"/_node/_local/{path.replace('/', '%2F')}/_security", value)
     ended = run(sandbox, "scale", "--replicas=2", "--timeout=20s")
     ended.expect(4, "differ in `_security`. Set it again")
     put(sandbox, "couchdb-0", "/orders/_security", security)

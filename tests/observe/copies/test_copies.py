@@ -175,17 +175,21 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
 
 
 def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox: Make) -> None:
-    """Two of three volumes are lost together, so most copies have the default."""
+    """Two of three volumes are lost together, so most copies have the defaults.
+
+    CouchDB's vote then resets ``_security`` on the third copy too, which is a documented limit. It
+    leaves ``_revs_limit`` alone, and the default of 1,000 would win if a new copy were a source.
+    """
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
-    put(sandbox, "couchdb-0", "/orders/_security", ANN_ONLY)
+    put(sandbox, "couchdb-0", "/orders/_revs_limit", 50)
     sandbox.network.skip(60)
     sandbox.lose_volume("couchdb-0")
     sandbox.lose_volume("couchdb-1")
     sandbox.network.skip(60)
     assert run(sandbox, "check").reason == "copies_incomplete"
     assert run(sandbox).code == 0
-    assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 6
+    assert of_copies(sandbox, "orders", "_revs_limit") == [50] * 6
 
 
 def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(

@@ -92,7 +92,9 @@ def test_the_check_behind_all_tests_objects_to_a_wrong_value(
 def test_a_warning_excuses_only_its_own_subject(make_sandbox: Make) -> None:
     sandbox = with_orders(make_sandbox)
     put(sandbox, FIRST, "/other?q=1")
+    # With three different values, including the new file's default, CouchDB's vote has no result.
     file_on(sandbox, FIRST, "other").settings["_security"] = ANN_ONLY
+    file_on(sandbox, "couchdb-1", "other").settings["_security"] = {}
     sandbox.lose_volume(POD)
     promises = Promises(sandbox, ["run"], POD)
     ended = promises.check(run(sandbox, pod=POD).expect(0))
