@@ -141,6 +141,13 @@ def test_a_reset_of_security_needs_a_lost_volume_and_another_absent_pod() -> Non
     assert lasting_excuse(finding, [away_today(OWN), away_today(PEER)]) is None
 
 
+def test_a_starting_pod_may_lack_a_recent_purge_but_not_a_deletion() -> None:
+    recent, old = (missed(written(None, moment, is_purge=True)) for moment in (TODAY, YESTERDAY))
+    assert excuse_at_start(recent, (), SETTLED) is Limit.PURGE_IS_LATE
+    assert excuse_at_start(old, (), SETTLED) is None
+    assert excuse_at_start(missed(written(None, TODAY)), (), SETTLED) is None
+
+
 def test_a_purge_may_be_undone_only_beside_a_refill() -> None:
     finding = missed(written(None, TODAY, is_purge=True))
     assert lasting_excuse(finding, [away_today(PEER, has_lost_volume=True)]) is Limit.PURGE_UNDONE

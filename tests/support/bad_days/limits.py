@@ -20,6 +20,7 @@ class Limit(Enum):
     SECURITY_RESET = "limits.md", "to administrators only, if another pod was down when it was set"
     SECURITY_RESTRICTED = "limits.md", "if you set it during a refill while another pod is down"
     NEW_NODE_WITHOUT_DATA = "limits.md", "so new nodes get no existing databases"
+    PURGE_IS_LATE = "limits.md", "can still list a document that was purged while it was down"
     PURGE_UNDONE = "scaling-reference.md", "document back from another copy also without a move"
 
 
@@ -103,6 +104,8 @@ def excuse_at_start(
         return Limit.PEERS_DOWN
     if finding.is_document and finding.register.writes[-1] is not due:
         return Limit.BUSY_DOCUMENT
+    if due.is_purge and not is_everywhere:
+        return Limit.PURGE_IS_LATE
     return None
 
 
