@@ -136,7 +136,7 @@ def test_a_reset_of_security_needs_a_lost_volume_and_another_absent_pod() -> Non
     finding, lost = missed(written(1, TODAY), name=SECURITY), away_today(OWN, has_lost_volume=True)
     assert lasting_excuse(finding, [lost, away_today(PEER)]) is Limit.SECURITY_RESET
     refilling = away_today(OWN, has_lost_volume=True, since=SETTLED)
-    assert lasting_excuse(finding, [refilling, away_today(PEER)]) is Limit.SECURITY_RESTRICTED
+    assert lasting_excuse(finding, [refilling, away_today(PEER)]) is None
     assert lasting_excuse(finding, [lost]) is None
     assert lasting_excuse(finding, [away_today(OWN), away_today(PEER)]) is None
 

@@ -19,7 +19,7 @@ from functools import partial
 from msgspec import Struct, field
 
 from couchdiscover.cluster.nodes import Node, Refusal, Unavailability, UnavailableNode
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, Sections
 from couchdiscover.couch.passwords import (
     is_hash_of,
     is_hash_of_another,
@@ -57,8 +57,6 @@ LOCKOUT_SECONDS = 300.0
 SIGNED_SESSION_SECONDS = 60
 """Seconds for which a session that we sign is valid. It only has to last until the member's first
 response, in which CouchDB replaces a session that is about to expire."""
-
-Sections = Mapping[str, Mapping[str, str]]
 
 
 def login_tries(pool: ReaderPool, *, is_in_pod: bool) -> int:

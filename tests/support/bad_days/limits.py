@@ -18,7 +18,6 @@ class Limit(Enum):
     BUSY_DOCUMENT = "limits.md", "update continuously can be outdated on a pod that has just become"
     LOCAL_DOCUMENT_RETURNS = "limits.md", "A local document that was deleted while a pod was down"
     SECURITY_RESET = "limits.md", "to administrators only, if another pod was down when it was set"
-    SECURITY_RESTRICTED = "limits.md", "if you set it during a refill while another pod is down"
     NEW_NODE_WITHOUT_DATA = "limits.md", "so new nodes get no existing databases"
     PURGE_IS_LATE = "limits.md", "can still list a document that was purged while it was down"
     PURGE_UNDONE = "scaling-reference.md", "document back from another copy also without a move"
@@ -79,8 +78,8 @@ def lasting_excuse(finding: Finding, absences: Collection[Absence]) -> Limit | N
     loss = next((absence for absence in missed if absence.has_lost_volume), None)
     if finding.name.startswith(LOCAL) and due.value is None and missed:
         return Limit.LOCAL_DOCUMENT_RETURNS
-    if finding.name == SECURITY and loss and len(missed) >= QUORUM:
-        return Limit.SECURITY_RESET if due.sent < loss.began else Limit.SECURITY_RESTRICTED
+    if finding.name == SECURITY and loss and due.sent < loss.began and len(missed) >= QUORUM:
+        return Limit.SECURITY_RESET
     # Clients only purge documents that all copies have, so only a refill still replicates them.
     if due.is_purge and loss:
         return Limit.PURGE_UNDONE
