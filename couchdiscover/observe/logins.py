@@ -186,7 +186,7 @@ def _sign_session(config: Sections, user: str, server_time: float) -> SignedSess
     because a session would then grant access without anybody having verified the password.
     """
     if is_known_hash(config["admins"].get(user, "")) and accepts_sessions(config):
-        with suppress(CouchFailure):  # the member has no session secret
+        with suppress(CouchFailure):  # for example, the member has no session secret
             return SignedSession(
                 expiring_session(config, user, server_time, SIGNED_SESSION_SECONDS)
             )
