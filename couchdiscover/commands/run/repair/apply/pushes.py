@@ -22,7 +22,8 @@ SECONDS_PER_RANGE = 0.1
 """How long to wait for a response once a request has timed out, for each range of the database.
 
 This wait limits the load. Each abandoned request occupies one of CouchDB's connections for 14 s per
-range, so about 140 are open at a time, however many databases and ranges there are.
+range, so about 140 are open at a time, however many databases and ranges there are. In the first
+minute after a peer has gone silent, no request ends, so up to 600 can be open.
 """
 
 
