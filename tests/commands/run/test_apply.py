@@ -131,7 +131,8 @@ DELETION = {f"DELETE {NODES}/{DEAD}": None}
     ],
 )
 def test_removing_an_old_name(documents: list[dict[str, str]], bodies: object) -> None:
-    answers = {f"GET {NODES}/_all_docs": rows(*documents)}
+    membership = {"all_nodes": [name(0)], "cluster_nodes": [name(0), DEAD]}
+    answers = {f"GET {NODES}/_all_docs": rows(*documents), "GET /_membership": membership}
     assert Applied(steps.RemoveOldName(POD, DEAD, name(0)), answers).bodies == bodies
 
 

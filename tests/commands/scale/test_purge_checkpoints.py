@@ -142,6 +142,37 @@ def test_a_drained_node_stays_a_member_until_all_members_are_available(make_sand
 
 
 @slow
+def test_a_drained_member_does_not_block_the_removal_of_a_dead_pod(make_sandbox: Make) -> None:
+    """``run`` cannot remove the drained couchdb-4 first, because couchdb-3 never comes back."""
+    sandbox = with_data(make_sandbox, 5)
+    purge_in_each_range(sandbox)
+    run(sandbox, "drain", "--pod=couchdb-4").expect(0)
+    sandbox.scale(4)
+    sandbox.stop("couchdb-3")
+    run(sandbox, "scale", "--replicas=3", "--remove-unread=couchdb-3").expect(0)
+    staying = {sandbox.nodes[pod].name for pod in sandbox.pods}
+    assert set() < targets(sandbox).keys() <= sandbox.node(FIRST).members == staying
+
+
+@slow
+def test_a_drained_pod_that_returns_during_the_correction_stays_a_member(
+    make_sandbox: Make,
+) -> None:
+    sandbox, name = after_a_drain(make_sandbox)
+
+    def scale_up(_pod: str, request: Request) -> None:
+        if is_about_checkpoints(request) and sandbox.replicas == 3:
+            sandbox.scale(4)
+            for pod in sandbox.pods:  # the new pod's own run makes the nodes connect in this way
+                ask(sandbox, pod, f"/_node/{name}/_config/cluster")
+
+    intercept(sandbox, scale_up)
+    ended = run(sandbox, "run").expect(0)
+    assert not [r for r in ended.requests if r.method == "DELETE" and "/_nodes/" in r.path]
+    assert name in sandbox.node(FIRST).members
+
+
+@slow
 @pytest.mark.parametrize("failure", ["an error", "a deletion without effect"])
 def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(
     make_sandbox: Make, failure: str
