@@ -50,6 +50,9 @@ def test_how_far_a_copy_was_pushed(copy: Reading, seq: int) -> None:
     assert pushed_seq(copy) == seq
 
 
+PURGES_REPLICATED = {f"_local/purge-mem3-{SOURCE.uuid}-{TARGET.uuid}": Checkpoint(SOURCE.purge_seq)}
+
+
 @pytest.mark.parametrize(
     ("peer", "copy", "is_older"),
     [
@@ -59,13 +62,19 @@ def test_how_far_a_copy_was_pushed(copy: Reading, seq: int) -> None:
         ),
         pytest.param(MISSING, TARGET, False, id="the peer is missing"),
         pytest.param(
-            Reading(SOURCE),
+            Reading(SOURCE, PURGES_REPLICATED),
             replace(TARGET, purge_seq=0, documents=6),
             True,
-            id="it still has a purged document",
+            id="it has a document again whose purge it had received",
         ),
         pytest.param(
             Reading(SOURCE),
+            replace(TARGET, purge_seq=0, documents=6),
+            False,
+            id="it has not received a purge yet",
+        ),
+        pytest.param(
+            Reading(SOURCE, PURGES_REPLICATED),
             replace(TARGET, purge_seq=0),
             False,
             id="it was filled after the purge was forgotten",
