@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -38,6 +39,7 @@ def demo(
         typer.Option(
             "--statefulset",
             "-s",
+            parser=parsers.statefulset,
             metavar="NAME",
             help="With --manifest: the StatefulSet to use, if there are several",
         ),
@@ -81,11 +83,16 @@ def demo(
             "This installation does not contain the demo. In a clone of the repository, run `pip "
             "install . ./sandbox`."
         )
-    from couchdiscover_sandbox.demo import play
+    from couchdiscover_sandbox.demo import SCENARIOS, play
     from couchdiscover_sandbox.errors import SandboxError
     from couchdiscover_sandbox.rehearsal import DEFAULT_TIMEOUT, rehearse
 
     files = [*(manifest or ()), *(more or ())]
+    if files and not manifest and files[0] in SCENARIOS and not Path(files[0]).exists():
+        raise InvalidConfig(
+            f"The scenario is an option. Run `couchdiscover demo --scenario {files[0]}`, and keep "
+            "any other options."
+        )
     if not files and (statefulset or namespace or timeout is not None):
         raise InvalidConfig(
             "--statefulset, --namespace and --timeout are only for a rehearsal. Add --manifest."

@@ -83,7 +83,7 @@ COMMON = (
         "StatefulSet that runs CouchDB",
         "--statefulset",
         "-s",
-        parser=parsers.name,
+        parser=parsers.statefulset,
         metavar="NAME",
         show_default="that of this pod",
     ),

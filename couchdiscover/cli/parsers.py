@@ -13,6 +13,7 @@ from couchdiscover.settings import DEFAULT_DATABASES, parse_number
 _DURATION = re.compile(r"([0-9]{1,6}(?:\.[0-9]+)?)(ms|s|m|h)?")
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 _DATABASE = re.compile(r"_global_changes|[a-z][a-z0-9_$()+/-]{0,237}")
+_STATEFULSET_KIND = re.compile(r"(sts|statefulsets?)((\.v1)?\.apps)?", re.IGNORECASE)
 
 
 def _invalid(text: str, advice: str) -> typer.BadParameter:
@@ -48,6 +49,16 @@ def name(text: str) -> str:
     if not is_subdomain(text):
         raise _invalid(text, "Use a Kubernetes name: lower-case letters, digits and hyphens.")
     return text
+
+
+def statefulset(text: str) -> str:
+    """Returns the name of a StatefulSet from ``NAME``, or from kubectl's ``KIND/NAME``."""
+    kind, slash, rest = text.partition("/")
+    if not slash:
+        return name(text)
+    if not _STATEFULSET_KIND.fullmatch(kind):
+        raise _invalid(text, "Only a StatefulSet is supported. Use NAME or statefulset/NAME.")
+    return name(rest)
 
 
 def port(text: str) -> int | None:

@@ -36,6 +36,7 @@ class Output(logging.Handler):
         self.style = style
         self._is_holding = style is not Style.FULL
         self._held = list[logging.LogRecord]()
+        self.written_warnings = set[str]()
 
     def format(self, record: logging.LogRecord) -> str:
         """Returns the line for a record."""
@@ -59,6 +60,11 @@ class Output(logging.Handler):
             return
         if record.levelno == logging.INFO:
             self.stop_holding()
+        self._write_record(record)
+
+    def _write_record(self, record: logging.LogRecord) -> None:
+        if record.levelno == logging.WARNING:
+            self.written_warnings.add(record.getMessage())
         self.write(self.format(record))
 
     def stop_holding(self) -> None:
@@ -67,7 +73,7 @@ class Output(logging.Handler):
         try:
             held, self._held, self._is_holding = self._held, [], False
             for record in held:
-                self.write(self.format(record))
+                self._write_record(record)
         finally:
             self.release()
 
@@ -78,8 +84,15 @@ def introduce(text: str) -> None:
 
 
 def warn_early(text: str) -> None:
-    """Logs a warning that the result repeats. A quick run on a terminal shows only the result."""
+    """Logs a warning that is also part of the result. On a terminal, it is held back like an
+    introduction, so that a quick run shows it only in the result."""
     LOGGER.warning(text, extra={"can_wait": True} if current_style() is Style.TERMINAL else {})
+
+
+def written_warnings() -> set[str]:
+    """Returns the warnings that the log has written, before their secrets were removed."""
+    outputs = (output for output in LOGGER.handlers if isinstance(output, Output))
+    return {text for output in outputs for text in output.written_warnings}
 
 
 def detail(text: str) -> None:

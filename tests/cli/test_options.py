@@ -147,3 +147,35 @@ def test_the_usual_options_come_first_in_the_help() -> None:
 )
 def test_the_output_format_in_an_invalid_command_line(words: str, as_json: bool) -> None:
     assert (read_outputs(words.split()).result_format is Format.JSON) == as_json
+
+
+def test_status_is_another_name_for_check(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(2)
+    status, check = (run(sandbox, name, "--for=serving").expect(3) for name in ("status", "check"))
+    assert status.json | {"elapsed_seconds": 0} == check.json | {"elapsed_seconds": 0}
+    assert "status" in fork_server()("--help", environment={}).out
+
+
+@pytest.mark.parametrize(
+    "kind", ["sts", "statefulset", "StatefulSets", "statefulset.apps", "STS.v1.apps"]
+)
+def test_a_statefulset_can_be_named_as_with_kubectl(parse: Parse, kind: str) -> None:
+    assert parse("check", "-s", f"{kind}/couchdb").statefulset == "couchdb"
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("check -s deploy/couchdb", "Only a StatefulSet is supported"),
+        ("check -s sts.apps.kruise.io/couchdb", "Only a StatefulSet is supported"),
+        ("check -s sts/", "Use a Kubernetes name"),
+        ("check -s sts/a/b", "Use a Kubernetes name"),
+        ("scale 5", "`couchdiscover scale --replicas 5`"),
+        ("scale --context hunter2 5", "`couchdiscover scale --replicas 5`"),
+        ("demo lost-volume -n hunter2", "`couchdiscover demo --scenario lost-volume`"),
+    ],
+)
+def test_a_wrong_command_line_gets_the_right_one(words: str, advice: str) -> None:
+    ended = fork_server()(*words.split(), environment={}).expect(2)
+    assert advice in ended.err
+    assert "hunter2" not in ended.out + ended.err

@@ -11,7 +11,7 @@ from contextlib import suppress
 import pytest
 
 from tests.support.examples import ROOT
-from tests.support.nodes import Make
+from tests.support.nodes import Make, create_documents
 from tests.support.processes import MAX_SECONDS, Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -184,3 +184,13 @@ def test_pods_with_the_same_cause_share_a_line(make_sandbox: Make, option: str) 
 
 def test_a_typo_gets_one_punctuation_mark(make_sandbox: Make) -> None:
     assert "Did you mean 'check'? Run" in run(make_sandbox(1), "chek").out
+
+
+@pytest.mark.slow
+def test_a_terminal_shows_a_warning_once(make_sandbox: Make) -> None:
+    """The first run has work to do, and logs the warning. The second one shows only its result."""
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, "couchdb-0", "orders")
+    sandbox.scale(4)
+    for _ in range(2):
+        assert " ".join(on_terminal(sandbox, "run")).count("Nodes have no data") == 1

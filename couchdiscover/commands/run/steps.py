@@ -181,7 +181,7 @@ def _replacement_warning(pod: str, keys: Sequence[str]) -> str:
     return (
         f"{pod} had other values, and got those of the cluster: {join_names(keys)}. If a restart "
         "caused this, configure the values. If you changed them on purpose, change them again and "
-        "use `--sync-settings-from`."
+        "use `run --sync-settings-from`."
     )
 
 

@@ -1,0 +1,60 @@
+"""``check`` calls a pod drained only if nothing is left for ``drain`` to move or to save."""
+
+import pytest
+
+from couchdiscover_sandbox.couchdb.documents import Document
+from tests.support.following import advised, assert_readable, stored_documents, succeed
+from tests.support.moves import dies_when_copies_are_named
+from tests.support.nodes import Make
+from tests.support.runs import run
+from tests.support.scaling import put_claim
+from tests.support.situations import make_cluster, pass_time
+
+pytestmark = pytest.mark.slow
+
+REPEAT = "To continue, repeat `couchdiscover drain`"
+
+
+def test_after_a_drain_the_advice_removes_the_pod(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod)
+    documents = stored_documents(sandbox)
+    succeed(sandbox, "drain --replicas=3")
+    ended = advised(sandbox, "check", 0, "run `couchdiscover scale --replicas 3`")
+    assert REPEAT not in ended.out
+    succeed(sandbox, "scale --replicas 3")
+    assert "drain_active" not in run(sandbox, "check").problems
+    assert_readable(sandbox, documents)
+
+
+def test_no_scale_down_is_advised_if_it_would_remove_another_pod(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    succeed(sandbox, "drain --pod=couchdb-1")
+    advised(sandbox, "check", 0, "data: couchdb-1. Do not scale down: that removes couchdb-3.")
+
+
+def test_a_drain_that_ended_before_its_restart_must_be_repeated(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    usual = sandbox.intercept
+    dies_when_copies_are_named(sandbox)
+    assert run(sandbox, "drain", "--replicas=3", "--timeout=10s").code
+    sandbox.intercept = usual
+    pass_time(sandbox)
+    assert REPEAT in run(sandbox, "check").out
+
+
+def test_a_pod_is_not_drained_while_only_its_old_file_has_a_document(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    succeed(sandbox, "drain --replicas=3")
+    shards = sandbox.node("couchdb-3").volume.shards
+    file = next(file for path, file in shards.items() if "/orders." in path)
+    file.put(Document.of("late", f"1-{'a' * 32}", {}))
+    assert REPEAT in run(sandbox, "check").out
+
+
+def test_a_pod_is_not_called_drained_while_another_is_unavailable(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    succeed(sandbox, "drain --replicas=3")
+    sandbox.stop("couchdb-1")
+    assert "Pods are drained" not in run(sandbox, "check").out
