@@ -166,6 +166,8 @@ class StepRunner(Generic[OwnStep]):
         now = self._session.runtime.clock.now()
         self._attempts[step] = Attempts(previous.count + 1, now, failure, changed)
         self._session.watchdog.note_step(outcome)
+        if step.restarts_node and not failure:
+            self._session.restarts.note(step.pod)
         self._waiting.note_outcome(outcome)
         if outcome.result is StepResult.FAILED_FOR_GOOD:
             raise Incomplete(failed_to(step, failure))
@@ -183,4 +185,4 @@ class StepRunner(Generic[OwnStep]):
                 self._stage_lines.add(line)
                 LOGGER.info(line)
         elif self._log_lines[step.key] == STEP_LINES + 1:
-            LOGGER.info(f"The log leaves out further steps of the kind {step.key}.")
+            LOGGER.info(f"The log leaves out further steps like this: {step.describe().action}.")

@@ -88,6 +88,8 @@ class Step(Struct, frozen=True):
     number of steps."""
     is_irreversible: ClassVar[bool] = False
     """Whether warnings are logged before it, and not only at the end."""
+    restarts_node: ClassVar[bool] = False
+    """Whether the pod's node is expected to be unavailable afterwards (``restarts.py``)."""
 
     pod: str
 

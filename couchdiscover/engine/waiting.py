@@ -151,9 +151,11 @@ class Waiting:
     def _log(self, wait: Wait) -> None:
         """Logs a new wait. One that only counts down is repeated once a minute."""
         last, now = self._last_wait, self._session.runtime.clock.now()
-        is_new = not (is_same(wait, last) or _counts_down(wait, last))
+        reword = self._session.restarts.reword
+        shown, earlier = reword(wait), last and reword(last)
+        is_new = not (is_same(shown, earlier) or _counts_down(shown, earlier))
         if is_new or now - self._logged_at >= REPEAT_SECONDS:
-            LOGGER.info(wait.describe("Waiting for", "Waiting:"))
+            LOGGER.info(shown.describe("Waiting for", "Waiting:"))
             self._logged_at = now
         self._last_wait = wait
 

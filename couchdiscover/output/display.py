@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.output.listing import describe_size
 from couchdiscover.output.log import LOGGER, Output, terminal_output
@@ -32,11 +33,33 @@ RATE_SECONDS = 5.0
 class _Line(Struct, frozen=True):
     """A progress in words."""
 
-    title: str
+    work: Work
     numbers: str
+    heading: str = ""
+
+    @property
+    def title(self) -> str:
+        """What stays the same while the numbers change."""
+        return f"{self.heading}, {self.work.value.lower()}" if self.heading else self.work.value
+
+    @property
+    def beside_bar(self) -> str:
+        """The text with the heading on a line of its own, so that a bar fits into 80 columns."""
+        return f"{self.heading}\n{self.work.value}: {self.numbers}".lstrip()
 
     def __str__(self) -> str:
         return f"{self.title}: {self.numbers}"
+
+
+class _Countdown(Struct, frozen=True):
+    """A wait, and the time at which it was reported."""
+
+    progress: Progress
+    reported_at: float
+
+    def at(self, now: float) -> Progress:
+        """Returns what is left of the wait at a later time."""
+        return replace(self.progress, left=max(0.0, self.progress.left - (now - self.reported_at)))
 
 
 class _Schedule(Struct):
@@ -54,13 +77,17 @@ class ProgressDisplay:
         self._heading = ""
         self._copying_since: float | None = None
         self._line: _Line | None = None
+        self._countdown: _Countdown | None = None
+        """Set if the line shows a wait, whose seconds also pass between two reports."""
         self._schedules = dict[str, _Schedule]()
         """By title. During an observation, ``STILL_READING`` has one, too."""
         self._mutex = threading.Lock()
         self._bar: rich.progress.Progress | None = None
 
     def set_heading(self, heading: str) -> None:
-        """Shows all work from now on as a phase of something larger, such as a round of a move."""
+        """Shows all work from now on as a part of something larger, such as a phase of a move."""
+        if heading != self._heading:
+            self._stop()
         self._heading, self._copying_since = heading, None
 
     def show(self, progress: Progress) -> None:
@@ -72,24 +99,23 @@ class ProgressDisplay:
         quiet = 0.0 if self._heading else QUIET_SECONDS
         schedule = self._schedules.setdefault(line.title, _Schedule(now + quiet))
         self._line = line
+        self._countdown = _Countdown(progress, now) if progress.unit == SECONDS else None
         if (output := terminal_output()) is None:
             self.repeat()
         elif now >= schedule.due_at:
             schedule.was_shown = True
-            bar = self._bar = self._bar or _start_bar(output)
-            (task,) = bar.task_ids
-            bar.update(task, description=str(line), completed=progress.share, total=1)
+            self._bar = self._bar or _start_bar(output)
+            _update_bar(self._bar, line, progress)
 
     def _line_of(self, progress: Progress) -> _Line:
         left, total, unit = math.ceil(progress.left), progress.total or 0, progress.unit
         if not self._heading and unit == SECONDS:
-            return _Line(progress.work.value, f"{left:,} s left")
+            return _Line(progress.work, f"{left:,} s left")
         if not self._heading:
             numbers = f"{total - left:,} of {total:,} {unit} done, {left:,} left"
-            return _Line(progress.work.value, numbers)
-        amount = describe_size(left) if unit == BYTES else f"{left:,} {unit}"
-        title = f"{self._heading}, {progress.work.value.lower()}"
-        return _Line(title, f"{amount} left{self._describe_rate(progress)}")
+            return _Line(progress.work, numbers)
+        amount = describe_size(left) if unit == BYTES else _count(left, unit)
+        return _Line(progress.work, f"{amount} left{self._describe_rate(progress)}", self._heading)
 
     def _describe_rate(self, progress: Progress) -> str:
         """Returns for example ", 1.8 MB/s, about 3 min", from the average under this heading."""
@@ -113,9 +139,15 @@ class ProgressDisplay:
             self._schedules.pop(STILL_READING, None)
 
     def repeat(self) -> None:
-        """Logs the last progress if it is due, except on a terminal. Any thread may call it."""
+        """Counts a wait down, and logs the last progress if it is due, except on a terminal. Any
+        thread may call it."""
         with self._mutex:
             line, now = self._line, self._now()
+            if (countdown := self._countdown) is not None:
+                progress = countdown.at(now)
+                line = self._line_of(progress)
+                if (bar := self._bar) is not None:
+                    _update_bar(bar, line, progress)
             schedule = self._schedules.get(line.title if line else STILL_READING)
             # The time comes first: each request calls this, and asking for a terminal is slow.
             if schedule is None or now < schedule.due_at or terminal_output() is not None:
@@ -137,22 +169,35 @@ class ProgressDisplay:
         self._schedules, self._heading = {}, ""
 
     def _stop(self) -> None:
-        self._line = None
+        self._line = self._countdown = None
         if self._bar is not None:
             self._bar.stop()
             self._bar = None
+
+
+def _count(number: int, unit: str) -> str:
+    """Returns for example "2 nodes", "1 node", "1 shard copy" or "1 s"."""
+    if number == 1 and unit != SECONDS:
+        unit = unit.replace("copies", "copy").removesuffix("s")
+    return f"{number:,} {unit}"
+
+
+def _update_bar(bar: "rich.progress.Progress", line: _Line, progress: Progress) -> None:
+    (task,) = bar.task_ids
+    bar.update(task, description=line.beside_bar, completed=progress.share, total=1)
 
 
 def _start_bar(output: Output) -> "rich.progress.Progress":
     """Starts a bar, above which the log appears. Importing rich takes 50 ms."""
     from rich import progress
     from rich.console import Console
+    from rich.table import Column
 
-    columns = progress.TextColumn("{task.description}", markup=False), progress.BarColumn()
     console = Console(stderr=True, soft_wrap=True)
     bar = progress.Progress(
-        *columns,
-        progress.TimeElapsedColumn(),
+        progress.TextColumn("{task.description}", markup=False),
+        progress.BarColumn(table_column=Column(vertical="bottom")),  # only the bar may shrink
+        progress.TimeElapsedColumn(table_column=Column(vertical="bottom", no_wrap=True)),
         console=console,
         transient=True,
         redirect_stdout=False,

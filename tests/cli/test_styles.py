@@ -120,7 +120,7 @@ def test_a_result_that_is_read_without_the_log_is_complete(make_sandbox: Make) -
 @pytest.mark.slow
 def test_the_log_says_that_it_leaves_out_steps(make_sandbox: Make) -> None:
     log = run(make_sandbox(13), pod=None, **USUAL).err
-    assert log.count("The log leaves out further steps of the kind add_node.") == 1
+    assert log.count("The log leaves out further steps like this: add couchdb-") == 1
 
 
 def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
@@ -134,7 +134,7 @@ def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
     ended.expect(0, out="", last_line=ended.termination)
     assert all(map(TIME.match, ended.err.splitlines()))
-    assert re.search("(?s)with a longer --timeout.*round 1 of 1.*Restarted CouchDB on", ended.err)
+    assert re.search("(?s)with a longer --timeout.*phase 1 of 5.*Restarted CouchDB on", ended.err)
     assert "couchdb-1 at " not in ended.err
 
 

@@ -1,6 +1,7 @@
 """Only progress extends the deadline, and a person can see it."""
 
 import io
+import re
 import sys
 
 import pytest
@@ -9,7 +10,7 @@ from couchdiscover.engine.watchdog import Watchdog
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.output import log
 from couchdiscover.output.display import ProgressDisplay
-from couchdiscover.output.progress import SECONDS, Progress, Work
+from couchdiscover.output.progress import BYTES, SECONDS, Progress, Work
 from couchdiscover.output.redaction import Redactor
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import Make, create_documents, intercept, put
@@ -52,6 +53,36 @@ def test_a_wait_shows_the_seconds_that_are_left(monkeypatch: pytest.MonkeyPatch)
     for seconds in range(13):
         display.show(Progress(Work.INDEXING, 65 - seconds, 65, SECONDS))
     assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
+
+
+def test_a_repeated_line_of_a_wait_counts_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stderr", output := io.StringIO())
+    log.set_up("INFO", Redactor(), as_json=False)
+    seconds = 0.0
+    display = ProgressDisplay(lambda: seconds)
+    display.show(Progress(Work.INDEXING, 65, 65, SECONDS))
+    seconds = 12
+    display.repeat()
+    assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
+
+
+def test_the_bar_of_a_large_move_fits_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr(sys, "stderr", output := Terminal())
+    log.set_up("INFO", Redactor(), as_json=False)
+    seconds, total = 0.0, 400 * 10**9
+    display = ProgressDisplay(lambda: seconds)
+    heading = "Moving 12,000 shard copies (400.0 GB), round 2, phase 1 of 5"
+    display.set_heading(heading)
+    for seconds in (0, 600):
+        display.show(Progress(Work.COPYING, total - seconds * 10**7, total, BYTES))
+    display.close()
+    text = re.sub(r"\x1b\[[\d;?]*[a-zA-Z]", "", output.getvalue())
+    *_, first, second = filter(None, map(str.strip, text.splitlines()))
+    assert first == heading
+    assert re.fullmatch(r"Copying: .* left, .*/s, about \d+ min +[━╸╺ ]{8,} \d:\d\d:\d\d", second)
+    assert len(second) <= 80
 
 
 def test_a_long_observation_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:

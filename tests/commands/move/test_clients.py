@@ -486,7 +486,7 @@ def test_a_long_index_build_after_one_failed_request(
     ended = run(database.sandbox, *DRAIN)
     ended.expect(0)
     assert failed == [True], ended.last_line
-    assert re.search(r"round 1 of 1, building indexes: \d+ changes left", ended.err)
+    assert re.search(r"phase 1 of \d, building indexes: \d+ changes? left", ended.err)
 
 
 def test_the_disk_monitor_refuses_writes(make_sandbox: Make) -> None:

@@ -92,7 +92,7 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
 def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
     ended = run(grown(make_sandbox), "rebalance")
     lines = re.findall(
-        r"Moving (\d+) shard copies \(\d+ kB\), round 1 of 1, (.*): .* left", ended.err
+        r"Moving (\d+) shard copies \(\d+ kB\), phase \d of 3, (.*): .* left", ended.err
     )
     assert {int(copies) for copies, _ in lines} == {ended.step_kinds.count("copy_shards")}
     assert {"copying", "finishing"} <= {phase.split()[0] for _, phase in lines}, lines

@@ -71,7 +71,10 @@ def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> 
     assert ended.err.count(FINISHED) == 2
     assert index_waits(ended) == 1
     assert_readable(sandbox, documents)
-    lines = re.findall(r"Moving .*, round (\d) of 2, ([a-z ]+): [\d.,]+ (\w+) left", ended.err)
+    progress = r"Moving .*, round (\d), phase \d of 5, ([a-z ]+): [\d.,]+ (\w+) left"
+    lines = re.findall(progress, ended.err)
+    phases = re.findall(r"(?:Round (\d), p|P)hase (\d) of 5: ", ended.err)
+    assert phases == [*((round_, phase) for round_ in "12" for phase in "1234"), ("", "5")]
     assert {
         ("1", "copying", "kB"),
         ("1", "waiting for indexes", "s"),

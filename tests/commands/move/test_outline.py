@@ -1,0 +1,70 @@
+"""What the log of a move says about its phases and its restarts."""
+
+import re
+
+import pytest
+
+from couchdiscover.couch.answers import Failure
+from couchdiscover.engine.restarts import EXPECTED_SECONDS, OwnRestarts
+from couchdiscover.engine.verdicts import Wait
+from tests.support.nodes import Make, put
+from tests.support.processes import Result
+from tests.support.runs import call_after_requests, run
+from tests.support.scaling import with_data
+
+DRAIN = "drain", "--replicas=3"
+REFUSED = "connection refused"
+
+
+def phases_of(ended: Result) -> list[str]:
+    return re.findall(r"Phase (\d of \d): ", ended.err)
+
+
+def test_a_drain_numbers_its_two_waits_and_calls_its_restart_a_restart(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    assert phases_of(run(sandbox, *DRAIN, "--dry-run")) == []
+    ended = run(sandbox, *DRAIN, "--log-level=INFO").expect(0)
+    assert phases_of(ended) == [f"{number} of 5" for number in range(1, 6)]
+    assert re.findall(r"phase (\d) of 5, waiting for old requests: 60 s", ended.err) == ["2", "5"]
+    assert "round" not in ended.err
+    assert "couchdb-3: restarting" in ended.err
+    assert "Waiting for couchdb-3 to finish restarting" in ended.err
+    assert not re.search("connection (reset|refused)", ended.err)
+
+
+@pytest.mark.slow
+def test_a_scale_up_has_three_phases_and_no_sentence_with_a_key(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    put(sandbox, "couchdb-0", "/wide?q=16")
+    ended = run(sandbox, "scale", "--replicas=5", "--log-level=INFO").expect(0)
+    assert phases_of(ended) == ["1 of 3", "2 of 3", "3 of 3"]
+    assert "The log leaves out further steps like this: copy shards/" in ended.err
+    sentences = [ended.err, *(step["message"] for step in ended.json["steps"])]
+    assert not [key for key in ended.step_kinds if any(key in text for text in sentences)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("timeout", ["30s", "80s"])
+def test_a_node_that_does_not_come_back_times_out_with_the_cause(
+    make_sandbox: Make, timeout: str
+) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    call_after_requests(sandbox, "/_restart", lambda: sandbox.stop("couchdb-3"), 0)
+    ended = run(sandbox, *DRAIN, f"--timeout={timeout}", "--log-level=INFO").expect(4)
+    assert "Timed out waiting for couchdb-3 to answer: connection re" in ended.last_line
+    assert ("Waiting for couchdb-3 to answer: " in ended.err) == (timeout == "80s")
+
+
+def test_a_restart_explains_only_the_silence_of_its_own_node_and_only_for_a_while() -> None:
+    seconds = 0.0
+    restarts = OwnRestarts(lambda: seconds)
+    restarts.note("couchdb-3")
+    silent = Wait({"couchdb-3": f"to answer: {REFUSED}"}, failure=Failure("ask couchdb-3", REFUSED))
+    interrupted = Wait(reason=REFUSED, failure=silent.failure)
+    for wait in (silent, interrupted):
+        assert restarts.reword(wait) == Wait({"couchdb-3": "to finish restarting"})
+    other = Wait({"couchdb-1": f"to answer: {REFUSED}"}, failure=Failure("ask couchdb-1", REFUSED))
+    for wait in (other, Wait({"couchdb-3": "to accept the credentials"})):
+        assert restarts.reword(wait) == wait
+    seconds = EXPECTED_SECONDS
+    assert restarts.reword(silent) == silent
