@@ -12,6 +12,7 @@ from couchdiscover.diagnose.problems import FoundProblem
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Done
 from couchdiscover.kube.topology import Topology
+from couchdiscover.output.report import PlanSummary
 
 
 class Attempts(Struct, frozen=True):
@@ -38,6 +39,8 @@ class History(Struct):
     """What ``check`` has found."""
     planned: Sequence[Step] = ()
     """The steps of a dry run."""
+    summary: PlanSummary | None = None
+    """The result of these steps, if they concern the number of pods or their shard copies."""
     attempts: dict[Step, Attempts] = {}
     """The steps that were tried, the last one at the end."""
     warnings: list[str] = []

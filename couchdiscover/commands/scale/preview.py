@@ -1,81 +1,85 @@
-"""The steps that a dry run of ``scale`` lists, although they depend on earlier ones. Pure."""
+"""What a dry run of ``scale`` shows of the steps that depend on earlier ones. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.move.goals import Rebalance
 from couchdiscover.commands.move.placement import needed_moves
-from couchdiscover.commands.move.steps import CopyShard, DropCopy, RestartNode
+from couchdiscover.commands.move.steps import CopyShard, RestartNode
+from couchdiscover.commands.move.summary import Forecast, Sizes, summarize
 from couchdiscover.commands.run.steps import AddNode, RemoveOldName
 from couchdiscover.commands.scale.steps import Change, ScaleStep, SetReplicas
-from couchdiscover.couch.shards import ShardFile
 from couchdiscover.engine.steps import Step
-from couchdiscover.engine.verdicts import Apply, Verdict, Wait
-from couchdiscover.output.listing import LONGEST, clip, counted, describe_size
+from couchdiscover.engine.verdicts import Apply
+from couchdiscover.output.listing import join_names
+from couchdiscover.output.report import PlanSummary, PodPlan
 
 
-def joins(observation: Observation, change: Change) -> list[Step]:
-    """Returns the steps that add the new pods to the cluster."""
+def scale_up(
+    observation: Observation, change: Change, goal: Rebalance | None, sizes: Sizes
+) -> Apply[ScaleStep]:
+    """Returns the whole plan of a scale-up. Without a ``goal``, no data moves.
+
+    The new nodes have no names yet, and no zones, so with ``[cluster] placement`` it predicts no
+    copies on them.
+    """
+    joining = {f"new@{pod}": pod for pod in change.pods}
+    pods = {**observation.pod_by_name, **joining}
+    moves = needed_moves(observation, goal, sizes, joining=joining) if goal else ()
     coordinator = observation.coordinator.pod if observation.coordinator else change.pods[0]
-    return [AddNode(pod, coordinator) for pod in change.pods if pod != coordinator]
+    later = [
+        *(AddNode(pod, coordinator) for pod in change.pods if pod != coordinator),
+        *(CopyShard(pods[move.target], pods[move.source], move) for move in moves),
+    ]
+    summary = summarize(observation, Forecast(sizes, moves, joining=joining))
+    return Apply([SetReplicas.of(change)], later, summary=summary)
 
 
-def moves_to_new_pods(
-    observation: Observation, change: Change, goal: Rebalance, sizes: Mapping[ShardFile, int]
-) -> list[Step]:
-    """Returns the copies that a rebalance would make. The new nodes have no names yet, and no
-    zones, so with ``[cluster] placement`` it predicts no copies on them."""
-    pods = {**observation.pod_by_name, **{f"new@{pod}": pod for pod in change.pods}}
-    joining = [f"new@{pod}" for pod in change.pods]
-    moves = needed_moves(observation, goal, sizes, joining=joining)
-    return [CopyShard(pods[move.target], pods[move.source], move) for move in moves]
-
-
-def with_scale_down(
-    verdict: Verdict[ScaleStep], observation: Observation, change: Change
-) -> Verdict[ScaleStep]:
-    """Adds to the plan of a drain what comes after it."""
-    if isinstance(verdict, Apply):
-        return replace(verdict, later=[*verdict.later, *_after_drain(verdict, observation, change)])
-    if isinstance(verdict, Wait) and (plan := verdict.planned) is not None:
-        later = [*plan.later, *_after_drain(plan, observation, change)]
-        return replace(verdict, planned=replace(plan, later=later))
-    return verdict
-
-
-def _after_drain(plan: Apply[Step], observation: Observation, change: Change) -> list[Step]:
-    """Returns what follows the plan: restarts, the new size, and the removal of the old names."""
+def scale_down(
+    observation: Observation,
+    change: Change,
+    forecast: Forecast,
+    plan: Apply[Step],
+    *,
+    keep_drains: bool,
+) -> Apply[Step]:
+    """Adds to the plan of a drain what follows it: restarts, the new size, and the removal of the
+    old names. If the plan begins with a repair, the moves are not known yet, so it gets no summary.
+    """
+    resize, summary = SetReplicas.of(change), None
+    if plan.summary or resize in plan.steps:
+        summary = _summarize_scale_down(observation, change, forecast, keep_drains=keep_drains)
+    listed = {step.pod for step in (*plan.steps, *plan.later) if isinstance(step, RestartNode)}
+    restarting = {*(summary.restarts if summary else ())} - listed
     pods = observation.pod_by_name
     leaving = sorted((pod, name) for name, pod in pods.items() if pod in change.pods)
-    restarting = _pods_to_restart([*plan.steps, *plan.later])
-    steps = [
+    steps: Sequence[Step] = [
         *(RestartNode(pod, name, following=0) for pod, name in leaving if pod in restarting),
-        SetReplicas.of(change),
+        resize,
         *(RemoveOldName(observation.nodes[0].pod, name) for _, name in leaving),
     ]
-    return [step for step in steps if step not in plan.steps]
+    later = [*plan.later, *(step for step in steps if step not in plan.steps)]
+    return replace(plan, later=later, summary=summary)
 
 
-def _pods_to_restart(steps: Sequence[Step]) -> set[str]:
-    """A drain restarts each pod that has given up a copy. The plan lists only the restarts that are
-    already due, so this returns the other ones."""
-    moved_from = {step.source for step in steps if isinstance(step, CopyShard)}
-    dropped_from = {step.pod for step in steps if isinstance(step, DropCopy)}
-    already_planned = {step.pod for step in steps if isinstance(step, RestartNode)}
-    return (moved_from | dropped_from) - already_planned
+def _summarize_scale_down(
+    observation: Observation, change: Change, forecast: Forecast, *, keep_drains: bool
+) -> PlanSummary:
+    summary = summarize(observation, forecast)
 
+    def with_removal(plan: PodPlan) -> PodPlan:
+        if plan.pod not in change.pods:
+            return plan
+        if plan.pod in observation.unavailable:  # it goes without a drain
+            plan = replace(plan, copies_after=0, bytes_after=0)
+        return replace(plan, change="removed")
 
-def summarize(steps: Sequence[Step], advice: str) -> str:
-    """Returns the last line of a dry run. The list above it could be too long to show all steps."""
-    sizes = [step.move.size for step in steps if isinstance(step, CopyShard)]
-    parts = [step.describe().action for step in steps if isinstance(step, SetReplicas)]
-    if sizes:
-        copies = counted(len(sizes), "shard copy", "shard copies")
-        parts.append(f"move {copies} ({describe_size(sum(sizes))})")
-    if drops := sum(isinstance(step, DropCopy) for step in steps):
-        parts.append(f"drop {counted(drops, 'shard copy', 'shard copies')}")
-    summary = f"{', and '.join(parts or [steps[0].describe().action])}"
-    start = f"Changes needed in {counted(len(steps), 'step')}: {summary}."
-    return f"{clip(start, LONGEST - len(advice) - 1)} {advice}"
+    pods = [*map(with_removal, summary.pods)]
+    notes = [*summary.notes]
+    drained = {node.pod for node in observation.nodes if node.name in forecast.cordoned}
+    drained.difference_update(change.pods)
+    if drained and not keep_drains:
+        notes.append(f"The real run cancels the drain of {join_names(drained)}, and plans again.")
+    return replace(summary, pods=pods, notes=notes)

@@ -1,0 +1,163 @@
+"""The summary with which a dry run of ``rebalance``, ``drain`` or ``scale`` begins. Pure.
+
+A plan can have thousands of moves, and nobody can approve it by reading their shard paths. The
+summary adds them up for each pod, and predicts the restarts and waits of ``phases.py``.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.move import phases
+from couchdiscover.commands.move.placement import EMPTY_COPY, immovable_databases
+from couchdiscover.commands.move.steps import CopyShard, DropCopy, Move
+from couchdiscover.couch.shards import NodeNames, ShardFile
+from couchdiscover.engine.steps import Step
+from couchdiscover.output.listing import LONGEST, clip, counted, describe_size, join_names
+from couchdiscover.output.report import PlanSummary, PodPlan
+
+AFTER_DRY_RUN = "Run the command without --dry-run."
+
+Sizes = Mapping[ShardFile, int]
+
+
+class Forecast(Struct, frozen=True):
+    """What a command would do with the shard copies. Nodes have their node names."""
+
+    sizes: Sizes
+    """The bytes of each range, as far as they were read."""
+    moves: Sequence[Move] = ()
+    """The moves that have not begun."""
+    cordoned: NodeNames = frozenset()
+    """The nodes that get no new copies, and that restart when they give copies up."""
+    to_restart: NodeNames = frozenset()
+    """The nodes that must still restart for moves that an earlier run has begun."""
+    joining: Mapping[str, str] = {}
+    """The pods that do not exist yet, by the made-up node names that the ``moves`` use."""
+
+
+class _Load(NamedTuple):
+    """The shard copies of one pod. What is unknown is None."""
+
+    copies: int | None = None
+    size: int | None = None
+
+
+def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
+    """Returns what the moves change on each pod, and what they cost."""
+    rounds = _waiting_rounds(observation, forecast)
+    restarting = {name for names in rounds for name in names}
+    copied = [move.file for move in forecast.moves if not move.drops]
+    return PlanSummary(
+        pods=_plan_pods(observation, forecast),
+        copies_to_copy=len(copied),
+        bytes_to_copy=_total_size(copied, forecast.sizes),
+        copies_to_drop=len(forecast.moves) - len(copied),
+        restarts=[node.pod for node in observation.nodes if node.name in restarting],
+        wait_seconds=_seconds_to_wait(observation, forecast, rounds),
+        notes=_notes(observation),
+    )
+
+
+def _plan_pods(observation: Observation, forecast: Forecast) -> list[PodPlan]:
+    names = {pod: name for name, pod in {**observation.pod_by_name, **forecast.joining}.items()}
+    gained, lost = _changed_files(observation, forecast)
+    new_pods = [*forecast.joining.values()]
+    plans = []
+    for pod in [*observation.topology.pod_names, *new_pods]:
+        now = after = _Load()  # without a node name, the shard maps say nothing about a pod
+        if (name := names.get(pod)) and observation.nodes:
+            files = {*observation.mapped_on(name)}
+            now = _load(files, forecast.sizes)
+            after = _load((files - lost[name]) | gained[name], forecast.sizes)
+        change = "added" if pod in new_pods else None
+        plans.append(PodPlan(pod, now.copies, after.copies, now.size, after.size, change))
+    return plans
+
+
+def _changed_files(
+    observation: Observation, forecast: Forecast
+) -> tuple[Mapping[str, set[ShardFile]], Mapping[str, set[ShardFile]]]:
+    """Returns the files that each node gains, and those that it loses. While a move is under way,
+    the shard map lists both copies, so the old copy of such a move is lost, too."""
+    gained, lost = defaultdict[str, set[ShardFile]](set), defaultdict[str, set[ShardFile]](set)
+    for database in observation.maps.where(lambda layout: layout.moving is not None):
+        shard_map = observation.maps[database]
+        staying = phases.without_old_copies(shard_map, (), forecast.cordoned).by_range
+        for range_, owners in shard_map.by_range.items():
+            for name in {*owners}.difference(staying.get(range_, ())):
+                lost[name].add(shard_map.file(range_))
+    for move in forecast.moves:
+        gained[move.target].add(move.file)
+        if move.removes_source:
+            gained[move.source].discard(move.file)
+            lost[move.source].add(move.file)
+    return gained, lost
+
+
+def _load(files: Collection[ShardFile], sizes: Sizes) -> _Load:
+    return _Load(len(files), _total_size(files, sizes))
+
+
+def _total_size(files: Collection[ShardFile], sizes: Sizes) -> int | None:
+    """Counts bytes as the placement does. Returns None if the size of any file is unknown."""
+    if not all(file in sizes for file in files):
+        return None
+    return sum(sizes[file] + EMPTY_COPY for file in files)
+
+
+def _waiting_rounds(observation: Observation, forecast: Forecast) -> list[NodeNames]:
+    """Returns, for each round that waits for old requests, the nodes that restart in it. A round
+    that only adds copies does not wait."""
+    rounds = [forecast.to_restart] if phases.find_sources(observation) else []
+    for moves in phases.rounds_of(forecast.moves, forecast.cordoned):
+        sources = frozenset(move.source for move in moves if move.removes_source)
+        if sources:
+            rounds.append(sources & forecast.cordoned)
+    return rounds
+
+
+def _seconds_to_wait(
+    observation: Observation, forecast: Forecast, rounds: Iterable[NodeNames]
+) -> int:
+    """Returns the seconds that the command waits, however fast the nodes are.
+
+    Each round waits for old requests. Meanwhile its drained pods leave the Service one after the
+    other, which can take longer than that wait. After the last round, a drain waits for old
+    requests once more, before it verifies the old files (``Mover._begin``).
+    """
+    leaving = phases.seconds_to_leave(observation.topology)
+    first_leaves_at = max(0.0, phases.RESTART_SECONDS - leaving)
+    seconds = sum(
+        max(phases.REQUEST_SECONDS, first_leaves_at + leaving * len(restarting))
+        for restarting in rounds
+    )
+    sources = {move.source for move in forecast.moves if move.removes_source}
+    if not forecast.cordoned.isdisjoint(sources | phases.find_sources(observation)):
+        seconds += phases.REQUEST_SECONDS
+    return math.floor(seconds)
+
+
+def _notes(observation: Observation) -> list[str]:
+    if not (databases := immovable_databases(observation)):
+        return []
+    names = join_names(databases.keys(), shown=3)
+    return [f"The plan moves no copies of these databases, which cannot move yet: {names}."]
+
+
+def describe_plan(steps: Sequence[Step], advice: str, first_actions: Sequence[str] = ()) -> str:
+    """Returns the last line of a dry run, which counts the shard copies instead of naming them."""
+    sizes = [step.move.size for step in steps if isinstance(step, CopyShard)]
+    parts = [*first_actions]
+    if sizes:
+        copies = counted(len(sizes), "shard copy", "shard copies")
+        parts.append(f"move {copies} ({describe_size(sum(sizes))})")
+    if drops := sum(isinstance(step, DropCopy) for step in steps):
+        parts.append(f"drop {counted(drops, 'shard copy', 'shard copies')}")
+    actions = ", and ".join(parts or [steps[0].describe().action])
+    start = f"Changes needed in {counted(len(steps), 'step')}: {actions}."
+    return f"{clip(start, LONGEST - len(advice) - 1)} {advice}"

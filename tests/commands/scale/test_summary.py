@@ -1,0 +1,149 @@
+"""The summary of a dry run. An operator approves it, so the real run must do what it says."""
+
+import re
+from collections import Counter
+
+import pytest
+
+from couchdiscover.commands.move.phases import REQUEST_SECONDS
+from tests.cli.test_styles import on_terminal
+from tests.support.moves import dies_when_copies_are_named
+from tests.support.nodes import Make, ask, create_database_on
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import add_pending_pods, with_data
+from tests.support.situations import configure
+
+AS_TEXT = "--output=text"
+COLUMNS = 80
+
+
+def copies_by_pod(sandbox: Sandbox) -> Counter[str]:
+    rows = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
+    pods = {node.name: pod for pod, node in sandbox.nodes.items()}
+    by_node = (row["doc"].get("by_node", {}) for row in rows)
+    return Counter(pods[name] for nodes in by_node for name in nodes for _ in nodes[name])
+
+
+def targets(ended: Result, kind: str) -> list[str]:
+    return [step["target"] for step in ended.json["steps"] if step["step"] == kind]
+
+
+def assert_runs_as_planned(sandbox: Sandbox, command: str, waits: int) -> None:
+    """Compares the summary with the real run, which must wait so many times for old requests."""
+    planned = run(sandbox, *command.split(), "--dry-run").expect(3, written=set())
+    summary, pods = planned.json["summary"], planned.json["summary"]["pods"]
+    assert Counter({pod["pod"]: pod["copies"] for pod in pods}) == copies_by_pod(sandbox)
+    ended = run(sandbox, *command.split()).expect(0)
+    assert "summary" not in ended.json
+    assert Counter({pod["pod"]: pod["copies_after"] for pod in pods}) == copies_by_pod(sandbox)
+    assert summary["restarts"] == sorted({*targets(ended, "restart_node")})
+    assert summary["copies_to_copy"] == len(targets(ended, "copy_shards"))
+    assert summary["copies_to_drop"] == len(targets(ended, "drop_copy"))
+    assert summary["wait_seconds"] == waits * REQUEST_SECONDS
+    simulated_seconds = ended.json["elapsed_seconds"]
+    assert summary["wait_seconds"] <= simulated_seconds < (waits + 1) * REQUEST_SECONDS
+
+
+@pytest.mark.parametrize(
+    ("nodes", "command", "waits"),
+    [
+        (4, "drain --pod=couchdb-1", 2),
+        pytest.param(3, "scale --replicas=5", 1, marks=pytest.mark.slow),
+        pytest.param(4, "scale --replicas=3", 2, marks=pytest.mark.slow),
+        pytest.param(4, "scale --replicas=3 --phase=before", 2, marks=pytest.mark.slow),
+        pytest.param(3, "scale --replicas=4 --no-rebalance", 0, marks=pytest.mark.slow),
+    ],
+)
+def test_the_run_does_what_the_summary_says(
+    make_sandbox: Make, nodes: int, command: str, waits: int
+) -> None:
+    assert_runs_as_planned(with_data(make_sandbox, nodes), command, waits)
+
+
+@pytest.mark.slow
+def test_a_rebalance_restarts_nothing(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    run(sandbox, "scale", "--replicas=4", "--no-rebalance").expect(0)
+    assert_runs_as_planned(sandbox, "rebalance", waits=1)
+
+
+@pytest.mark.slow
+def test_added_copies_need_no_wait(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[:2]})
+    assert_runs_as_planned(sandbox, "rebalance", waits=0)
+
+
+@pytest.mark.slow
+def test_a_range_on_two_leaving_pods_waits_in_two_rounds(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 5)
+    create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
+    assert_runs_as_planned(sandbox, "scale --replicas=3", waits=3)
+
+
+@pytest.mark.slow
+def test_dropped_copies_are_not_copied(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    assert_runs_as_planned(sandbox, "scale --replicas=2", waits=2)
+
+
+@pytest.mark.slow
+def test_the_summary_includes_the_moves_of_an_interrupted_drain(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    dies_when_copies_are_named(sandbox)
+    assert run(sandbox, "drain", "--replicas=3", "--timeout=30s").code != 0
+    sandbox.intercept = None
+    sandbox.network.skip(REQUEST_SECONDS)  # the lease of the interrupted run ends
+    assert_runs_as_planned(sandbox, "drain --replicas=3", waits=3)
+
+
+@pytest.mark.slow
+def test_the_waits_include_a_slow_readiness_probe(make_sandbox: Make) -> None:
+    sandbox, period, failures = with_data(make_sandbox, 4), 30, 3
+    probe = {"periodSeconds": period, "failureThreshold": failures}
+    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}, **probe})
+    waits = run(sandbox, "drain", "--replicas=3", "--dry-run").json["summary"]["wait_seconds"]
+    simulated_seconds = run(sandbox, "drain", "--replicas=3").expect(0).json["elapsed_seconds"]
+    assert period * failures + REQUEST_SECONDS <= waits <= simulated_seconds
+
+
+def test_sizes_that_were_not_read_are_unknown(make_sandbox: Make) -> None:
+    words = "scale", "--replicas=4", "--no-rebalance", "--dry-run"
+    sandbox = with_data(make_sandbox, 3)
+    *old, new = run(sandbox, *words).json["summary"]["pods"]
+    assert {(pod["bytes"], pod["bytes_after"]) for pod in old} == {(None, None)}
+    assert (new["copies"], new["bytes_after"], new["change"]) == (0, 0, "added")
+    assert re.search(r"couchdb-0 +\d+ +\d+ +unknown +unknown\n", run(sandbox, *words, AS_TEXT).out)
+
+
+def test_a_pod_that_does_not_answer_keeps_its_message(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    add_pending_pods(sandbox, 4)
+    text = run(sandbox, "scale", "--replicas=5", "--dry-run", AS_TEXT).out
+    assert re.search(r"couchdb-3( +unknown){4}\n", text)
+    assert "Expected couchdb-3" in text
+
+
+def test_only_the_json_and_the_debug_log_name_each_copy(make_sandbox: Make) -> None:
+    sandbox, words = with_data(make_sandbox, 4), ("drain", "--replicas=3", "--dry-run")
+    steps = run(sandbox, *words).json["steps"]
+    copies = [step["message"] for step in steps if step["step"] == "copy_shards"]
+    usual = run(sandbox, *words, AS_TEXT, "--log-level=INFO")
+    assert "shards/" not in usual.out + usual.err
+    assert f"To copy:  {len(copies)} shard copies" in usual.out
+    assert usual.out.count("POD ") == 1
+    debug = run(sandbox, *words, AS_TEXT, "--log-level=DEBUG")
+    assert all(message in debug.err for message in copies)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
+def test_the_plan_fits_a_terminal(make_sandbox: Make, old: int, new: int) -> None:
+    sandbox = with_data(make_sandbox, old)
+    lines = on_terminal(sandbox, "scale", f"--replicas={new}", "--dry-run", columns=COLUMNS)
+    plan = lines[next(number for number, line in enumerate(lines) if "COPIES NOW" in line) :]
+    assert max(map(len, plan)) <= COLUMNS
+    assert not any("CONNECTED" in line for line in lines)
