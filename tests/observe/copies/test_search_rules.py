@@ -93,9 +93,12 @@ def test_whether_a_copy_is_behind(
 
 
 def purge_on_peer(nodes: FakeNodes) -> None:
-    """couchdb-2 still has a document that couchdb-0 has purged."""
-    nodes[0].file("shop").purges = 1
-    nodes[2].file("shop").documents.append("purged")
+    """couchdb-2 has a purged document, although couchdb-0 has replicated the purge to it."""
+    peer, own = nodes[0].file("shop"), nodes[2].file("shop")
+    peer.purges = 1
+    checkpoint = {"_rev": "0-1", "purge_seq": 1}
+    peer.local_documents[f"_local/purge-mem3-{peer.uuid}-{own.uuid}"] = checkpoint
+    own.documents.append("purged")
 
 
 def after_first_reading(action: Change) -> Change:
@@ -108,7 +111,12 @@ def after_first_reading(action: Change) -> Change:
 @pytest.mark.parametrize(
     ("change", "older"),
     [
-        pytest.param(nothing, {"shop"}, id="the copy has missed a purge"),
+        pytest.param(nothing, {"shop"}, id="the copy has lost a purge"),
+        pytest.param(
+            lambda nodes: nodes[0].file("shop").local_documents.clear(),
+            set(),
+            id="the purge has not been replicated yet",
+        ),
         pytest.param(lambda nodes: nodes[2].remove("shop"), set(), id="the file is missing"),
         pytest.param(
             after_first_reading(lambda nodes: nodes[2].remove("shop")),
