@@ -1,5 +1,6 @@
 """Fits text to the terminal, which would itself break lines in the middle of a word."""
 
+import os
 import shutil
 import textwrap
 
@@ -10,6 +11,11 @@ USUAL_WIDTH = 100
 def terminal_width() -> int:
     """Returns the number of columns of the terminal."""
     return shutil.get_terminal_size((USUAL_WIDTH, 24)).columns
+
+
+def allows_colour() -> bool:
+    """Whether the terminal can show colours, and the user has not set NO_COLOR (no-color.org)."""
+    return not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def wrap(text: str) -> str:

@@ -18,6 +18,7 @@ from tests.support.sandbox import Sandbox
 from tests.support.scaling import with_data
 
 USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
+COLOUR = re.compile(r"\x1b\[\d+m")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z ")
 
 
@@ -71,7 +72,7 @@ def test_an_idle_command_is_one_table_and_one_line(make_sandbox: Make, command: 
 @pytest.mark.slow
 def test_a_narrow_terminal_breaks_no_word(make_sandbox: Make) -> None:
     sandbox = make_sandbox(2, running=False)
-    lines = on_terminal(sandbox, "plan", columns=40)
+    lines = [COLOUR.sub("", line) for line in on_terminal(sandbox, "plan", columns=40)]
     assert all(len(line) <= 40 or len(line.split()) == 1 for line in lines)
     assert run(sandbox, "plan").json["message"] in " ".join(" ".join(lines).split())
 
@@ -144,7 +145,7 @@ def test_the_readme_shows_the_real_output_of_a_first_run(make_sandbox: Make) -> 
     printed = on_terminal(make_sandbox(3), *command.split()[2:], columns=72)
     # On a busy machine, the run also waits for the nodes.
     steps = re.sub(r"(?m)^(Waiting|Receiving) .*\n(  .*\n)*", "", "\n".join(printed))
-    assert [*map(without_address, steps.splitlines())] == lines
+    assert steps.splitlines() == lines
 
 
 def test_the_readme_links_each_step_to_its_function() -> None:
@@ -156,11 +157,6 @@ def test_the_readme_links_each_step_to_its_function() -> None:
         lines = enumerate((ROOT / path).read_text().splitlines(), 1)
         found = [number for number, text in lines if f"def {name}(" in text]
         assert int(line) in found, f"In README.md, link {name} to line {found}."
-
-
-def without_address(line: str) -> str:
-    """The addresses are random, and decide whether their column fits."""
-    return re.sub(r"(ADDRESS|127[\d.]+:\d+) +", "", line)
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(7, id="more pods than the last line names")])
@@ -180,6 +176,18 @@ def test_pods_with_the_same_cause_share_a_line(make_sandbox: Make, option: str) 
     text = " ".join(" ".join(on_terminal(sandbox, "check", option)).split())
     assert "couchdb-1, couchdb-2, couchdb-3, couchdb-4 to answer: connection refused" in text
     assert text.count("connection refused") == 1
+
+
+def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop("couchdb-2")
+    assert [bool(COLOUR.search(row)) for row in on_terminal(sandbox, "check")[1:4]] == [0, 0, 1]
+    rows = run(sandbox, "check", "--output=text").out.splitlines()
+    assert rows[3].split()[:5] == ["couchdb-2", "no", "unreachable", "-", "4"]
+    assert rows[4] == "Expected couchdb-2 to answer: connection refused."
+    keys = "ready", "status", "copies", "copies_verified", "copies_behind"
+    first, _, last = ([node[key] for key in keys] for node in run(sandbox, "check").json["nodes"])
+    assert (first, last) == ([True, "serving", 4, 4, 0], [False, "unreachable", 4, 0, None])
 
 
 def test_a_typo_gets_one_punctuation_mark(make_sandbox: Make) -> None:

@@ -349,6 +349,27 @@ def test_endpoints_if_slices_are_forbidden(
     assert not any(pod.may_be_unlisted for pod in topology.expected)
 
 
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("endpointslices-4-one-ready", [False, False, True]),
+        ("endpoints-nopublish-4-one-ready", [False, False, True]),
+        pytest.param("endpoints-4-one-ready", [None] * 3, id="v1 Endpoints list all pods as ready"),
+        ("endpointslices-0-noset", [None] * 3),
+    ],
+)
+def test_a_pod_counts_as_ready_only_if_the_service_shows_it(
+    kubernetes: Environment, name: str, expected: list[bool | None]
+) -> None:
+    if name.startswith("endpointslices"):
+        kubernetes.publish(recorded(name))
+    else:
+        only_endpoints(kubernetes, name)
+    kubernetes.change(status={"readyReplicas": 1})
+    topology = kubernetes.discover().topology()
+    assert sorted(map(topology.is_ready, topology.pod_names), key=bool) == expected
+
+
 def test_endpoints_if_the_api_has_no_slices(kubernetes: Environment) -> None:
     only_endpoints(kubernetes, "endpoints-5-all-ready")
     missing = Response(404, recorded("status-404-group"))

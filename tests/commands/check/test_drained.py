@@ -58,3 +58,11 @@ def test_a_pod_is_not_called_drained_while_another_is_unavailable(make_sandbox: 
     succeed(sandbox, "drain --replicas=3")
     sandbox.stop("couchdb-1")
     assert "Pods are drained" not in run(sandbox, "check").out
+
+
+def test_the_table_calls_a_pod_drained_only_while_that_can_be_confirmed(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    for words in (["drain", "--replicas=3"], ["check"]):
+        assert run(sandbox, *words).expect(0).json["nodes"][3]["status"] == "drained", words
+    sandbox.stop("couchdb-1")
+    assert run(sandbox, "check").json["nodes"][3]["status"] == "no copies"

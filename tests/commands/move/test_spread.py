@@ -67,7 +67,7 @@ def test_the_zones_are_shown(make_sandbox: Make) -> None:
     place(sandbox, "ab")
     assert [node["zone"] for node in run(sandbox, "check").json["nodes"]] == ["a", "b"]
     rows = run(sandbox, "check", "--output=text").out.splitlines()[:3]
-    assert [row.split()[1] for row in rows] == ["ZONE", "a", "b"]
+    assert [row.split()[-1] for row in rows] == ["ZONE", "a", "b"]
 
 
 @pytest.mark.slow

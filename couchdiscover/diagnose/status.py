@@ -1,0 +1,119 @@
+"""What the table of nodes says about each pod: its status and its shard copies. Pure.
+
+Commands read different amounts. For example, ``check`` reads which nodes are being drained, while
+the ``run`` of a starting pod usually does not, and compares only a sample of its own node's copies.
+The table sends no request of its own, so these functions claim only what the observation contains.
+"""
+
+from msgspec import Struct
+
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.cluster.nodes import Node, Unavailability
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.diagnose.drains import is_drained
+from couchdiscover.diagnose.finders import renamed_pods
+from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.output.statuses import NodeStatus
+
+
+class CopyCounts(Struct, frozen=True):
+    """The numbers of a node's shard copies. What is unknown is None."""
+
+    total: int | None = None
+    """The copies that the shard maps list for the node."""
+    verified: int | None = None
+    """The copies that this command has compared and found complete."""
+    behind: int | None = None
+    """The copies that it has compared and not found complete. None if it has compared none."""
+
+
+def status_of(observation: Observation, pod: str) -> NodeStatus:
+    """Returns the status of an expected pod. If several apply, the first one wins."""
+    node = observation.node(pod)
+    if node is None:
+        return _status_without_node(observation, pod)
+    copies = observation.copies
+    is_behind = bool(copies.files_on(node.name, CopyState.INCOMPLETE))
+    has_damaged_copies = bool(copies.files_on(node.name, CopyState.UNREADABLE, CopyState.LOST))
+    has_lost_volume = node.name in lost_volumes(observation)
+    has_copies = bool(observation.mapped_on(node.name))
+    is_cordoned = any(other.knows_as_cordoned(node.name) for other in observation.nodes)
+    # Without the cordon, a drained node looks like a new one. Unlisted files could hold data.
+    is_known_empty = node.member_settings is not None and not (is_cordoned or node.has_databases)
+    is_out_of_service = node.is_in_maintenance or node.up in ("maintenance_mode", "nolb")
+    applies = {
+        NodeStatus.RENAMED: pod in renamed_pods(observation),
+        NodeStatus.NOT_JOINED: not _has_joined(observation, node),
+        NodeStatus.REFILLING: node.is_refilling or (has_lost_volume and is_behind),
+        NodeStatus.MAINTENANCE: is_out_of_service and not node.is_leaving,
+        NodeStatus.DISCONNECTED: bool(node.members & observation.available_names - node.connected),
+        NodeStatus.DAMAGED: has_damaged_copies,
+        NodeStatus.BEING_DRAINED: node.is_leaving
+        or (is_cordoned and _drain_has_work(observation, node)),
+        NodeStatus.DRAINED: is_drained(observation, node),
+        NodeStatus.CATCHING_UP: is_behind or bool(observation.missing_maps.get(pod)),
+        NodeStatus.NOT_READY: node.up != "ok" or pod in observation.topology.unready_pods,
+        NodeStatus.NO_DATA: not has_copies and is_known_empty,
+        NodeStatus.NO_COPIES: not has_copies,
+    }
+    return next((status for status in NodeStatus if applies.get(status)), NodeStatus.SERVING)
+
+
+def _status_without_node(observation: Observation, pod: str) -> NodeStatus:
+    unavailable, expected = observation.unavailable.get(pod), observation.topology.pod(pod)
+    if unavailable is None or expected is None:
+        return NodeStatus.UNKNOWN
+    if unavailable.refusal is not None or unavailable.kind is Unavailability.DENIED:
+        return NodeStatus.LOGIN_FAILED
+    if unavailable.kind in (Unavailability.TOO_OLD, Unavailability.ROLLED_BACK):
+        return NodeStatus.TOO_OLD
+    if not expected.addresses:
+        return NodeStatus.NO_ADDRESS
+    was_queried = unavailable.address is not None or unavailable.timed_out
+    is_silent = was_queried and not unavailable.has_responded
+    return NodeStatus.UNREACHABLE if is_silent else NodeStatus.UNKNOWN
+
+
+def _has_joined(observation: Observation, node: Node) -> bool:
+    """Whether a node is a member of the largest cluster, and that cluster's setup is finished.
+
+    The node and its peers must list each other: after the loss of its volume, only the peers list
+    the node, and a removed node that returns with its old volume is listed by none of them.
+    """
+    cluster = observation.cluster_of(node)
+    largest = next(iter(observation.existing_clusters), cluster)
+    if cluster is not largest or not cluster.finished:
+        return False
+    peers = [other for other in cluster.nodes if other is not node and not other.is_standalone]
+    if node.is_standalone:
+        return node.finished and not peers and (cluster.exists or not observation.expects_several)
+    return not peers or any(node.name in peer.members for peer in peers)
+
+
+def _drain_has_work(observation: Observation, node: Node) -> bool:
+    """Whether the drain of a cordoned node is known to be unfinished. If neither this nor
+    ``is_drained`` is true, for example because a peer is down, the status claims neither."""
+    return (
+        node.name not in observation.cordoned  # some nodes have not learned of the cordon
+        or bool(observation.mapped_on(node.name))
+        or any(copy.node == node.name for copy in observation.copies.unmapped.unverified)
+    )
+
+
+def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
+    """Counts the shard copies of a pod. For an unavailable pod, its peers' shard maps are used."""
+    node = observation.node(pod)
+    listed = [name for name, owner in observation.pod_by_name.items() if owner == pod]
+    names = [node.name] if node else listed
+    # A new or emptied node lacks shard maps that the unavailable nodes could have.
+    has_all_maps = not observation.unavailable or any(
+        other.has_seen_setup and other.maps and not other.is_refilling
+        for other in observation.nodes
+    )
+    if not names or not has_all_maps or pod in renamed_pods(observation):
+        return CopyCounts()
+    copies = observation.copies
+    total = sum(len(observation.mapped_on(name)) for name in names)
+    verified = sum(copies.tally.verified_by_node.get(name, 0) for name in names)
+    behind = sum(len(copies.files_on(name, CopyState.INCOMPLETE)) for name in names)
+    return CopyCounts(total, verified, behind if verified or behind or not total else None)
