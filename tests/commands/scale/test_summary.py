@@ -147,3 +147,9 @@ def test_the_plan_fits_a_terminal(make_sandbox: Make, old: int, new: int) -> Non
     plan = lines[next(number for number, line in enumerate(lines) if "COPIES NOW" in line) :]
     assert max(map(len, plan)) <= COLUMNS
     assert not any("CONNECTED" in line for line in lines)
+
+
+@pytest.mark.slow
+def test_new_pods_are_expected_on_the_only_kubernetes_node(make_sandbox: Make) -> None:
+    """If the dry run placed them elsewhere, it would move a copy of every range to spread it."""
+    assert_runs_as_planned(with_data(make_sandbox, 3), "scale --replicas=4", waits=1)
