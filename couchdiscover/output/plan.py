@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from couchdiscover.output.listing import counted, describe_size
 from couchdiscover.output.report import PlanSummary, PodPlan, StepReport
 
-UNKNOWN = "unknown"
+UNKNOWN_AMOUNT = "unknown"
 
 STEPS_FOR_ONE_FILE = {
     "copy_shards": ("Create {}.", "new shard copy", "new shard copies"),
@@ -26,13 +26,14 @@ def pod_rows(summary: PlanSummary) -> list[Sequence[str]]:
 
 def _pod_row(pod: PodPlan) -> Sequence[str]:
     copies = (
-        UNKNOWN if count is None else f"{count:,}" for count in (pod.copies, pod.copies_after)
+        UNKNOWN_AMOUNT if count is None else f"{count:,}"
+        for count in (pod.copies, pod.copies_after)
     )
     return [pod.pod, *copies, _size(pod.bytes), _size(pod.bytes_after), pod.change or ""]
 
 
 def _size(size: int | None) -> str:
-    return UNKNOWN if size is None else describe_size(size)
+    return UNKNOWN_AMOUNT if size is None else describe_size(size)
 
 
 def cost_lines(summary: PlanSummary) -> list[str]:

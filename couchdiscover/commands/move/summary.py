@@ -14,6 +14,7 @@ from msgspec import Struct
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.move import phases
 from couchdiscover.commands.move.placement import EMPTY_COPY, immovable_databases
+from couchdiscover.commands.move.results import Sizes
 from couchdiscover.commands.move.steps import CopyShard, DropCopy, Move
 from couchdiscover.couch.shards import NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
@@ -21,8 +22,6 @@ from couchdiscover.output.listing import LONGEST, clip, counted, describe_size, 
 from couchdiscover.output.report import PlanSummary, PodPlan
 
 AFTER_DRY_RUN = "Run the command without --dry-run."
-
-Sizes = Mapping[ShardFile, int]
 
 
 class Forecast(Struct, frozen=True):

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.move.goals import Rebalance
 from couchdiscover.commands.move.placement import needed_moves
+from couchdiscover.commands.move.results import Sizes
 from couchdiscover.commands.move.steps import CopyShard, RestartNode
-from couchdiscover.commands.move.summary import Forecast, Sizes, summarize
+from couchdiscover.commands.move.summary import Forecast, summarize
 from couchdiscover.commands.run.steps import AddNode, RemoveOldName
 from couchdiscover.commands.scale.steps import Change, ScaleStep, SetReplicas
 from couchdiscover.engine.steps import Step
