@@ -242,7 +242,7 @@ def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
 
 @nox.session
 def pages(session: nox.Session) -> None:
-    """Updates the picture in docs/design/how-it-works.md, and the tables of options."""
+    """Updates the picture of the folders, the tables of options, and the README's links to code."""
     install_project(session)
-    for module in ("architecture", "options_page"):
+    for module in ("architecture", "options_page", "readme_links"):
         session.run("python", "-m", f"tests.support.{module}", env={"PYTHONPATH": str(ROOT)})

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.support import readme_links
 from tests.support.examples import ROOT
 from tests.support.nodes import Make, create_documents
 from tests.support.processes import MAX_SECONDS, Result
@@ -149,14 +150,10 @@ def test_the_readme_shows_the_real_output_of_a_first_run(make_sandbox: Make) -> 
 
 
 def test_the_readme_links_each_step_to_its_function() -> None:
-    links = re.findall(
-        r"\[`(\w+)`\]\((couchdiscover/\S+\.py)#L(\d+)\)", (ROOT / "README.md").read_text()
-    )
-    assert {"enable", "add", "finish", "repair"} < {name for name, _, _ in links}
-    for name, path, line in links:
-        lines = enumerate((ROOT / path).read_text().splitlines(), 1)
-        found = [number for number, text in lines if f"def {name}(" in text]
-        assert int(line) in found, f"In README.md, link {name} to line {found}."
+    readme = readme_links.README.read_text()
+    linked = {link["name"] for link in readme_links.LINK.finditer(readme)}
+    assert {"enable", "add", "finish", "repair"} < linked
+    assert readme == readme_links.with_current_lines(readme), "Run `nox -s pages`."
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(7, id="more pods than the last line names")])
