@@ -116,8 +116,6 @@ class PortForwards(Route):
     cluster has pods with the same names. ``kubeconfig`` is as in KUBECONFIG.
     """
 
-    is_local = True
-
     def __init__(
         self,
         namespace: str,

@@ -19,9 +19,6 @@ class Address(Struct, frozen=True):
 class Route:
     """How requests get to a pod. These go directly to its address. Any thread may use it."""
 
-    is_local = False
-    """Whether a node sees the requests come from its own pod, like those of its probes."""
-
     def entrance(self, pod: str, address: Address) -> Address:
         """Returns where to connect to reach this address of a pod.
 
