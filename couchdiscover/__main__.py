@@ -1,4 +1,4 @@
-"""``python -m couchdiscover``, and the console scripts."""
+"""The entry point of ``python -m couchdiscover`` and of the console scripts."""
 
 import gc
 import os
@@ -7,13 +7,14 @@ from contextlib import suppress
 
 
 def main() -> None:
-    """Runs the command line and ends the process with ``os._exit``.
+    """Runs the command line, and ends the process without Python's normal shutdown.
 
-    A thread that was left behind may be inside OpenSSL; the interpreter's normal shutdown would
-    crash it, and the exit code would be that of the crash.
+    A worker thread that we stopped waiting for (``net/workers.py``) may still be inside OpenSSL.
+    The normal shutdown would crash that thread, and the crash would replace our exit code. So we
+    flush the output ourselves and call ``os._exit``.
     """
-    # Imported modules stay until the end. Searching them for garbage took a fifth of the time of a
-    # run that finds everything done.
+    # Imported modules are never garbage, but scanning them took a fifth of the time of a run with
+    # nothing to do. cli/command.py enables the garbage collector again after the imports.
     gc.disable()
     from couchdiscover.cli.main import begin
 

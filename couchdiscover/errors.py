@@ -1,13 +1,16 @@
-"""The errors that end a run. Each class has its exit code and its ``result`` for JSON."""
+"""The exceptions that end a command, each with its exit code and its ``result`` in the JSON output.
+
+Scripts decide what to do next from the exit code, so the classes are divided by what the user has
+to do, and not by where the error occurred.
+"""
 
 from typing import ClassVar
 
 
 class CouchdiscoverError(Exception):
-    """Base class of all errors that this program raises on purpose.
+    """The base class of the errors that couchdiscover raises on purpose. Used directly for a bug.
 
-    The text says what happened, why, and what to do next. ``reason`` is the key of the problem that
-    caused the error (``diagnose/problems.py``), None if none of these did.
+    The message is shown to the user, and says what happened, why, and what to do next.
     """
 
     exit_code: ClassVar[int] = 1
@@ -16,6 +19,8 @@ class CouchdiscoverError(Exception):
     def __init__(self, text: str, reason: str | None = None) -> None:
         super().__init__(text)
         self.reason = reason
+        """The key of the problem that caused the error (``diagnose/problems.py``), if there is
+        one."""
 
 
 class InvalidConfig(CouchdiscoverError):
@@ -26,21 +31,21 @@ class InvalidConfig(CouchdiscoverError):
 
 
 class Incomplete(CouchdiscoverError):
-    """Something is left to do that this command does not do. For example, a person must do it."""
+    """Work remains that this command will not do, for example a fix that needs a person."""
 
     exit_code = 3
     result = "incomplete"
 
 
 class TimedOut(CouchdiscoverError):
-    """The deadline has passed. The text names the pods, and what each of them should have done."""
+    """The deadline has passed. The message says what the command was waiting for."""
 
     exit_code = 4
     result = "timed_out"
 
 
 class Denied(CouchdiscoverError):
-    """CouchDB refused the credentials, or Kubernetes the access."""
+    """CouchDB rejected the credentials, or Kubernetes denied access."""
 
     exit_code = 5
     result = "denied"
@@ -54,10 +59,10 @@ class Unsafe(CouchdiscoverError):
 
 
 class Interrupted(BaseException):
-    """A signal has ended the run. The exit code is 128 + the signal's number.
+    """SIGTERM or SIGINT has ended the command. The exit code is 128 plus the signal's number.
 
-    This is a ``BaseException``, so that no ``except Exception`` catches it as a failure of the
-    interrupted code.
+    This derives from ``BaseException``, so that no ``except Exception`` mistakes it for a failure
+    of the code that happened to be running.
     """
 
     result: ClassVar[str] = "interrupted"
@@ -69,15 +74,13 @@ class Interrupted(BaseException):
 
 
 class NotReadyYet(CouchdiscoverError):
-    """Something is missing that could still appear. The loop waits for it until the deadline.
-
-    ``retry_after`` is the number of seconds until the next try, None if it does not matter.
-    """
+    """Something is missing that could still appear, so the loop retries until the deadline."""
 
     exit_code = 4
     result = "timed_out"
     retry_after: float | None = None
+    """Seconds until the next attempt, or None for the loop's usual short pause."""
 
 
 class ApiUnavailable(NotReadyYet):
-    """The Kubernetes API gives no valid answer, so nothing is known about the cluster."""
+    """The Kubernetes API gives no valid response, so nothing is known about the cluster."""

@@ -1,4 +1,8 @@
-"""``couchdiscover demo``: plays a scenario, or rehearses with the user's own manifests."""
+"""The ``demo`` command: plays a scenario locally, or rehearses with the user's own manifests.
+
+The implementation is in ``couchdiscover_sandbox``, a separate distribution that may not be
+installed. This module only checks the options and imports that package on demand.
+"""
 
 from collections.abc import Mapping
 from importlib.util import find_spec
@@ -115,9 +119,9 @@ def demo(
 def _find_obstacle(
     statefulset: Mapping[str, object], name: str, variables: Mapping[str, str]
 ) -> str:
-    """Returns why no pod can start, in the words that ``run`` uses for a real StatefulSet.
+    """Returns why the StatefulSet's pods cannot start, in the same words as ``run``, or "".
 
-    ``name`` and ``variables`` are those of CouchDB's container.
+    ``name`` is the name of CouchDB's container, and ``variables`` is that container's environment.
     """
     from couchdiscover.kube.objects import parse
     from couchdiscover.kube.statefulset import StatefulSet

@@ -1,6 +1,10 @@
-"""The two kinds of help: ``-h`` fits one screen, and ``--help`` has all options.
+"""Provides two levels of help: ``-h`` fits on one screen, while ``--help`` lists every option.
 
-Contexts and formatters are ``Any``, because some versions of typer have their own copy of click.
+typer treats both flags alike, and its full help is too long for a quick look. So these subclasses
+note which flag was used, and format the short help themselves.
+
+Contexts and formatters are typed as ``Any``, because some versions of typer bundle their own copy
+of click, with different classes.
 """
 
 from collections.abc import Sequence
@@ -16,11 +20,12 @@ NAMING_RULE = (
 )
 
 _IS_SHORT = "couchdiscover.is_short_help"
-"""A key in the context's ``meta``. click does not say whether ``-h`` or ``--help`` was used."""
+"""The key in the context's ``meta`` under which we note that the short help is wanted, because
+click does not say whether ``-h`` or ``--help`` was used."""
 
 
 class Command(TyperCommand):
-    """A command. Its ``-h`` shows the options that have no panel."""
+    """A subcommand, whose ``-h`` shows only the usual options: those without a help panel."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Notes which help is wanted, and parses the arguments."""
@@ -28,13 +33,14 @@ class Command(TyperCommand):
         return super().parse_args(ctx, args)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
-        """Writes the help that is wanted."""
+        """Writes the short help for ``-h``, or typer's full help for ``--help``."""
         options = [option for option in self.params if isinstance(option, TyperOption)]
         if ctx.meta.get(_IS_SHORT):
             rows = [_option_row(option, ctx) for option in options if not option.rich_help_panel]
             _write_short_help(self, ctx, formatter, "Usual options", rows)
             return
-        # Only here, because the error for an invalid value should still name the variable.
+        # The epilog explains the variables, so hide them in the rows. We do that here instead of in
+        # the options' definitions, so that the error for an invalid value still names the variable.
         for option in options:
             option.show_envvar = False
             if isinstance(option.show_default, str):  # typer would write [default: (5m)]
@@ -46,7 +52,7 @@ class Command(TyperCommand):
 
 
 class Program(TyperGroup):
-    """The group of all commands. Its ``-h`` lists them."""
+    """The top-level command, whose ``-h`` lists the subcommands."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Notes which help is wanted, and parses the arguments."""
@@ -54,7 +60,7 @@ class Program(TyperGroup):
         return super().parse_args(ctx, args)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
-        """Writes the help that is wanted."""
+        """Writes the list of commands for ``-h``, or typer's full help for ``--help``."""
         if not ctx.meta.get(_IS_SHORT):
             super().format_help(ctx, formatter)
             return
@@ -66,7 +72,7 @@ class Program(TyperGroup):
 def _write_short_help(
     command: Command | Program, ctx: Any, formatter: Any, title: str, rows: Sequence[Sequence[str]]
 ) -> None:
-    """It has no frames, because they would take the room of several options."""
+    """Writes the short help, without typer's frames, which would crowd out several options."""
     command.format_usage(ctx, formatter)
     formatter.write_paragraph()
     formatter.write_text(_summary(command.help))
@@ -86,7 +92,7 @@ def _option_row(option: TyperOption, ctx: Any) -> tuple[str, str]:
 
 
 def _describe_variables(options: Sequence[TyperOption]) -> str:
-    """Returns the naming rule, with its exceptions among these options."""
+    """Explains how environment variables are named, and which of these options are exceptions."""
     variables = {option.opts[0]: option.envvar for option in options}
     irregular = [
         f"`{variable}` sets `{name}`"

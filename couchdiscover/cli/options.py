@@ -1,6 +1,8 @@
-"""All options. Each sets the field with its name, in ``Settings`` or in ``Outputs``.
+"""Defines each command-line option once, so that several commands can share it.
 
-The field has the type and the default. ``app.py`` says which options a command has.
+Each option sets the field of the same name in ``Settings`` or ``Outputs``, and takes its type and
+default from that field. For example, ``option("dry_run", …)`` defines ``--dry-run``, which sets
+``Settings.dry_run``. ``app.py`` lists which options each command accepts.
 """
 
 import inspect
@@ -20,7 +22,7 @@ PREFIX = "COUCHDISCOVER_"
 KUBERNETES, CONNECTION, LOG = "Kubernetes", "Connection to CouchDB", "Log"
 FORMING, SHARED, COPIES = "Forming the cluster", "Shared settings", "Shard copies"
 RISKS, HOOKS = "Accepting risks", "Hooks of Helm and other tools"
-"""Panels of ``--help``. ``-h`` shows only the options without a panel."""
+"""The headings under which ``--help`` groups the options. ``-h`` shows only ungrouped options."""
 
 
 class Format(StrEnum):
@@ -40,34 +42,42 @@ class LogLevel(StrEnum):
 
 
 class Outputs(Struct, frozen=True):
-    """Where and how a run reports."""
+    """The options that control the log and the result.
+
+    They are separate from ``Settings``, because they are also needed to report invalid settings.
+    """
 
     result_format: Format = Format.TEXT
+    """The format of the result on stdout (``--output``)."""
     log_format: Format = Format.TEXT
+    """The format of the log on stderr."""
     log_level: LogLevel | None = None
+    """None falls back to the variable ``LOG_LEVEL``, and then to INFO."""
     termination_log: Path | None = None
+    """The file for the final message. None uses /dev/termination-log if it is writable."""
 
 
 _FIELDS = {field.name: field for field in (*structs.fields(Settings), *structs.fields(Outputs))}
 
 
 def variable_of(flag: str) -> str:
-    """Returns the usual variable of an option such as ``--log-level``."""
+    """Derives a variable's name from a flag: ``COUCHDISCOVER_LOG_LEVEL`` from ``--log-level``."""
     return PREFIX + flag.partition("/")[0].removeprefix("--").replace("-", "_").upper()
 
 
 def option(
     name: str, text: str, *flags: str, panel: str | None = None, **details: Any
 ) -> inspect.Parameter:
-    """Returns the parameter from which typer makes an option. ``details`` are for ``typer.Option``.
+    """Defines the option for the field ``name``, as a function parameter that typer can read.
 
-    Unless they are given, the flag and the variable follow from the field's ``name``. A field with
-    several values makes a repeatable option.
+    ``text`` is the help text, and ``details`` are passed to ``typer.Option``. By default, the flag
+    is derived from ``name``, and the environment variable from the flag. ``envvar=None`` means that
+    no variable can set the option. A field with several values becomes a repeatable option.
     """
     kind, default = _FIELDS[name].type, _FIELDS[name].default
     if get_origin(kind) in (tuple, Mapping):
         kind, default = list[str] | None, None
-    elif "parser" in details:  # typer would pass it the default, too
+    elif "parser" in details:  # typer would also run the default through the parser
         default = None
     flags = flags or (f"--{name.replace('_', '-')}",)
     details = {"envvar": variable_of(flags[0]), "case_sensitive": False, **details}

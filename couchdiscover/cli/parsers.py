@@ -1,5 +1,8 @@
-"""Parses the values that typer does not know. Each function raises ``typer.BadParameter``, whose
-text says what to use instead."""
+"""Parses and validates the option values that typer has no type for, such as durations.
+
+For an invalid value, the functions raise ``typer.BadParameter`` with a message that says what to
+use instead.
+"""
 
 import re
 import ssl
@@ -21,7 +24,7 @@ def _invalid(text: str, advice: str) -> typer.BadParameter:
 
 
 def duration(text: str) -> float:
-    """Returns the seconds of a duration such as ``90``, ``90s``, ``5m`` or ``1h``."""
+    """Converts a duration such as ``90``, ``90s``, ``5m`` or ``1h`` to seconds."""
     match = _DURATION.fullmatch(text.strip())
     if match is None:
         raise _invalid(text, "Use a duration such as 90s, 5m or 1h.")
@@ -29,7 +32,7 @@ def duration(text: str) -> float:
 
 
 def positive_duration(text: str) -> float:
-    """Returns the seconds of a duration that is not 0."""
+    """Like ``duration``, but rejects 0."""
     seconds = duration(text)
     if seconds == 0:
         raise _invalid(text, "Use more than 0 seconds.")
@@ -37,7 +40,7 @@ def positive_duration(text: str) -> float:
 
 
 def percentage(text: str) -> float:
-    """Returns 0.1 for ``10%`` or ``10``."""
+    """Converts a whole percentage from 1 to 99 to a fraction: ``10%`` or ``10`` gives 0.1."""
     try:
         return parse_number(text.removesuffix("%"), 99) / 100
     except ValueError as error:
@@ -45,7 +48,7 @@ def percentage(text: str) -> float:
 
 
 def name(text: str) -> str:
-    """Returns the name of a Kubernetes object."""
+    """Returns ``text`` if it is a valid name for a Kubernetes object."""
     if not is_subdomain(text):
         raise _invalid(text, "Use a Kubernetes name: lower-case letters, digits and hyphens.")
     return text
@@ -62,8 +65,11 @@ def statefulset(text: str) -> str:
 
 
 def port(text: str) -> int | None:
-    """Returns a port number, or None for the value that Kubernetes gives to COUCHDISCOVER_PORT if a
-    Service is called couchdiscover."""
+    """Parses a port number. Returns None, meaning "not given", for a value like ``tcp://…``.
+
+    If a Service is called couchdiscover, Kubernetes sets COUCHDISCOVER_PORT to such a value in the
+    namespace's pods, and that happens to be the variable of our ``--port``.
+    """
     try:
         return None if text.startswith("tcp://") else parse_number(text, 65535)
     except ValueError as error:
@@ -71,7 +77,7 @@ def port(text: str) -> int | None:
 
 
 def certificates(path: str) -> str:
-    """Returns the path of a file that contains CA certificates."""
+    """Returns ``path``, after checking that CA certificates can be loaded from that file."""
     try:
         ssl.create_default_context(cafile=path)
     except OSError as error:
@@ -81,13 +87,13 @@ def certificates(path: str) -> str:
 
 
 def comma_separated(values: Sequence[str] | None) -> list[str]:
-    """Returns the distinct values of a repeatable option. One argument may contain several."""
+    """Splits the values of a repeatable option at commas, and drops empty and duplicate ones."""
     parts = (part.strip() for value in values or () for part in value.split(","))
     return [*dict.fromkeys(filter(None, parts))]
 
 
 def databases(values: Sequence[str] | None) -> list[str]:
-    """Returns the names of databases, without those that couchdiscover always creates."""
+    """Validates the names of ``--ensure-db``, and drops the system databases that are implied."""
     names = [name for name in comma_separated(values) if name not in DEFAULT_DATABASES]
     for name in names:
         if not _DATABASE.fullmatch(name):
@@ -96,7 +102,10 @@ def databases(values: Sequence[str] | None) -> list[str]:
 
 
 def former_names(values: Sequence[str] | None) -> dict[str, str]:
-    """Returns pods by old node name from values such as ``OLD=POD``. Both must be unique."""
+    """Parses the ``OLD=POD`` values of ``--former-name`` into a map from old node name to pod.
+
+    Each node name and each pod may appear only once.
+    """
     pods: dict[str, str] = {}
     for entry in comma_separated(values):
         old, _, pod = entry.rpartition("=")

@@ -1,4 +1,13 @@
-"""The signals and the standard streams of this process."""
+"""Sets up signal handling and the standard streams, so that the exit code is always meaningful.
+
+In a container we may be PID 1, which ignores SIGTERM and SIGINT unless it has a handler. Our
+handler raises ``Interrupted``, so that the command can clean up and report what it has done. That
+exception can get lost on its way up, so the signal is also recorded, and the loop checks for it
+with ``stop_if_interrupted``.
+
+Output can fail too, as in ``couchdiscover check | head -1``. ``protect`` keeps such a failure from
+replacing the command's exit code.
+"""
 
 import io
 import os
@@ -18,10 +27,7 @@ _caught: list[Interrupted] = []
 
 
 def catch_signals() -> None:
-    """Makes the first SIGTERM or SIGINT raise Interrupted. A second one ends the process at once.
-
-    Without a handler, a process with PID 1 ignores both signals.
-    """
+    """Makes the first SIGTERM or SIGINT raise Interrupted, and a second one exit at once."""
     for number in _SIGNALS:
         signal.signal(number, _interrupt)
 
@@ -29,16 +35,17 @@ def catch_signals() -> None:
 def _interrupt(number: int, _frame: FrameType | None) -> None:
     interrupted = Interrupted(number, signal.Signals(number).name)
     if _caught:
-        os._exit(interrupted.exit_code)  # the clean-up could wait for a node that does not answer
+        os._exit(interrupted.exit_code)  # the clean-up could be stuck on an unresponsive node
     _caught.append(interrupted)
     raise interrupted
 
 
 def interruption() -> Interrupted | None:
-    """Returns the exception of a signal that has arrived, or None.
+    """Returns the exception for a signal that has arrived, or None if none has.
 
-    The exception may have been lost. A failure in a ``finally`` block replaces it. And during the
-    import of a C extension, Python converts it to an ImportError, which a library may catch.
+    This still works if the exception that the handler raised was lost. A failure in a ``finally``
+    block replaces that exception, for example, and during the import of a C extension Python
+    converts it to an ImportError, which a library may catch.
     """
     return _caught[0] if _caught else None
 
@@ -50,11 +57,13 @@ def stop_if_interrupted() -> None:
 
 
 def protect() -> None:
-    """Discards output that cannot be written, so that it does not change the exit code.
+    """Makes stdout and stderr discard what cannot be written, so that the exit code is unaffected.
 
-    Printing to a closed pipe or a full disk raises OSError, also when Python exits, which then sets
-    the exit code to 120. Closed streams are opened on /dev/null, which gets the lowest file
-    descriptor: otherwise the next socket would get it.
+    Writing to a closed pipe or a full disk raises OSError, and if that happens while Python exits,
+    the exit code becomes 120.
+
+    A standard stream that was closed from the start is opened on /dev/null, which takes the lowest
+    free file descriptor. Otherwise, the next socket would get the stream's descriptor.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
@@ -80,7 +89,7 @@ class _Discarding(io.FileIO):
     """A file that discards data that it cannot write."""
 
     def write(self, data: "ReadableBuffer") -> int:
-        """Writes data. If that fails, it returns as if the data was written."""
+        """Writes the data, and pretends to have succeeded if that fails."""
         try:
             return super().write(data) or 0
         except OSError:

@@ -1,1 +1,9 @@
-"""CouchDB's HTTP API, without decisions. ``reader.py`` reads, and only ``writer.py`` writes."""
+"""A client for CouchDB's HTTP API. It sends requests and parses responses, but makes no decisions.
+
+Start with ``shards.py``, which defines shard files, copies and shard maps. ``reader.py`` has a
+method for each endpoint that we read, and ``writer.py`` has all the writes. Both send their
+requests through ``wire.py``, and ``answers.py`` validates the responses.
+
+``catalog.py``, ``file_sets.py`` and ``shard_maps.py`` are collections that keep a cluster with a
+hundred thousand databases in little memory.
+"""

@@ -1,7 +1,11 @@
-"""Gives each database a number, so that a set of a hundred thousand needs only a few kilobytes.
+"""Assigns a number to each database, so that large sets of databases can be stored as bitmaps.
 
-All nodes and all observations of a process share the one ``CATALOG``, so each name is in memory
-once. Like ``sys.intern``, it only saves memory: a number does not say that a database exists.
+A cluster can have a hundred thousand databases, and we hold many sets of them, for each node and
+each range. As Python objects, these sets would take a lot of memory, whereas a compressed bitmap of
+their numbers needs only a few kilobytes (``file_sets.py``).
+
+The whole process shares one ``CATALOG``, so each name is in memory once. Like ``sys.intern``, it
+only saves memory: a number is never released, and does not prove that its database exists.
 """
 
 from array import array
@@ -10,10 +14,11 @@ from threading import Lock
 
 
 class _Texts:
-    """A growing list of short texts. A ``str`` would need 60 more bytes for each."""
+    """An append-only list of short strings in one buffer. A ``str`` needs 60 more bytes each."""
 
     def __init__(self) -> None:
         self._bytes = bytearray()
+        # Text i lies between the offsets at i and i + 1, so there is one more offset than texts.
         self._starts = array("L", [0])
 
     def append(self, text: str) -> int:
@@ -27,19 +32,21 @@ class _Texts:
 
 
 class Catalog:
-    """The numbers of databases, and of the revisions of their shard maps. Threads can share it.
+    """Numbers the databases and the revisions of their shard maps. Threads can share it.
 
-    A database that was created again has another suffix, and gets another number.
+    A database is identified by its name and the suffix of its files. If it is deleted and created
+    again, its suffix changes, and so it is assigned another number.
     """
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._names = list[str]()
         self._suffixes = _Texts()
+        # Most names have only one number, so only re-created databases pay for a tuple.
         self._first_numbers = dict[str, int]()
         self._later_numbers = dict[str, tuple[int, ...]]()
         self._revisions = _Texts()
-        self._last_revisions = array("I")
+        self._last_revisions = array("I")  # by database number, an index into `_revisions`
         self._no_revision = self._revisions.append("")
 
     def __len__(self) -> int:
@@ -58,11 +65,12 @@ class Catalog:
         return None
 
     def register(self, name: str, suffix: str) -> int:
-        """Returns the number of a database. A new database gets the next number."""
+        """Returns the number of a database, and assigns the next free number if it has none yet."""
         number = self._first_numbers.get(name)
         if number is not None and self._suffixes[number] == suffix:
             return number  # the usual case, for each file of each node
         with self._lock:
+            # It may have another suffix, or another thread may just have registered it.
             number = self.find(name, suffix)
             return self._append(name, suffix) if number is None else number
 
@@ -70,7 +78,7 @@ class Catalog:
         number = self._suffixes.append(suffix)
         self._names.append(name)
         self._last_revisions.append(self._no_revision)
-        # This comes last, because other threads find the number without the lock.
+        # Publish the number last, because other threads look it up without taking the lock.
         if name in self._first_numbers:
             self._later_numbers[name] = (*self._later_numbers.get(name, ()), number)
         else:
@@ -82,12 +90,15 @@ class Catalog:
         return self._names[number]
 
     def suffix(self, number: int) -> str:
-        """Returns the end of the names of a database's files."""
+        """Returns the suffix of a database's file names (``ShardFile.suffix``)."""
         return self._suffixes[number]
 
     def register_revision(self, database: int, revision: str) -> int:
-        """Returns a number for a revision of a database's shard map. Equal numbers mean equal
-        revisions. But a revision gets a new number if another one was registered in between."""
+        """Returns a number for a revision of a database's shard map.
+
+        Equal numbers mean equal revisions, but not the reverse: we only compare with the database's
+        last registered revision, so registering A, B and A again yields three numbers.
+        """
         with self._lock:
             if self._revisions[self._last_revisions[database]] != revision:
                 self._last_revisions[database] = self._revisions.append(revision)

@@ -1,4 +1,8 @@
-"""Remembers the last failed request, so that a timeout can name it."""
+"""Remembers the last failed request, so that a timeout message can name a likely cause.
+
+Callers often continue after a failed request and try again later. If the run then times out, the
+error that held it up would otherwise be lost.
+"""
 
 from msgspec import Struct
 
@@ -7,20 +11,25 @@ from couchdiscover.net.deadline import Deadline
 
 
 class FailureLog(Struct):
-    """The last failed request to any node, also if its caller went on without the answer. Any
-    thread may write to it."""
+    """The last failed request to any node, even if its caller continued without the response.
+
+    Any thread may write to it.
+    """
 
     deadline: Deadline
     _last: Failure | None = None
 
     def note(self, pod: str, failure: CouchFailure) -> None:
-        """Remembers a failure. A 404 is none, and neither is an answer for which no time was
-        left."""
+        """Remembers a failure, unless it is a 404, or a missing response after the run's deadline.
+
+        Callers expect 404s, and a request that had no time left says nothing about the node.
+        """
         if isinstance(failure, ErrorAnswer):
-            is_real = failure.status != 404
+            is_informative = failure.status != 404
         else:
-            is_real = not self.deadline.cuts_short
-        if is_real:
+            # `cuts_short`: the deadline has passed, so the request got almost no time.
+            is_informative = not self.deadline.cuts_short
+        if is_informative:
             self.keep(Failure.to_ask(pod, failure))
 
     def keep(self, failure: Failure) -> None:
@@ -28,6 +37,7 @@ class FailureLog(Struct):
         self._last = failure
 
     def take(self) -> Failure | None:
-        """Returns the last failure since the previous call."""
+        """Returns and forgets the last failure. Returns None if none occurred since the last
+        call."""
         last, self._last = self._last, None
         return last

@@ -1,7 +1,14 @@
-"""Sets of shard files and of shard copies that stay small with a hundred thousand databases.
+"""Sets of shard files, copies and transfers that stay small with a hundred thousand databases.
 
-They hold the numbers of databases (``catalog.py``) in compressed bitmaps. ``&``, ``|`` and ``-`` of
-two such sets take microseconds. Iterating creates an object for each item, so combine sets first.
+We constantly ask questions such as "which files should this node store, but does not?". With
+ordinary sets, each node would need an object for every file. Instead, these sets store a compressed
+bitmap of database numbers (``catalog.py``) for each range, so that ``&``, ``|`` and ``-`` of two
+such sets take microseconds.
+
+Iterating still creates an object for each item, so combine sets first and iterate last.
+
+A *copy* is a shard file on one particular node, and a *transfer* is a pair of copies in which the
+target should receive the source's documents. An *observation* is one reading of the whole cluster.
 """
 
 from collections import defaultdict
@@ -18,18 +25,21 @@ GroupAnswers = TypeVar("GroupAnswers")
 
 
 def names_of(numbers: Iterable[int]) -> list[str]:
-    """Returns the sorted names of the databases with these numbers, each once."""
+    """Returns the sorted names of the databases with these numbers, without repeats."""
     names = sorted(map(CATALOG.name, numbers))
     return [name for index, name in enumerate(names) if not index or name != names[index - 1]]
 
 
 def file_of(number: int, range_: str) -> ShardFile:
-    """Returns a file of the database with this number."""
+    """Returns the shard file for this database number and range."""
     return ShardFile(CATALOG.name(number), range_, CATALOG.suffix(number))
 
 
 class FileSet(MutableSet[ShardFile]):
-    """A set of shard files. Do not change a set that belongs to an observation."""
+    """A set of shard files, stored as one bitmap of database numbers for each range.
+
+    Do not modify a set that belongs to an observation, because other code shares it.
+    """
 
     def __init__(self, files: Iterable[ShardFile] = ()) -> None:
         self._by_range = dict[str, BitMap]()
@@ -37,15 +47,15 @@ class FileSet(MutableSet[ShardFile]):
 
     @classmethod
     def of_numbers(cls, by_range: Mapping[str, BitMap]) -> "FileSet":
-        """Returns the files of the databases with these numbers in each range."""
+        """Builds a set from the database numbers of each range. The bitmaps are copied."""
         files = cls()
         files._by_range = {range_: BitMap(some) for range_, some in by_range.items() if some}
         return files
 
     @classmethod
     def of_paths(cls, paths: Iterable[str]) -> "FileSet":
-        """Returns the files with these names from ``_all_dbs``. It is twice as fast as adding
-        each ``ShardFile``."""
+        """Builds a set from the names in ``_all_dbs``, twice as fast as adding each
+        ``ShardFile``."""
         by_range, unsharded = defaultdict[str, BitMap](BitMap), list[ShardFile]()
         for path in paths:
             if match := SHARD_PATH.fullmatch(path):
@@ -56,7 +66,7 @@ class FileSet(MutableSet[ShardFile]):
         return cls.of_numbers(by_range) | unsharded
 
     def numbers(self, range_: str) -> BitMap:
-        """Returns the numbers of the databases with a file of this range. Do not change them."""
+        """Returns the numbers of the databases with a file of this range. Do not modify them."""
         return self._by_range.get(range_, _NONE)
 
     def without_numbers(self, numbers: BitMap) -> "FileSet":
@@ -88,7 +98,8 @@ class FileSet(MutableSet[ShardFile]):
 
     @property
     def sharded(self) -> "FileSet":
-        """The files that have a range."""
+        """The files that have a range, which excludes node-local databases such as ``_dbs``."""
+        # Node-local databases are stored under the empty range, which we replace with nothing.
         return FileSet.of_numbers({**self._by_range, "": _NONE})
 
     def of_database(self, name: str) -> list[ShardFile]:
@@ -101,7 +112,7 @@ class FileSet(MutableSet[ShardFile]):
         )
 
     def in_order(self) -> Iterator[ShardFile]:
-        """Yields the files in sorted order, without holding all of them."""
+        """Yields the files in sorted order, creating the objects for one database at a time."""
         for name in self.databases:
             yield from self.of_database(name)
 
@@ -124,36 +135,38 @@ class FileSet(MutableSet[ShardFile]):
 
     def add(self, value: ShardFile) -> None:
         """Adds a file."""
-        self._own(value.range).add(CATALOG.register(value.database, value.suffix))
+        self._writable_numbers(value.range).add(CATALOG.register(value.database, value.suffix))
 
     def discard(self, value: ShardFile) -> None:
         """Removes a file if the set has it."""
         if value in self:
-            self._own(value.range).discard(CATALOG.register(value.database, value.suffix))
+            self._writable_numbers(value.range).discard(
+                CATALOG.register(value.database, value.suffix)
+            )
 
     def update(self, files: Iterable[ShardFile]) -> None:
         """Adds files."""
         if isinstance(files, FileSet):
             for range_, numbers in files._by_range.items():
-                self._own(range_).update(numbers)
+                self._writable_numbers(range_).update(numbers)
         else:
             for file in files:
                 self.add(file)
 
-    def _own(self, range_: str) -> BitMap:
+    def _writable_numbers(self, range_: str) -> BitMap:
         if range_ not in self._by_range:
             self._by_range[range_] = BitMap()
         return self._by_range[range_]
 
     def union(self, *others: Iterable[ShardFile]) -> "FileSet":
-        """Returns the files that this set or any other has."""
+        """Returns the files that are in this set or in any of the ``others``."""
         files = FileSet(self)
         for other in others:
             files.update(other)
         return files
 
     def difference(self, *others: Iterable[ShardFile]) -> "FileSet":
-        """Returns the files that no other set has."""
+        """Returns the files of this set that are in none of the ``others``."""
         unwanted = FileSet().union(*others)
         return FileSet.of_numbers(
             {range_: own - unwanted.numbers(range_) for range_, own in self._by_range.items()}
@@ -173,12 +186,15 @@ class FileSet(MutableSet[ShardFile]):
 
 
 _NONE = BitMap()
+"""The empty bitmap, shared by all ranges without files. It must never be modified."""
 
 
 class FileGroup:
-    """Files of one range that have had the same result in each test so far.
+    """Files of one range that stand in for a single file, so that they can be tested all at once.
 
-    A test returns the result for ``file``, and sets aside the files with another result.
+    Each test returns the result for one representative, ``file``, and drops the files with a
+    different result from the group. The files that remain have therefore had the same result in
+    every test so far. See ``group_by_answers``.
     """
 
     def __init__(self, numbers: BitMap, range_: str) -> None:
@@ -187,24 +203,28 @@ class FileGroup:
 
     @classmethod
     def of(cls, file: ShardFile) -> "FileGroup":
-        """Returns a single file."""
+        """Returns a group that contains only this file."""
         return cls(BitMap([CATALOG.register(file.database, file.suffix)]), file.range)
 
     @property
     def files(self) -> FileSet:
-        """The files that were not set aside."""
+        """The files that no test has dropped from the group."""
         return FileSet.of_numbers({self.file.range: self._numbers})
 
     def is_in(self, files: FileSet, range_: str | None = None) -> bool:
-        """Whether a set has the file, or else the file of the same database with ``range_``."""
+        """Tests whether ``files`` contains the representative.
+
+        With ``range_``, it looks for that range of the same database instead.
+        """
         return self._is_among(files.numbers(self.file.range if range_ is None else range_))
 
     def is_true(self, predicate: Callable[[ShardFile], object]) -> bool:
-        """Applies any test. This method is slow, because it tests each file."""
+        """Tests an arbitrary predicate. This is slow, because it is called for each file."""
         range_ = self.file.range
         return self._is_among(BitMap(n for n in self._numbers if predicate(file_of(n, range_))))
 
     def _is_among(self, numbers: BitMap) -> bool:
+        # Keep only the files on the same side of `numbers` as the representative.
         answer = self._first in numbers
         self._numbers = self._numbers & numbers if answer else self._numbers - numbers
         return answer
@@ -213,18 +233,28 @@ class FileGroup:
 def group_by_answers(
     files: FileSet, ask: Callable[[FileGroup], GroupAnswers]
 ) -> Iterator[tuple[GroupAnswers, FileSet]]:
-    """Yields each result of ``ask``, with the files that gave the same answers to it."""
+    """Evaluates ``ask`` once for each kind of file, instead of once for each file.
+
+    ``ask`` must learn about a file through the tests of ``FileGroup``, so that its result holds for
+    all files that remain in the group. We yield that result with those files, and repeat with the
+    dropped files. For example, if ``ask`` only tests whether a node stores the file, it runs at
+    most twice for each range, however many databases there are.
+    """
     for range_ in files.ranges:
-        left = files.numbers(range_)
-        while left:
-            group = FileGroup(left, range_)
-            answers, same = ask(group), group.files
-            yield answers, same
-            left = left - same.numbers(range_)
+        untested = files.numbers(range_)
+        while untested:
+            group = FileGroup(untested, range_)
+            answers, with_same_answers = ask(group), group.files
+            yield answers, with_same_answers
+            untested = untested - with_same_answers.numbers(range_)
 
 
 class FrozenFileSet(AbstractSet[ShardFile]):
-    """Sorted files for a step. Steps must be hashable, and a run keeps all of its steps."""
+    """An immutable set of shard files that iterates in sorted order.
+
+    It is meant for steps, the planned changes to the cluster. Steps must be hashable, and they must
+    be small because a run keeps all of them.
+    """
 
     def __init__(self, files: Iterable[ShardFile]) -> None:
         self._files = FileSet(files)
@@ -247,7 +277,7 @@ class FrozenFileSet(AbstractSet[ShardFile]):
 
 
 class CopySet(MutableSet[Copy]):
-    """A set of shard copies."""
+    """A set of shard copies, stored as one ``FileSet`` for each node."""
 
     def __init__(self, copies: Iterable[Copy] = ()) -> None:
         self._by_node = dict[str, FileSet]()
@@ -261,7 +291,7 @@ class CopySet(MutableSet[Copy]):
         return copies
 
     def on(self, node: str) -> FileSet:
-        """Returns the files of the copies on a node. Do not change them."""
+        """Returns the files of the copies on a node. Do not modify them."""
         return self._by_node[node] if node in self._by_node else FileSet()
 
     @property
@@ -275,7 +305,7 @@ class CopySet(MutableSet[Copy]):
         return FileSet().union(*self._by_node.values())
 
     def in_order(self) -> Iterator[Copy]:
-        """Yields the copies in the order of their files, without holding all of them."""
+        """Yields the copies sorted by file and then by node, without creating them all at once."""
         nodes = self.nodes
         copies = (Copy(node, file) for file in self.files.in_order() for node in nodes)
         return (copy for copy in copies if copy in self)
@@ -331,7 +361,7 @@ class CopySet(MutableSet[Copy]):
 
 
 class _Route(NamedTuple):
-    """What the transfers of many databases have in common."""
+    """The part of a transfer that is the same for many databases."""
 
     source_node: str
     source_range: str
@@ -343,7 +373,7 @@ class _Route(NamedTuple):
 
 
 class TransferSet:
-    """A set of transfers."""
+    """A set of transfers, stored as one ``FileSet`` of target files for each ``_Route``."""
 
     def __init__(self) -> None:
         self._targets = dict[_Route, FileSet]()
@@ -352,8 +382,10 @@ class TransferSet:
         return transfer.target.file in self._targets.get(_Route.of(transfer), ())
 
     def targets_like(self, transfer: Transfer) -> FileSet:
-        """Returns the target files of the transfers from the same node and range to the same node.
-        Do not change them."""
+        """Returns the target files of all transfers with this transfer's nodes and source range.
+
+        Do not modify the result.
+        """
         return self._targets.get(_Route.of(transfer), FileSet())
 
     def add(self, transfer: Transfer) -> None:

@@ -1,8 +1,11 @@
-"""The local documents of clients, in little memory.
+"""Holds the ``_local/`` documents of a shard file in little memory.
 
-Each device that has ever replicated with a database leaves a checkpoint there. A refill or a move
-reads them from every copy, and twice. So they are kept as JSON, which needs a third of the memory.
-Documents with the same text are one object, and are parsed only once.
+CouchDB's internal replication skips local documents, so we have to copy them ourselves when we
+refill a lost volume or move a copy. There can be very many, because each device that has ever
+replicated with a database leaves a checkpoint there, and we read them twice from every copy.
+
+We therefore keep them as JSON text, which needs a third of the memory of parsed documents.
+Documents with identical text share one object, which is parsed only once to compute its digest.
 """
 
 from collections.abc import Iterable
@@ -16,7 +19,10 @@ from couchdiscover.couch.answers import Document
 
 
 class LocalDocument:
-    """Two of them are equal if they differ at most in the order of their keys."""
+    """A local document, stored as JSON text.
+
+    Two documents are equal if they differ at most in the order of their keys.
+    """
 
     __slots__ = ("__weakref__", "_text", "digest", "revision")
 
@@ -26,7 +32,7 @@ class LocalDocument:
         document = self.content()
         number = str(document.get("_rev")).rpartition("-")[2]
         self.revision = int(number) if number.isascii() and number.isdigit() else 0
-        """7 for "0-7", and 0 if the document has no revision."""
+        """The revision's number: 7 for "0-7", and 0 if the document has no revision."""
         self.digest = blake2b(json.encode(document, order="sorted"), digest_size=15).digest()
 
     def __eq__(self, other: object) -> bool:
@@ -36,7 +42,7 @@ class LocalDocument:
         return hash(self.digest)
 
     def content(self) -> Document:
-        """Returns the document with its ``_id`` and ``_rev``, and its keys in their order."""
+        """Parses the document, including ``_id`` and ``_rev``, and keeps the order of its keys."""
         return json.decode(self._text, type=Document)
 
 
@@ -57,15 +63,15 @@ class _RawRows(Struct):
 
 
 _in_use = WeakValueDictionary[bytes, LocalDocument]()
+"""The documents by their text. An entry vanishes once nothing else refers to its document."""
 
 
 def local_rows_in(chunks: Iterable[bytes]) -> list[LocalRow]:
-    """Returns the rows in an answer of ``_local_docs`` with ``include_docs``. Raises
-    msgspec.DecodeError."""
+    """Parses a response to ``_local_docs?include_docs=true``. Raises msgspec.DecodeError."""
     rows = json.decode(b"".join(chunks), type=_RawRows).rows
     return [LocalRow(row.key, _shared(bytes(row.doc))) for row in rows]
 
 
 def _shared(text: bytes) -> LocalDocument:
-    """Returns the object that other copies and readings with this text have, too."""
+    """Returns the document with this text, reusing an existing object if one is still in use."""
     return _in_use.get(text) or _in_use.setdefault(text, LocalDocument(text))

@@ -1,6 +1,9 @@
-"""Checks a password against an administrator's hash, without a login that could lock the account.
+"""Checks a password against an administrator's hash locally, without logging in.
 
-The formats are in CouchDB's source, src/couch/src/couch_passwords.erl.
+CouchDB can lock an account after repeated failed logins, so trying a password that may be wrong is
+risky. If we can read the hash from the node's configuration, we compute the result ourselves. We
+support only PBKDF2 hashes, so for any other entry both ``is_hash_of`` and ``is_hash_of_another``
+are false. The formats are in CouchDB's src/couch/src/couch_passwords.erl.
 """
 
 import hashlib
@@ -12,7 +15,8 @@ _PBKDF2 = re.compile(
     r"-pbkdf2(?::sha(?P<bits>|224|256|384|512))?-"
     r"(?P<key>[0-9a-f]+),(?P<salt>[!-+\--~]+),(?P<rounds>[1-9][0-9]{0,6})"
 )
-"""A hash with fewer than ten million rounds. CouchDB's default is 600,000, which take 0.1 s."""
+"""Matches a PBKDF2 hash with fewer than ten million rounds, which bounds the time of a check.
+CouchDB's default of 600,000 rounds takes 0.1 s."""
 
 
 def is_plain_password(text: str) -> bool:
@@ -36,6 +40,7 @@ def is_hash_of(password: str, text: str) -> bool:
     match = _PBKDF2.fullmatch(text)
     if match is None:
         return False
+    # A hash that names no number of bits uses SHA-1.
     algorithm, salt = f"sha{match['bits'] or 1}", match["salt"].encode()
     key = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, int(match["rounds"]))
     return hmac.compare_digest(key.hex(), match["key"])

@@ -1,7 +1,11 @@
-"""The shard maps of many databases in little memory.
+"""Stores the shard maps of many databases in little memory.
 
-Most maps differ only in name, suffix and revision. The rest is their *layout*, which they share: a
-``ShardMap`` without these three. Ask ``where`` or ``groups`` to judge each layout only once.
+A cluster can have a hundred thousand shard maps, but most of them differ only in the database's
+name, suffix and revision. We call the rest, mainly the nodes of each range, the *layout*. For
+example, if all databases have the same two ranges on the same three nodes, there is one layout.
+
+``ShardMaps`` stores each layout once, with a bitmap of the databases that use it (``catalog.py``).
+Prefer ``where`` or ``groups`` to iterating, because they examine each layout only once.
 """
 
 from array import array
@@ -18,21 +22,23 @@ from couchdiscover.couch.shards import ShardMap
 
 
 class MapGroup(Struct, frozen=True):
-    """The ``numbers`` of the databases whose shard maps have this ``layout``."""
+    """The databases whose shard maps share one layout."""
 
     layout: ShardMap
+    """A shard map with an empty name, suffix and revision."""
     numbers: BitMap
+    """The databases, by their numbers in the ``CATALOG``."""
 
 
 class ShardMaps(Mapping[str, ShardMap]):
-    """Shard maps by database, in the order of the names. Each access creates a ``ShardMap``."""
+    """Shard maps by database, sorted by name. Each access creates a new ``ShardMap`` object."""
 
     def __init__(self, maps: Iterable[ShardMap] = ()) -> None:
-        """Of several maps with the same name, the last one counts."""
-        self._numbers = BitMap()
+        """If several maps belong to the same database name, the last one wins."""
+        self._numbers = BitMap()  # the databases that have a map here
         self._groups = list[MapGroup]()
-        self._group_indexes = dict[Hashable, int]()
-        # The index in these two arrays is the number of a database.
+        self._group_indexes = dict[Hashable, int]()  # each layout's position in `_groups`
+        # These two arrays are indexed by the database's number in the catalog.
         self._group_of = array("I")
         self._revision_of = array("I")
         for shard_map in maps:
@@ -40,7 +46,7 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     @classmethod
     def latest(cls, versions: Sequence["ShardMaps"]) -> "ShardMaps":
-        """Returns, for each database, the shard map that CouchDB would choose."""
+        """Merges several nodes' shard maps, keeping the revisions that CouchDB would prefer."""
         chosen = versions[0] if versions else cls()
         for other in versions[1:]:
             if other is not chosen:
@@ -48,7 +54,7 @@ class ShardMaps(Mapping[str, ShardMap]):
         return chosen
 
     def with_maps(self, maps: Iterable[ShardMap]) -> "ShardMaps":
-        """Returns these shard maps together with ``maps``, which replace those of their names."""
+        """Returns a copy to which ``maps`` are added, replacing any maps of the same name."""
         result = ShardMaps()
         result._numbers = BitMap(self._numbers)
         result._groups = [MapGroup(group.layout, BitMap(group.numbers)) for group in self._groups]
@@ -59,27 +65,36 @@ class ShardMaps(Mapping[str, ShardMap]):
         return result
 
     def differences(self, other: "ShardMaps") -> list[str]:
-        """Returns the sorted databases whose shard maps could differ, or are on one side only."""
+        """Returns the sorted databases whose shard maps could differ, or exist on one side only.
+
+        This can include equal maps, because one revision can have several numbers
+        (``Catalog.register_revision``).
+        """
         if other is self:
             return []
         own, theirs = self._revision_of, other._revision_of
         changed = (n for n in self._numbers & other._numbers if own[n] != theirs[n])
+        # `^` gives the databases that only one side has.
         return names_of((self._numbers ^ other._numbers) | BitMap(changed))
 
     def _winners_over(self, other: "ShardMaps") -> Iterator[ShardMap]:
+        """Yields the maps that ``other`` lacks, or has in a revision that loses against ours."""
         for number in self._numbers:
             if number in other._numbers and self._revision_of[number] == other._revision_of[number]:
-                continue
+                continue  # the same revision, so we need not build the map
             own = self._map(number)
             if own.database not in other or own.wins_over(other[own.database]):
                 yield own
 
     def _put(self, shard_map: ShardMap) -> None:
+        # Remove any map of the same name. It has another number if the database was re-created.
         for former in CATALOG.numbers(shard_map.database):
             if former in self._numbers:
                 self._numbers.remove(former)
                 self._groups[self._group_of[former]].numbers.remove(former)
         number = CATALOG.register(shard_map.database, shard_map.suffix)
+        # Grow both arrays to the catalog's size. The zeros are never read, because only the entries
+        # in `_numbers` count.
         if number >= len(self._group_of):
             missing = len(CATALOG) - len(self._group_of)
             self._group_of.extend(repeat(0, missing))
@@ -90,13 +105,13 @@ class ShardMaps(Mapping[str, ShardMap]):
         self._numbers.add(number)
 
     def _group_index(self, shard_map: ShardMap) -> int:
-        """Returns the index of the group with the layout of this map. It adds a missing group."""
+        """Returns the index of the group with this map's layout, creating the group if needed."""
         by_range, conflicting, moving = shard_map.by_range, shard_map.conflicting, shard_map.moving
         has_duplicates = shard_map.has_duplicates
         moves = None if moving is None else tuple(moving.items())
         key = (*by_range.items(), conflicting, has_duplicates, moves)
         index = self._group_indexes.setdefault(key, len(self._groups))
-        if index == len(self._groups):
+        if index == len(self._groups):  # the layout is new
             layout = ShardMap(
                 "", by_range, conflicting, moving=moving, has_duplicates=has_duplicates
             )
@@ -141,7 +156,7 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     @property
     def groups(self) -> list[MapGroup]:
-        """The databases, grouped by layout. Do not change the groups."""
+        """The databases, grouped by layout. Do not modify the groups."""
         return [group for group in self._groups if group.numbers]
 
     @property
@@ -150,17 +165,17 @@ class ShardMaps(Mapping[str, ShardMap]):
         return [group.layout for group in self.groups]
 
     def split_by_layout(self, files: FileSet) -> Iterator[FileSet]:
-        """Yields the files of the databases with each layout. It omits files without a map."""
+        """Yields ``files`` in one set for each layout, omitting the files without a shard map."""
         for group in self.groups if files else ():
             yield files.with_numbers(group.numbers)
 
     def where(self, is_wanted: Callable[[ShardMap], object]) -> list[str]:
-        """Returns the sorted databases with a wanted layout."""
+        """Returns the sorted names of the databases whose layout satisfies ``is_wanted``."""
         wanted = (group.numbers for group in self.groups if is_wanted(group.layout))
         return names_of(BitMap.union(BitMap(), *wanted))
 
     def files_where(self, is_wanted: Callable[[Sequence[str]], object]) -> FileSet:
-        """Returns the files of the ranges whose nodes, by their names, are wanted."""
+        """Returns the files of the ranges whose list of node names satisfies ``is_wanted``."""
         files = FileSet()
         for group in self.groups:
             ranges = (range_ for range_, names in group.layout.by_range.items() if is_wanted(names))
@@ -177,12 +192,12 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     @cached_property
     def files(self) -> FileSet:
-        """The files of all ranges, also of ranges without a node."""
+        """The files of all ranges, including ranges that list no node."""
         return self.files_where(lambda _: True)
 
     @cached_property
     def files_by_node(self) -> Mapping[str, FileSet]:
-        """The files that each node should have, by node name."""
+        """The files that each node should store, by node name."""
         found = dict[str, FileSet]()
         for group in self.groups:
             for range_, names in group.layout.by_range.items():

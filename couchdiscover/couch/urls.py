@@ -1,14 +1,19 @@
-"""Puts values into URLs. Clients choose most of them, even revisions, so each value is quoted."""
+"""Builds URL paths and queries, and quotes every value in them.
+
+Most values, even revisions, are chosen by CouchDB's clients, so an unquoted "/" or "&" could change
+the meaning of our request.
+"""
 
 import re
 from urllib.parse import quote
 
 _SPECIAL_ID = re.compile("^(_design|_local)%2F")
-"""CouchDB redirects a request for such a document if its first slash is quoted."""
+"""Matches the quoted ID of a design or local document. Its first slash must stay unquoted, because
+CouchDB would otherwise respond with a redirect."""
 
 
 def quoted(value: object) -> str:
-    """Returns a value as one segment of a path, or as one value in a query."""
+    """Quotes a value for use as one path segment, or as one value in a query."""
     return quote(str(value), safe="@")
 
 

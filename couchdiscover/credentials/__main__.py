@@ -1,4 +1,4 @@
-"""``python -m couchdiscover.credentials``."""
+"""The entry point of the credentials Job: ``python -m couchdiscover.credentials``."""
 
 import os
 import sys

@@ -1,9 +1,14 @@
-"""Tells whether a node's release can read the node's volume. Pure.
+"""Detects when a CouchDB release is too old to read the data on its volume.
 
-CouchDB 3.5 writes xxHash checksums. 3.3 knows only MD5, and silently uses the last header of each
-file that it can verify (src/couch/src/couch_file.erl, ``find_header``). So every document goes back
-to the time of the upgrade, and no document can be evidence. But 3.3 lists the names of newer files.
-That is why the evidence is an empty file: the *checksum marker*.
+CouchDB 3.5 writes xxHash checksums, but 3.3 knows only MD5. After a rollback, 3.3 reports no error.
+It silently uses the last header of each file that it can verify (src/couch/src/couch_file.erl,
+``find_header``), so every document reverts to its state at the time of the upgrade.
+
+A warning stored in a document would vanish in the same way. However, 3.3 still lists the names of
+newer files. We therefore create an empty database, the *checksum marker*, on each node that writes
+xxHash. If a 3.3 node lists that database, it has been rolled back.
+
+This module only computes, and sends no requests.
 """
 
 from couchdiscover.cluster.nodes import Node, release_of
@@ -12,12 +17,12 @@ READS_XXHASH = (3, 4)
 """The first release that reads xxHash checksums. It writes them only if it is configured to."""
 
 WRITES_XXHASH = (3, 5)
-"""The first release that writes them by default."""
+"""The first release that writes xxHash checksums by default."""
 
 
 def reads_only_md5(version: str | None) -> bool:
     """Whether a version is known to be one that cannot read xxHash checksums."""
-    return () < release_of(version) < READS_XXHASH
+    return () < release_of(version) < READS_XXHASH  # () stands for a hidden version
 
 
 def writes_xxhash(version: str | None, setting: str) -> bool:
@@ -28,5 +33,5 @@ def writes_xxhash(version: str | None, setting: str) -> bool:
 
 
 def needs_checksum_marker(node: Node) -> bool:
-    """Whether a rollback of this node would hide data, and its volume does not say so yet."""
+    """Whether this node writes xxHash checksums, but its volume has no checksum marker yet."""
     return writes_xxhash(node.version, node.config.xxhash) and not node.has_checksum_marker

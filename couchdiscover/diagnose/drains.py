@@ -17,12 +17,14 @@ def is_drained(observation: Observation, node: Node) -> bool:
     A drain restarts the node before it takes the node out of the shard maps, so no restart can be
     outstanding. An old file that this observation has not compared counts as unsaved.
     """
+    # `is_leaving` means that the drain still keeps the pod out of the Service.
     if node.name not in observation.cordoned or node.name in observation.mapped or node.is_leaving:
         return False
     if observation.unavailable or not have_equal_maps(observation.nodes):
         return False  # another node's shard maps could still list this node
     if observation.maps.where(lambda layout: layout.moving is not None):
-        return False
+        return False  # some shard map still records an unfinished move
+    # The old files whose documents were all found in other copies.
     shared = observation.copies.unmapped.shared
     return all(
         Copy(node.name, file) in shared or file.database in observation.deleted
@@ -44,6 +46,7 @@ def after_drain(observation: Observation) -> str:
     old shard map is still running. ``scale`` waits for those, and verifies the old files again.
     """
     pods = observation.topology.pod_names
+    # A scale-down removes the highest ordinals, so only drained pods at the end can go.
     staying = [*dropwhile(drained_pods(observation).__contains__, reversed(pods))]
     if len(staying) == len(pods):
         return f"Do not scale down: that removes {pods[-1]}"

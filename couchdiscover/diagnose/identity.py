@@ -1,12 +1,24 @@
-"""Compares the settings that all members must share: the administrators' password hashes, the UUID
-and the session secret. Decides which node gets which value if they differ. Pure.
+"""Finds shared settings that differ between members, and decides which node's value to copy.
 
-They differ after every restart of a container of the official image: the password hash is new, and
-the UUID and the secret are missing or come from the environment. So a difference never stops a
-command. A secret from the environment is what the user wants, and is never overwritten.
+All members must have the same administrator password hashes, ``[couchdb] uuid`` and session secret.
+Otherwise a session from one node fails on the next, and replications lose their checkpoints. But
+CouchDB does not replicate its configuration, and a restarted container of the official image hashes
+the password anew, while its UUID and secret are either missing or come from the environment. Such
+differences are routine, so they never stop a command.
 
-Two hashes do not show whether the passwords differ, or which one is newer. So only the hash of
-couchdiscover's own password is copied, unless the user names a source.
+For example, after couchdb-2 restarts, couchdb-0 and couchdb-1 still agree. ``compare_settings``
+then returns a ``Repair`` that copies their values to couchdb-2. Without a majority, the node that
+has run longest is the source. There are three exceptions:
+
+* A secret from the environment is what the user wants, so it is never overwritten.
+* Two hashes do not reveal whether the passwords differ, or which password is newer. So we copy only
+  the hash of couchdiscover's own administrator, unless the user names a source pod
+  (``Policy.sync_settings_from``).
+* If all nodes restart together, they can all lose the UUID. ``run`` therefore stores it in the
+  *volume marker*, a local document on each volume, and we restore this *kept UUID*
+  (docs/design/how-it-works.md, "The UUID").
+
+This module only computes, and sends no requests.
 """
 
 from collections import Counter, defaultdict
@@ -21,58 +33,67 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.output.listing import join_names
 
 TIE_SECONDS = 3.0
-"""Nodes whose uptimes differ by less than this count as equally old, so that pods that start
-together decide alike. In a rolling restart, two pods started 7 s apart (Kubernetes 1.34)."""
+"""Nodes whose uptimes differ by less than this are treated as equally old, so that pods that start
+together choose the same source. It is below the 7 s that we measured between two pods of a rolling
+restart (Kubernetes 1.34)."""
 
 ESTABLISHED_SECONDS = 3600.0
-"""If only one node has a UUID, and has run for so long, its UUID wins over that of the volume
-markers: the user could have set it, and replications use it by now."""
+"""If only one node has a UUID, and has run for this long, its UUID wins over the kept UUID, because
+the user could have set it, and replications use it by now."""
 
 READS_ALL_HASHES = (3, 4)
-"""The first release that knows all schemes of password hashes."""
+"""The first CouchDB release that understands every scheme of password hash."""
 
 LOCAL_SETTINGS = "/opt/couchdb/etc/local.d"
 """The folder in which the official image saves changed settings, and a generated UUID."""
 
 
 class Repair(Struct, frozen=True, order=True):
-    """The node of ``pod`` gets the settings ``keys`` (section/key) from the node of ``source``.
-    ``agreed`` is false if no majority has these values."""
+    """Settings that should be copied from one node to another."""
 
     pod: str
+    """The pod whose node receives the values."""
     source: str
+    """The pod from whose node the values are copied."""
     keys: tuple[str, ...]
+    """The settings, each as ``section/key``."""
     agreed: bool = True
+    """Whether the source was chosen by a majority, by the user or by the kept UUID. False if it is
+    merely the node that has run longest."""
 
 
 class SettingsDifferences(Struct, frozen=True):
-    """The differences between the nodes.
-
-    ``intended`` has all pods if their secrets come from the environment and differ. ``secretless``
-    is true if no node has a secret. ``without_uuid`` are the pods that need the UUID of the volume
-    markers, because no node has it any more. Hashes of different schemes are not compared: a node
-    would take an unknown one for a plain password.
-    """
+    """How the shared settings differ between the nodes: the result of ``compare_settings``."""
 
     repairs: tuple[Repair, ...] = ()
+    """The differences that copying a value resolves."""
     intended: tuple[str, ...] = ()
+    """All compared pods if their session secrets differ but come from the environment, in which
+    case we leave the secrets alone. Otherwise empty."""
     secretless: bool = False
+    """Whether there are several nodes, and none of them has a session secret."""
     without_uuid: tuple[str, ...] = ()
+    """The pods that need the kept UUID from the volume markers, because no node has it any more."""
 
 
 @lru_cache(2)
 def compare_settings(observation: Observation) -> SettingsDifferences:
-    """Compares the members of a finished cluster, setting by setting. Before a cluster is finished,
-    there is nothing to compare: finishing it gives all members the same values."""
-    nodes = observation.joined_nodes
+    """Compares the shared settings of the members, and returns what should be copied where.
+
+    Reports nothing until some node has finished the cluster setup, because the setup's last action,
+    ``finish_cluster``, copies the same values to all members anyway.
+    """
+    nodes = observation.joined_nodes  # the members, and the nodes that this run adds
     if not any(node.finished for node in nodes):
         return SettingsDifferences()
     secrets = {node.pod: node.config.identity.get(SECRET) for node in nodes}
+    # True if the container sets COUCHDB_SECRET, or if we may not read whether it does.
     from_environment = observation.topology.secret_intended
     is_uuid_lost = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
     keys = _shared_keys(observation)
     if is_uuid_lost:
-        keys.remove(UUID)  # no node can give it
+        keys.remove(UUID)  # there is no node to copy it from
+    # Merge the settings that go from the same source to the same pod into one repair.
     keys_by_repair: dict[Repair, list[str]] = {}
     for key in sorted(keys):
         for group in _groups_that_share(observation, key):
@@ -100,10 +121,11 @@ def _shared_keys(observation: Observation) -> set[str]:
 
 
 def _groups_that_share(observation: Observation, key: str) -> Iterable[Sequence[Node]]:
-    """Returns groups of nodes that can take a setting from each other.
+    """Splits the nodes into groups within which a setting can safely be copied.
 
-    A password hash only goes to nodes with the same scheme, unless the user has named a source and
-    all nodes know all schemes.
+    A node would mistake a hash of an unknown scheme for a plain password. A hash is therefore
+    copied only between nodes that use the same scheme, unless the user has named a source and all
+    nodes understand all schemes.
     """
     nodes = observation.joined_nodes
     if not key.startswith("admins/"):
@@ -116,24 +138,33 @@ def _groups_that_share(observation: Observation, key: str) -> Iterable[Sequence[
 
 
 def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
-    """A node with the former credentials neither gives nor gets a hash: only its restart changes
-    it."""
+    """Leaves out the nodes that still use the previous credentials during a password rotation.
+
+    We copy no hash to or from such a node, so that only its restart changes its password.
+    """
     return [node for node in nodes if not node.has_former_credentials]
 
 
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
-    """Returns which nodes of a group get a setting from which node, without ``keys``."""
+    """Chooses the source for one setting, and returns a repair for each node that differs from it.
+
+    The repairs have no ``keys`` yet, so that the caller can merge those of several settings.
+    """
     members = _prior_members(observation, group)
     if not any(key in node.config.identity for node in members):
-        members = group  # only nodes that join have a value
+        members = group  # only joining nodes have a value
     preferred_source = observation.policy.sync_settings_from
     lacking = {node.pod for node in group if key not in node.config.identity}
+    # The source is chosen in this order: a node with the kept UUID if that must be restored, the
+    # pod that the user named, the majority, and the longest-running node. A named pod without a
+    # UUID has none to offer, so it is ignored for that key.
     if key == UUID and preferred_source in lacking:
         preferred_source = None
     source = _agreed_source(members, key, preferred_source)
     if key == UUID and _needs_kept_uuid(observation):
         source = _node_with_kept_uuid(observation)
     agreed = source is not None
+    # If the user named a pod that we cannot use, we copy nothing instead of guessing.
     if source is None and preferred_source is None:
         source = _longest_running(members, key)
     if source is None:
@@ -144,25 +175,34 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
 
 
 def _prior_members(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
-    """Returns the nodes whose values count: a node that joins does not count."""
+    """Returns the nodes that were members before this run, or all ``nodes`` if none of them was.
+
+    This keeps joining nodes from outvoting the existing cluster.
+    """
     return [node for node in nodes if node.name in observation.prior_members] or nodes
 
 
 def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:
-    """Groups nodes by the scheme of an administrator's password hash. If a node does not have this
-    administrator, the scheme of its other hashes counts."""
+    """Groups nodes by the scheme of an administrator's password hash.
+
+    A node that lacks this administrator is grouped by the scheme of another of its hashes.
+    """
     groups = defaultdict[str, list[Node]](list)
     for node in nodes:
         hashes = node.config.hashes
         any_hash = next(iter(hashes.values()), "")
+        # Each fingerprint in `hashes` begins with the scheme and its iterations, then a space.
         scheme, _, _ = (hashes.get(key) or any_hash).partition(" ")
         groups[scheme].append(node)
     return groups.values()
 
 
 def _agreed_source(members: Sequence[Node], key: str, preferred_source: str | None) -> Node | None:
-    """Returns the node that the user named, or else one whose value more than half of the members
-    have. None if there is no such node with this setting."""
+    """Returns the node that the user named or, if none was named, a node with the majority's value.
+
+    Returns None if the named node is not among ``members`` or lacks the setting, or if no value is
+    shared by more than half of the members.
+    """
     candidates = [node for node in members if key in node.config.identity]
     if preferred_source is not None:
         return next((node for node in candidates if node.pod == preferred_source), None)
@@ -172,7 +212,7 @@ def _agreed_source(members: Sequence[Node], key: str, preferred_source: str | No
 
 
 def _longest_running(members: Sequence[Node], key: str) -> Node | None:
-    """Returns the longest-running node with this setting: among equally old ones, the first."""
+    """Returns the longest-running node that has this setting. In a tie, the first node wins."""
     candidates = [node for node in members if key in node.config.identity]
     longest = max((node.uptime for node in candidates), default=0.0)
     return next((node for node in candidates if longest - node.uptime < TIE_SECONDS), None)
@@ -182,14 +222,19 @@ def _longest_running(members: Sequence[Node], key: str) -> Node | None:
 
 
 def differing_administrators(observation: Observation) -> Mapping[str, str]:
-    """Returns the administrators that differ between the members of a finished cluster, each with
-    how it differs. couchdiscover's own administrator is left out."""
+    """Applies ``compare_administrators`` to the members that have finished the cluster setup.
+
+    Skips the nodes that still use the previous credentials.
+    """
     members = [node for node in observation.joined_nodes if node.finished]
     return compare_administrators(_with_present_credentials(members), observation.user)
 
 
 def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str, str]:
-    """Returns the other administrators that differ between these nodes, each with how."""
+    """Returns the administrators, except ``own_user``, that differ between these nodes.
+
+    Each user name maps to a phrase for messages, such as "missing on couchdb-1".
+    """
     found = {}
     for key in sorted({key for node in nodes for key in node.config.hashes}):
         user = key.partition("/")[2]
@@ -203,8 +248,10 @@ def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str,
 
 
 def kept_uuid(observation: Observation) -> str:
-    """Returns the UUID in the members' newest volume marker, "" if no marker has a UUID. Among
-    equally new markers, the most common UUID wins."""
+    """Returns the cluster's UUID from the members' newest volume marker, or "" if none stores one.
+
+    Among equally new markers, the most common UUID wins.
+    """
     members = _prior_members(observation, observation.joined_nodes)
     markers = [node.volume_marker for node in members if node.volume_marker and node.kept_uuid]
     counts = Counter(marker.server_uuid for marker in markers)
@@ -213,20 +260,27 @@ def kept_uuid(observation: Observation) -> str:
 
 
 def uuid_to_keep(observation: Observation) -> str:
-    """Returns the UUID for a new volume marker: that of most pods, or else the one kept so far."""
+    """Returns the UUID to store in a new volume marker.
+
+    This is the UUID that more than half of the expected pods use, or else the UUID kept so far.
+    """
     counts = Counter(node.config.uuid for node in observation.joined_nodes if node.config.uuid)
     pods = len(observation.topology.expected)
-    for uuid, nodes in counts.items():
-        if 2 * nodes > pods:
+    for uuid, node_count in counts.items():
+        if 2 * node_count > pods:
             return uuid
     return kept_uuid(observation)
 
 
 def _needs_kept_uuid(observation: Observation) -> bool:
-    """Whether the nodes have lost the UUID of the volume markers.
+    """Whether the nodes have lost their UUID, so that the kept UUID should be restored.
 
-    A configured UUID would be on each node. So the UUID is lost if no two nodes have the same UUID.
-    A single node shows the loss only until it generates a UUID.
+    A UUID that the user has configured would be the same on each node, whereas generated UUIDs all
+    differ. So we treat the UUID as lost if no two nodes share one, with these exceptions:
+
+    * The user has named a source, and that node is not known to lack a UUID.
+    * Only one node has a UUID, and it has run for ``ESTABLISHED_SECONDS``.
+    * The only member has a UUID, because we cannot tell whether it generated that UUID.
     """
     if not kept_uuid(observation):
         return False
@@ -239,7 +293,7 @@ def _needs_kept_uuid(observation: Observation) -> bool:
     if len(with_uuid) == 1:
         return len(members) > 1 and with_uuid[0].uptime < ESTABLISHED_SECONDS
     uuids = {node.config.identity[UUID] for node in with_uuid}
-    return len(uuids) == len(with_uuid)
+    return len(uuids) == len(with_uuid)  # all differ, or no node has one
 
 
 def _node_with_kept_uuid(observation: Observation) -> Node | None:
@@ -249,8 +303,11 @@ def _node_with_kept_uuid(observation: Observation) -> Node | None:
 
 
 def changed_uuids(observation: Observation) -> Mapping[str, str]:
-    """Returns the former UUID, if the nodes agree on another one. Also a source that the user has
-    named could have generated its UUID after a restart."""
+    """Returns ``{kept UUID: ""}`` if all nodes now agree on a different UUID, and otherwise ``{}``.
+
+    This is reported even if the user has named the source, because that node could also have
+    generated its UUID after a restart. The result has the form that ``problems.py`` expects.
+    """
     kept, nodes = kept_uuid(observation), observation.joined_nodes
     present = {node.config.uuid for node in nodes}
     is_changed = kept and len(present) == 1 and present.isdisjoint({kept, ""})
@@ -258,8 +315,12 @@ def changed_uuids(observation: Observation) -> Mapping[str, str]:
 
 
 def uuid_seems_generated(observation: Observation) -> bool:
-    """Whether restarted nodes would lack the UUID: one has lacked it, or no mounted file can set
-    it. CouchDB does not tell from which file a setting comes."""
+    """Whether the UUID seems to be generated rather than configured, so that a restart loses it.
+
+    CouchDB does not reveal which file a setting comes from, so we infer it. ``LOCAL_SETTINGS`` must
+    be known not to be persistent. In addition, either no mounted volume could hold an ini file, or
+    this run has seen a node without a UUID.
+    """
     topology = observation.topology
     if topology.volume(LOCAL_SETTINGS).persistent is not False:
         return False
@@ -268,8 +329,12 @@ def uuid_seems_generated(observation: Observation) -> bool:
 
 
 def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
-    """Returns the UUID if ``run`` could be too late to restore it. CouchDB's own replications start
-    within seconds, and a single node does not show whether it has generated a new UUID."""
+    """Returns ``{UUID: ""}`` if ``run`` could be too late to restore that UUID after a restart.
+
+    A UUID that seems generated is at risk in two cases. If ``_replicator`` has documents, its
+    replications start within seconds, and make the node generate a new UUID. And with a single
+    node, we cannot tell a newly generated UUID from a configured one.
+    """
     is_single = not observation.expects_several and len(observation.listed) == 1
     if not (is_single or observation.has_replications) or not uuid_seems_generated(observation):
         return {}

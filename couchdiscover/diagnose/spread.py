@@ -1,7 +1,17 @@
-"""How well the copies of a range are spread over zones and Kubernetes nodes. Pure.
+"""Rates how well the copies of a range are spread over zones and Kubernetes nodes.
 
-Kubernetes says where each pod runs. CouchDB knows only the zones in ``_nodes``, and uses them only
-with ``[cluster] placement``. ``check`` and the moves judge by the same ``Spread``.
+Three copies are little protection if one outage takes two of them down. CouchDB cannot prevent that
+by itself, because it does not know where Kubernetes runs the pods. It knows only the zones that are
+written in ``_nodes``, and uses them only if ``[cluster] placement`` is set.
+
+We combine both sources into one score, the ``Spread``. ``check`` and the moves use this same score,
+so that they agree on what an improvement is. For example, if no placement is set, a range with
+copies in the zones a, a and b scores higher once one copy has moved from zone a to zone c.
+
+The *owners* of a range are the nodes that store a copy of it. A node is *cordoned* if a drain has
+marked it to get no new databases, so no copy should move there.
+
+This module only computes, and sends no requests.
 """
 
 import re
@@ -17,65 +27,78 @@ from couchdiscover.couch.shards import NodeNames, ShardMap, is_replicator
 from couchdiscover.kube.topology import Place
 
 REPLICATIONS_FOLLOW_MAPS = (3, 4)
-"""The first release that gives a replication to another node when the shard map of its replicator
-database changes. Older ones do it only a minute after a node has come or gone
-(src/couch_replicator/src/couch_replicator_clustering.erl)."""
+"""The first release that reassigns a replication when its replicator database's shard map changes.
+
+Older releases reassign replications only a minute after a node has come or gone
+(src/couch_replicator/src/couch_replicator_clustering.erl).
+"""
 
 
 class Spread(NamedTuple):
-    """Compares sets of equally many copies. The greater one is better, and earlier fields win."""
+    """A score for the placement of one range's copies. Greater is better, and earlier fields win.
+
+    Two scores are comparable only if they describe the same number of copies.
+    """
 
     placed: int
-    """The copies that are in the zones in which ``[cluster] placement`` wants them."""
+    """How many copies are in the zones in which ``[cluster] placement`` wants them."""
     zones: int
+    """How many different Kubernetes zones contain a copy."""
     kubernetes_nodes: int
+    """How many different Kubernetes nodes contain a copy."""
     outside_fullest_zone: int
+    """How many copies survive the loss of the zone with the most copies."""
     outside_fullest_kubernetes_node: int
+    """How many copies survive the loss of the Kubernetes node with the most copies."""
 
 
 class Swap(NamedTuple):
-    """One copy goes from the node ``source`` to the node ``target``."""
+    """A possible move of one copy from the node ``source`` to the node ``target``."""
 
     source: str
     target: str
 
     def applied_to(self, owners: NodeNames) -> NodeNames:
-        """Returns the nodes with a copy afterwards."""
+        """Returns the nodes that store the range after this swap."""
         return owners - {self.source} | {self.target}
 
 
 class Domains(Struct, frozen=True, eq=False):
-    """The failure domains of the nodes, by node name. Nodes in an unknown place share one.
-
-    ``zones`` are those in ``_nodes``, and ``placement`` has the copies that each should have.
-    """
+    """The failure domains (zone and Kubernetes node) of the CouchDB nodes."""
 
     places: Mapping[str, Place] = {}
+    """Where Kubernetes runs each node, by node name. Nodes in unknown places share one domain."""
     zones: Mapping[str, str] = {}
+    """The zone that ``_nodes`` assigns to each node, by node name. Used only for ``placement``."""
     placement: Mapping[str, int] = {}
+    """How many copies ``[cluster] placement`` wants in each zone."""
     _spreads: dict[NodeNames, Spread] = field(default_factory=dict)
 
     def spread(self, owners: NodeNames) -> Spread:
-        """Returns the spread of copies on these nodes."""
+        """Returns the score of a range whose copies are on these nodes."""
         if owners not in self._spreads:
             places = [self.places.get(name, Place()) for name in owners]
             zones = Counter(place.zone for place in places)
             hosts = Counter(place.kubernetes_node for place in places)
-            outside = (len(owners) - max(found.values(), default=0) for found in (zones, hosts))
-            self._spreads[owners] = Spread(self.placed(owners), len(zones), len(hosts), *outside)
+            # How many copies are outside the fullest zone, and outside the fullest host.
+            survivors = (len(owners) - max(found.values(), default=0) for found in (zones, hosts))
+            self._spreads[owners] = Spread(self.placed(owners), len(zones), len(hosts), *survivors)
         return self._spreads[owners]
 
     def placed(self, names: Iterable[str]) -> int:
-        """Returns how many copies on these nodes count for the placement."""
+        """Returns how many of the copies that ``placement`` asks for these nodes would provide."""
         counts = Counter(self.zones.get(name, "") for name in names)
         return sum(min(counts[zone], wanted) for zone, wanted in self.placement.items())
 
     def best_swaps(
         self, owners: NodeNames, sources: Iterable[str], targets: Iterable[str]
     ) -> list[Swap]:
-        """Returns the swaps that improve the spread most, in the order of the arguments."""
-        free = [name for name in targets if name not in owners]
-        swaps = (Swap(source, target) for source, target in product(sources, free))
+        """Returns the swaps that improve the spread most, or none if no swap improves it.
+
+        Equally good swaps are returned in the order of ``sources`` and ``targets``.
+        """
+        without_copy = [name for name in targets if name not in owners]
+        swaps = (Swap(source, target) for source, target in product(sources, without_copy))
         spreads = {swap: self.spread(swap.applied_to(owners)) for swap in swaps}
         present = self.spread(owners)
         best = max(spreads.values(), default=present)
@@ -83,8 +106,11 @@ class Domains(Struct, frozen=True, eq=False):
 
 
 def parse_placement(text: str) -> dict[str, int]:
-    """Returns the copies by zone. Like CouchDB, this strips no space (src/mem3/src/mem3.erl,
-    ``decode_placement_string``). An invalid rule counts as the name of a zone."""
+    """Parses ``[cluster] placement``: for example, "a:2,b:1" becomes ``{"a": 2, "b": 1}``.
+
+    Like CouchDB, this strips no spaces (src/mem3/src/mem3.erl, ``decode_placement_string``). An
+    invalid rule is treated as the name of a zone with one copy.
+    """
     rules = {rule: re.fullmatch(r"([^:]+):([0-9]{1,3})", rule) for rule in text.split(",") if rule}
     return dict((match[1], int(match[2])) if match else (rule, 1) for rule, match in rules.items())
 
@@ -102,27 +128,36 @@ def domains_of(observation: Observation) -> Domains:
 
 
 def pinned_databases(observation: Observation) -> frozenset[str]:
-    """Returns the replicator databases if some node has an old release. It would keep running the
-    replications of a copy that has moved away, and would never learn that they were deleted."""
+    """Returns the databases whose copies must not be moved.
+
+    These are the replicator databases, if any node is older than ``REPLICATIONS_FOLLOW_MAPS``. Such
+    a node would keep running the replications of a copy that has moved away, and would never learn
+    that they were deleted.
+    """
     if all(node.release >= REPLICATIONS_FOLLOW_MAPS for node in observation.nodes):
         return frozenset()
     return frozenset(filter(is_replicator, observation.maps))
 
 
 def concentrated_databases(observation: Observation) -> dict[str, str]:
-    """Returns the databases with a range whose copies are mostly in one zone or on one Kubernetes
-    node, although a move could spread them. The value names this place."""
+    """Finds databases with a range that has most of its copies in one zone or Kubernetes node.
+
+    A database is reported only if a move could improve this. Its value names the place, for example
+    "zone a". Returns nothing while a pod is unavailable.
+    """
     if observation.unavailable or len({pod.place for pod in observation.topology.expected}) < 2:
         return {}
     domains = domains_of(observation)
     targets = sorted(observation.available_names - observation.cordoned)
 
+    # Names the place that has most of these copies, if the best swap would reduce their number.
     def majority(owners: NodeNames) -> str:
         swaps = domains.best_swaps(owners, owners.intersection(targets), targets)
         if not swaps or not owners <= observation.available_names:
             return ""
         return _ended_majority(domains, owners, swaps[0].applied_to(owners))
 
+    # The first such place among a shard map's ranges, or "" if there is none.
     def first_majority(layout: ShardMap) -> str:
         return next(filter(None, map(majority, map(frozenset, layout.by_range.values()))), "")
 
@@ -130,8 +165,11 @@ def concentrated_databases(observation: Observation) -> dict[str, str]:
 
 
 def misplaced_databases(observation: Observation) -> dict[str, str]:
-    """Returns the databases with a range that has fewer copies in the zones of ``[cluster]
-    placement`` than their members could take. The value says how many it has."""
+    """Finds databases with a range that meets ``[cluster] placement`` less well than it could.
+
+    Each value is a phrase such as "1 of 3 copies", where 3 is what the available, uncordoned nodes
+    could provide. Returns nothing while a pod is unavailable.
+    """
     if observation.unavailable or not observation.nodes:
         return {}
     domains = domains_of(observation)
@@ -147,20 +185,22 @@ def misplaced_databases(observation: Observation) -> dict[str, str]:
 def _describe_movable(
     observation: Observation, flaw_of: Callable[[ShardMap], str]
 ) -> dict[str, str]:
-    """Returns the databases that have a flaw, except for those that are moving or cannot move."""
+    """Maps each database to its flaw, skipping those that have none, are moving or are pinned."""
     maps, pinned = observation.maps, pinned_databases(observation)
     found = maps.where(lambda layout: not layout.moving and flaw_of(layout))
     return {name: flaw_of(maps[name]) for name in found if name not in pinned}
 
 
 def _ended_majority(domains: Domains, before: NodeNames, after: NodeNames) -> str:
-    """Names the zone or Kubernetes node that has most copies ``before``, and fewer ``after``."""
+    """Names the zone or Kubernetes node whose majority of the copies a swap reduces, or else ""."""
     old, new = ([domains.places[name] for name in owners] for owners in (before, after))
     for kind, key in (
         ("zone", lambda place: place.zone),
         ("Kubernetes node", lambda place: place.kubernetes_node),
     ):
         ((name, count),) = Counter(map(key, old)).most_common(1)
+        # The fullest place must be known, hold more than half of the copies, and after the swap, no
+        # place may hold as many.
         if name and 2 * count > len(old) and max(Counter(map(key, new)).values()) < count:
             return f"{kind} {name}"
     return ""

@@ -3,6 +3,10 @@
 Commands read different amounts. For example, ``check`` reads which nodes are being drained, while
 the ``run`` of a starting pod usually does not, and compares only a sample of its own node's copies.
 The table sends no request of its own, so these functions claim only what the observation contains.
+
+A node is *cordoned* if a drain has marked it to get no new databases. It is *refilling* while we
+keep it in maintenance mode after a lost volume, and *leaving* once a drain has begun to take its
+pod out of the Service.
 """
 
 from msgspec import Struct
@@ -56,6 +60,7 @@ def status_of(observation: Observation, pod: str) -> NodeStatus:
         NodeStatus.NO_DATA: not has_copies and is_known_empty,
         NodeStatus.NO_COPIES: not has_copies,
     }
+    # The precedence is the order of the enum `NodeStatus`, not that of this dictionary.
     return next((status for status in NodeStatus if applies.get(status)), NodeStatus.SERVING)
 
 
@@ -69,6 +74,7 @@ def _status_without_node(observation: Observation, pod: str) -> NodeStatus:
         return NodeStatus.TOO_OLD
     if not expected.addresses:
         return NodeStatus.NO_ADDRESS
+    # Call a node unreachable only if we tried to reach it, and it did not respond at all.
     was_queried = unavailable.address is not None or unavailable.timed_out
     is_silent = was_queried and not unavailable.has_responded
     return NodeStatus.UNREACHABLE if is_silent else NodeStatus.UNKNOWN
@@ -85,6 +91,7 @@ def _has_joined(observation: Observation, node: Node) -> bool:
     if cluster is not largest or not cluster.finished:
         return False
     peers = [other for other in cluster.nodes if other is not node and not other.is_standalone]
+    # A node that lists only itself has joined only if it is a whole cluster of one.
     if node.is_standalone:
         return node.finished and not peers and (cluster.exists or not observation.expects_several)
     return not peers or any(node.name in peer.members for peer in peers)
@@ -96,6 +103,7 @@ def _drain_has_work(observation: Observation, node: Node) -> bool:
     return (
         node.name not in observation.cordoned  # some nodes have not learned of the cordon
         or bool(observation.mapped_on(node.name))
+        # It has old files that could contain documents that no other copy has.
         or any(copy.node == node.name for copy in observation.copies.unmapped.unverified)
     )
 
@@ -116,4 +124,5 @@ def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
     total = sum(len(observation.mapped_on(name)) for name in names)
     verified = sum(copies.tally.verified_by_node.get(name, 0) for name in names)
     behind = sum(len(copies.files_on(name, CopyState.INCOMPLETE)) for name in names)
+    # "0 behind" would be misleading if the node has copies, but we have compared none of them.
     return CopyCounts(total, verified, behind if verified or behind or not total else None)

@@ -1,4 +1,9 @@
-"""Chooses how the nodes are reached: at their addresses, or through forwarded ports."""
+"""Chooses whether to reach the CouchDB nodes directly or through ``kubectl port-forward``.
+
+A pod's IP address is normally only meaningful inside the Kubernetes cluster. From a laptop, the
+same address could belong to an unrelated machine, which must not receive the administrator's
+password. So by default we forward ports whenever we reach Kubernetes through a kubeconfig.
+"""
 
 from couchdiscover.net.address import Route
 from couchdiscover.output.log import introduce
@@ -6,14 +11,14 @@ from couchdiscover.settings import Settings, Via
 
 
 def choose_route(settings: Settings, context: str | None, namespace: str) -> Route:
-    """Returns the route of ``--via``. ``context`` is that of the kubeconfig, None in the cluster.
+    """Returns the route to the nodes that ``--via`` selects.
 
-    Outside the cluster, a pod's address could belong to any machine, which must not get the
-    password. Raises InvalidConfig if kubectl is needed and missing.
+    ``context`` is the kubeconfig context in use, or None if we use the pod's service account.
+    Raises InvalidConfig if kubectl is needed but not installed.
     """
     if settings.via is Via.DIRECT or (settings.via is Via.AUTO and context is None):
         return Route()
-    from couchdiscover.kube.forward import PortForwards  # runs in pods do not need it
+    from couchdiscover.kube.forward import PortForwards  # imported late: pods do not need it
 
     route = PortForwards(namespace, context, settings.kubeconfig, settings.environment)
     introduce("Connecting to the pods through kubectl port-forward.")

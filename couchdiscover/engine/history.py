@@ -1,4 +1,11 @@
-"""What a run has seen and done. The report at its end is made from this."""
+"""Records what a command has seen and done, so that it can be reported however the command ends.
+
+A command can end with an exception or a signal at any point, and the user still needs to know which
+changes it has made. So results are collected in a ``History`` as the command goes along, and
+``cli/report.py`` builds the final report from it.
+
+A *step* is one change to the cluster, and an *observation* is one reading of all nodes.
+"""
 
 import math
 from collections.abc import Iterator, Sequence
@@ -16,47 +23,53 @@ from couchdiscover.output.report import PlanSummary
 
 
 class Attempts(Struct, frozen=True):
-    """How often a step was tried, when last (seconds on the program's clock), why the last try
-    failed, and whether any try has changed something."""
+    """The record of all attempts to apply one step."""
 
     count: int = 0
+    """How often the step was tried. Reset to 0 when the loop applies a stage without this step."""
     last_at: float = -math.inf
+    """When the last attempt ended, in seconds on the program's clock."""
     failure: str = ""
+    """Why the last attempt failed, or "" if it succeeded."""
     changed: bool = False
+    """Whether any attempt has changed the cluster."""
 
 
 class History(Struct):
-    """What a run has seen and done. What is not known yet is None."""
+    """What a command has seen and done so far. A field is None until its value is known."""
 
     command: str | None
     """The command's name, None if the command line is invalid."""
     namespace: str | None = None
     statefulset: str | None = None
     topology: Topology | None = None
+    """The StatefulSet and its pods, as last read from Kubernetes."""
     observation: Observation | None = None
-    """The last complete one."""
+    """The last complete observation of the cluster."""
     problems: Sequence[FoundProblem] = ()
-    """What ``check`` has found."""
+    """The problems that ``check`` has found."""
     planned: Sequence[Step] = ()
-    """The steps of a dry run."""
+    """The steps that a dry run would have applied."""
     summary: PlanSummary | None = None
-    """The result of these steps, if they concern the number of pods or their shard copies."""
+    """What the planned steps would achieve, if they change the number of pods or move shard
+    copies."""
     attempts: dict[Step, Attempts] = {}
-    """The steps that were tried, the last one at the end."""
+    """The steps that were tried, ordered by their latest attempt."""
     warnings: list[str] = []
+    """The warnings for the final report, without duplicates."""
     awaits_run: bool = False
-    """Whether the last verdict was that steps of ``run`` are missing."""
+    """Whether the last verdict was ``WaitForRun``: the cluster needs ``couchdiscover run``."""
     success: Done[Step] | None = None
-    """The verdict with which the command has succeeded."""
+    """The final verdict, if the command has succeeded."""
 
     @property
     def verified(self) -> Sequence[str]:
-        """What the command has verified. After a failure, it claims nothing."""
+        """Phrases that say what the command has verified. Empty unless it has succeeded."""
         return self.success.verified if self.success else ()
 
     @property
     def not_checked(self) -> Sequence[str]:
-        """What the command has not read, although its result could depend on it."""
+        """Phrases that say what the command has not read, although it could affect the result."""
         own = self.success.not_checked if self.success else ()
         return [*own, *(not_checked(self.observation) if self.observation else ())]
 
@@ -66,10 +79,10 @@ class History(Struct):
         return [step for step, attempts in self.attempts.items() if attempts.changed]
 
     def public_names(self) -> Iterator[str]:
-        """Yields names that are certainly not secret, for ``Redactor``: Kubernetes has them.
+        """Yields the names that ``Redactor`` need not mask, because they are public in Kubernetes.
 
-        Node names come from CouchDB, which may answer anything. So they count only if their host is
-        that of a pod.
+        Node names come from CouchDB, whose responses could contain anything, including a secret. So
+        a node name is only treated as public if its host is that of an expected pod.
         """
         yield self.namespace or ""
         yield self.statefulset or ""
@@ -79,6 +92,7 @@ class History(Struct):
         hosts = set[str]()
         for pod in self.topology.expected:
             hosts |= {pod.name, pod.host_name, *(address.host for address in pod.addresses)}
+            # The DNS name without the pod's own label, and each address with its port.
             yield from (pod.host_name.partition(".")[2], *map(str, pod.addresses))
         yield from hosts
         names = self.observation.available_names if self.observation is not None else ()

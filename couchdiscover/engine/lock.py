@@ -1,31 +1,38 @@
-"""Lets a command keep other runs out for as long as it works."""
+"""The interface through which the loop keeps other runs from working at the same time.
+
+Several couchdiscover processes can work on one cluster at once, but only one of them may move data.
+So that the loop needs no special case for moves, it always calls a ``Lock``. The default lock does
+nothing, and commands that move data replace it with the lease in ``commands/move/lease.py``.
+"""
 
 import math
 
 from couchdiscover.cluster.observation import Observation
 
 KEEP_SECONDS = 2.0
-"""The longest pause between two calls of ``Lock.keep`` while the loop waits, in seconds."""
+"""How often ``Session.sleep`` wakes up to renew the lock, in seconds."""
 
 
 class Lock:
-    """What the loop needs of a lock. This one keeps no run out.
+    """A lock that excludes nobody, and the base class for real locks.
 
-    ``commands/move/lease.py`` has one that does.
-
-    Its methods raise the errors in ``errors``. ``take`` and ``confirm`` also raise CouchFailure.
+    In a subclass, the methods can raise the exceptions in ``couchdiscover.errors``, and ``take``
+    and ``confirm`` can also raise CouchFailure.
     """
 
     taken_at = -math.inf
-    """Since when no other run has had the lock, on the program's clock."""
+    """The time on the program's clock since which no other run has held the lock."""
 
     def take(self, observation: Observation) -> bool:
-        """Takes the lock, unless this run has it. Returns whether it did so now: then another run
-        could have changed the cluster during the observation."""
+        """Acquires the lock unless this run holds it. Returns whether it was newly acquired.
+
+        If so, the caller must observe again, because another run could have changed the cluster
+        during ``observation``.
+        """
         return False
 
     def keep(self) -> None:
-        """Is called before each request to a node, by any thread, and during pauses."""
+        """Renews the lock. Called during pauses, and by any thread before it queries a node."""
 
     def confirm(self) -> None:
-        """Raises an error unless this run has had the lock since ``take``, and still has it."""
+        """Raises an error unless this run has held the lock without interruption since ``take``."""

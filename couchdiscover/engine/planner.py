@@ -1,4 +1,9 @@
-"""What a command gives to the loop: a planner that decides, and an applier that writes."""
+"""The interfaces that a command implements for the loop: a planner and an applier.
+
+The *planner* looks at an observation of the cluster and decides what to do, and the *applier*
+carries out the steps that the planner has chosen. Because only the applier writes, a dry run can
+use the same planner as a real run, and simply leave out the applier (``loop.inspect``).
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
@@ -13,60 +18,81 @@ from couchdiscover.observe.copies.search import Depth
 from couchdiscover.settings import Settings
 
 OwnStep = TypeVar("OwnStep", bound=Step)
+"""The type of the steps that one particular command plans and applies."""
 
 
 class Planner(ABC, Generic[OwnStep]):
-    """Decides what a command does next. It may read more from the nodes, warn, and add to the
-    history. But it writes nothing to the cluster: it returns what it wants to the loop."""
+    """Decides what a command does next.
+
+    A planner may query the nodes, log warnings and add to the history, but it never writes to the
+    cluster. Instead, it returns the changes that it wants as steps, which the loop applies.
+    """
 
     depth: ClassVar[Depth] = Depth.NEW_VOLUMES
+    """Which shard copies each observation inspects for this command."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
 
     @abstractmethod
     def announce(self, nodes: str, statefulset: str) -> str:
-        """Returns the first line of the log, from "3 nodes" and "StatefulSet default/couchdb"."""
+        """Returns the log's first line, given "3 nodes" and "StatefulSet default/couchdb", say."""
 
     def describe_pods(self, topology: Topology) -> str:
-        """Returns the second line of the log, which comes before any node is asked. "" for none."""
+        """Returns the log's second line, which is logged before any node is queried, or ""."""
         return ""
 
     def read_more(self, observation: Observation) -> Observation:
-        """Adds to an observation what only this command needs. May raise CouchFailure."""
+        """Extends an observation with data that only this command needs. May raise CouchFailure."""
         return observation
 
     @abstractmethod
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
-        """Returns what to do. May raise CouchFailure, after which the loop waits."""
+        """Returns the verdict for an observation. On CouchFailure, the loop waits and retries."""
 
     def first_steps(self, observation: Observation) -> Sequence[OwnStep]:
-        """Returns steps that protect clients, and cannot wait until all is read. The observation
-        has neither files nor shard maps yet."""
+        """Returns steps that protect clients, and so cannot wait for the rest of the observation.
+
+        For example, a node that has lost its volume must enter maintenance mode before clients read
+        from its empty copies. At this point, ``observation`` contains neither shard files nor shard
+        maps.
+        """
         return ()
 
     def urgent_steps(self, observation: Observation) -> Sequence[OwnStep]:
-        """Returns steps that leave evidence for later runs, and cannot wait until the end: a run
-        that fails or is stopped is often followed by a rollback. Each is tried once."""
+        """Returns steps that record facts for later runs, and are applied whatever the verdict.
+
+        They cannot be left until the command succeeds, because a run that fails or is stopped is
+        often followed by a rollback. Each step is tried only once.
+        """
         return ()
 
     def at_timeout(self, wait: Wait) -> Done[OwnStep] | Refuse | None:
-        """Returns another end than the usual timeout, if the command has one."""
+        """Returns a verdict that replaces the usual timeout error, or None to keep that error.
+
+        For example, ``run`` in a pod may let the pod become Ready with a warning.
+        """
         return None
 
     def settings_without(self, step: Step) -> Settings | None:
-        """Returns settings with which a step is not planned, if the command can do without it. The
-        loop asks when the step keeps failing, or has no effect."""
+        """Returns settings under which ``step`` is not planned, or None if it cannot be skipped.
+
+        The loop calls this when a step keeps failing or has no effect, and continues with the
+        returned settings after a warning.
+        """
         return None
 
 
 class Waiter(Protocol):
-    """Lets an applier wait. The loop provides it, because only the loop owns time."""
+    """Lets an applier wait within a step, while the loop stays in charge of pauses and timeouts."""
 
     def until_done(self, poll: Callable[[], Wait | None]) -> None:
-        """Calls ``poll`` until it returns None. Raises TimedOut if it makes no progress."""
+        """Calls ``poll`` repeatedly until it returns None instead of a ``Wait``.
+
+        Raises TimedOut after ``--timeout`` without progress.
+        """
 
 
 Applier = Callable[[Sequence[OwnStep], Observation, Waiter], Iterable[Outcome]]
-"""Applies the steps of one stage, and yields their outcomes. If it raises CouchFailure, the steps
-without an outcome have failed."""
+"""A function that applies the steps of one stage and yields an outcome for each. If it raises
+CouchFailure, all steps without an outcome are treated as failed."""

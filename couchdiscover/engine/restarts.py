@@ -1,6 +1,8 @@
-"""Shows a restart that this run has caused as a restart, and not as a failed connection.
+"""Keeps the log from reporting a restart that we requested as a connection failure.
 
-Only the log is affected. Verdicts keep the real failure, so that a timeout reports it.
+Some steps restart CouchDB on a pod, after which requests to that node fail for a while. Logging
+"connection refused" would alarm the user, so we log "Waiting for couchdb-2 to finish restarting"
+instead. Only the log is affected: verdicts keep the real failure, so that a timeout reports it.
 """
 
 from collections.abc import Callable
@@ -16,10 +18,11 @@ EXPECTED_SECONDS = 60.0
 alarm users on slow machines, and a longer one would hide a node that cannot start."""
 
 TASK = "to finish restarting"
+"""Completes the sentence "Waiting for couchdb-2 …"."""
 
 
 class OwnRestarts:
-    """Knows the node that this run has restarted last. ``now`` returns the time in seconds."""
+    """Tracks the node that this run has restarted last. ``now`` returns the time in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -37,8 +40,11 @@ class OwnRestarts:
         self._pod, self._restarted_at, self._was_down = pod, self._now(), False
 
     def note_observation(self, observation: Observation) -> None:
-        """Ends the restart once the node is back, because a later outage has another cause. A node
-        that was not seen down could still be about to stop."""
+        """Considers the restart over once the node has been seen down and then up again.
+
+        Any later outage has another cause. A node that has not been seen down could still be about
+        to stop, so a response from it does not end the restart.
+        """
         if self._pod in observation.unavailable:
             self._was_down = True
         elif self._was_down:
@@ -48,6 +54,7 @@ class OwnRestarts:
         """Returns the wait as the log shows it, without the failures that the restart explains."""
         if (pod := self.pod) is None:
             return wait
+        # Hide a failed request to the restarting pod. If it was the whole reason, name the restart.
         if (failure := wait.failure) is not None and failure.action == Failure.asking(pod):
             is_only_reason = wait.reason == failure.reason
             wait = Wait({pod: TASK}) if is_only_reason else replace(wait, failure=None)

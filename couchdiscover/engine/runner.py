@@ -1,14 +1,25 @@
-"""Applies the steps of a planner, and decides when to try one again.
+"""Applies a planner's steps, and decides when to retry a step and when to give up on it.
 
-| steps | when they are applied | after a failure |
+The planner returns a step for as long as its effect is not visible. That can mean that the request
+failed, that the change has not spread to all nodes yet, or that CouchDB accepted the request but
+did nothing. So we record every attempt and pause before the next one. If a step of a verdict has
+been tried ``TRIES`` times and the last attempt succeeded without an effect, the command ends,
+unless the planner can do without the step (``Planner.settings_without``).
+
+Steps come from four sources:
+
+| source | when they are applied | after a failure |
 |---|---|---|
-| ``Apply.steps`` | as the verdict of an observation | tried again until the deadline |
+| ``Apply.steps`` | as the verdict of an observation | retried until the deadline |
 | ``Planner.first_steps`` | within each observation, before its slow part | planned again |
 | ``Planner.urgent_steps`` | after each observation, whatever the verdict | a warning |
-| ``Done.closing`` | after the success | a warning |
+| ``Done.closing`` | after the command has succeeded | a warning |
 
-A step of a verdict that succeeds ``TRIES`` times without an effect ends the command. After a
-signal, no further step begins.
+After SIGTERM or SIGINT, no further step begins.
+
+A *step* is one change to the cluster. A command's *planner* chooses the steps, in a *verdict* on
+each *observation* (a reading of all nodes), and its *applier* sends the requests. The steps of one
+verdict form a *stage*.
 """
 
 from collections import Counter
@@ -29,17 +40,19 @@ from couchdiscover.errors import Incomplete
 from couchdiscover.output.log import LOGGER
 
 EFFECT_SECONDS = 1.5
-"""Seconds in which the effect of a step becomes visible."""
+"""How long we wait for the effect of a successful step before repeating it, in seconds. A shorter
+time would repeat steps that have worked, and a longer one would delay those that need repeating."""
 
 TRIES = 3
-"""After this many tries without a visible change, the command gives up on a step."""
+"""After this many attempts, a step is skipped if the planner can do without it. Otherwise, a step
+without effect ends the command, while a failing step is retried until the deadline."""
 
 STEP_LINES = 10
-"""Steps of one kind that get a line each in the log."""
+"""How many steps of one kind are logged, so that a long series does not flood the log."""
 
 
 class StepRunner(Generic[OwnStep]):
-    """Applies steps, and records their outcomes."""
+    """Passes steps to the command's applier, and records their outcomes in the history."""
 
     def __init__(
         self,
@@ -53,20 +66,20 @@ class StepRunner(Generic[OwnStep]):
         self._applier = applier
         self._waiting = waiting
         self._attempts = session.history.attempts
-        self._log_lines = Counter[str]()
-        self._stage_lines = set[str]()
+        self._completed_by_kind = Counter[str]()
+        self._logged_in_stage = set[str]()
         self._tried_urgent = set[Step]()
 
     def delay_if_just_tried(self, verdict: Verdict[OwnStep]) -> Verdict[OwnStep]:
-        """Returns the verdict, or a wait if its steps cannot be applied now."""
+        """Replaces an ``Apply`` with a ``Wait`` if it is too early to retry, or no time is left."""
         if isinstance(verdict, Apply):
             return self._reason_to_wait(verdict.steps) or verdict
         return verdict
 
     def _reason_to_wait(self, steps: Sequence[Step]) -> Wait | None:
-        """Returns why a stage cannot be applied (again) now, None if one of its steps is due.
+        """Returns why these steps cannot be applied now, or None if at least one of them is due.
 
-        Raises Incomplete if a step was applied often enough without any effect.
+        Raises Incomplete if a step has been applied ``TRIES`` times without any effect.
         """
         due = next(filter(self._is_due, steps), None)
         if due is None:
@@ -79,7 +92,11 @@ class StepRunner(Generic[OwnStep]):
         return None
 
     def _is_due(self, step: Step) -> bool:
-        """Whether a step is new, or the pause after its last try is over."""
+        """Whether a step is new, or the pause after its last attempt is over.
+
+        After failures, the pause grows with each attempt: 0.4, 1.6, 3.6 and then 5 seconds.
+        """
+        # A new step counts as last tried infinitely long ago, so it is always due.
         attempts = self._attempts.get(step, Attempts())
         pause = min(5.0, 0.4 * attempts.count**2) if attempts.failure else EFFECT_SECONDS
         return self._session.runtime.clock.now() - attempts.last_at >= pause
@@ -91,8 +108,12 @@ class StepRunner(Generic[OwnStep]):
         return Wait({step.pod: "to show the effect of the last step" for step in steps})
 
     def _skip_or_give_up(self, step: Step, failure: str) -> None:
-        """After ``TRIES`` tries: skips the step if the planner allows it, and raises Incomplete if
-        it had no effect. Otherwise the step has failed, and is tried until the deadline."""
+        """Handles a step that is still planned after ``TRIES`` attempts.
+
+        If the planner can do without the step, we warn and switch to settings that omit it.
+        Otherwise, we raise Incomplete if the last attempt succeeded, because repeating it evidently
+        does not help. A step that failed is left to be retried until the deadline.
+        """
         reason = failure or f"{step.pod} accepted it {TRIES} times, but nothing changed"
         if (settings := self._planner.settings_without(step)) is not None:
             self._session.settings = settings
@@ -101,13 +122,14 @@ class StepRunner(Generic[OwnStep]):
             raise Incomplete(f"{failed_to(step, reason)} Read the log of CouchDB.")
 
     def apply(self, verdict: Apply[OwnStep]) -> None:
-        """Applies steps. Raises Incomplete if one failed and another try cannot help."""
+        """Applies a verdict's steps. Raises Incomplete if one fails and a retry cannot help."""
         if any(step.is_irreversible for step in verdict.steps):
+            # Warnings normally come at the end, which is too late for a step that cannot be undone.
             self._session.warn(verdict.warnings)
         for step in self._attempts.keys() - verdict.steps:
-            # It had its effect, so it is a new step if it is needed again.
+            # The step is no longer planned, so its attempts start from zero if it is needed again.
             self._attempts[step] = replace(self._attempts[step], count=0)
-        self._stage_lines.clear()
+        self._logged_in_stage.clear()
         for outcome in self._outcomes(verdict.steps):
             self._record(outcome)
 
@@ -126,7 +148,10 @@ class StepRunner(Generic[OwnStep]):
             self._tried_urgent.update(wanted)
 
     def try_once(self, steps: Sequence[OwnStep]) -> None:
-        """Applies steps whose failure is only a warning, unless ``--timeout 0`` forbids changes."""
+        """Applies optional steps, whose failure only causes a warning.
+
+        Does nothing with ``--timeout 0``, which forbids changes.
+        """
         if steps and self._session.deadline.allows_waiting:
             failed = [outcome for outcome in self._outcomes(steps) if outcome.failure]
             self._session.warn(
@@ -137,15 +162,20 @@ class StepRunner(Generic[OwnStep]):
     def _outcomes(
         self, steps: Sequence[OwnStep], observation: Observation | None = None
     ) -> Iterator[Outcome]:
-        """Yields what the applier yields. After a failure, the steps that are left have failed,
-        too: otherwise the stage would start again at once."""
+        """Runs the applier and yields the outcome of each step.
+
+        If the applier stops after a failure, the steps that it has not reached are reported as
+        failed, too. Otherwise they would look new, and the whole stage would be retried without a
+        pause.
+        """
+        # Only ``apply_first`` passes an observation: an unfinished one, not yet in the history.
         observation = observation or self._session.history.observation
         assert observation is not None, "steps are planned from an observation"  # noqa: S101
-        ended, failure, status = set[Step](), "", 0
+        reported, failure, status = set[Step](), "", 0
         try:
             self._session.stop_if_interrupted()
             for outcome in self._applier(steps, observation, self._waiting):
-                ended.add(outcome.step)
+                reported.add(outcome.step)
                 if outcome.failure:
                     failure, status = outcome.failure, outcome.status
                 yield outcome
@@ -156,33 +186,41 @@ class StepRunner(Generic[OwnStep]):
             yield from (
                 Outcome(step, StepResult.FAILED, failure, status)
                 for step in steps
-                if step not in ended
+                if step not in reported
             )
 
     def _record(self, outcome: Outcome) -> None:
+        """Records an attempt, and updates the watchdog, the log and the session's memory.
+
+        Raises Incomplete if the step has failed for good.
+        """
         step, failure = outcome.step, outcome.failure
-        previous = self._attempts.pop(step, Attempts())  # so that the last step is at the end
+        previous = self._attempts.pop(step, Attempts())  # re-inserted below, to keep the order
         changed = previous.changed or outcome.result is StepResult.CHANGED
         now = self._session.runtime.clock.now()
         self._attempts[step] = Attempts(previous.count + 1, now, failure, changed)
         self._session.watchdog.note_step(outcome)
         if step.restarts_node and not failure:
-            self._session.restarts.note(step.pod)
+            self._session.restarts.note(step.pod)  # so that the log expects the node's outage
         self._waiting.note_outcome(outcome)
         if outcome.result is StepResult.FAILED_FOR_GOOD:
             raise Incomplete(failed_to(step, failure))
         if not failure:
+            # The step adds what later plans of this run must know about it.
             self._session.memory = step.remember(self._session.memory)
         if outcome.result is StepResult.CHANGED:
             self._log_once(step)
 
     def _log_once(self, step: Step) -> None:
-        """A step on several nodes can have the same words on each."""
-        self._log_lines[step.key] += 1
-        if self._log_lines[step.key] <= STEP_LINES:
+        """Logs a completed step, up to ``STEP_LINES`` times for each kind of step.
+
+        Steps on different nodes can have the same description, which is logged only once per stage.
+        """
+        self._completed_by_kind[step.key] += 1
+        if self._completed_by_kind[step.key] <= STEP_LINES:
             line = step.describe().completed
-            if line not in self._stage_lines:
-                self._stage_lines.add(line)
+            if line not in self._logged_in_stage:
+                self._logged_in_stage.add(line)
                 LOGGER.info(line)
-        elif self._log_lines[step.key] == STEP_LINES + 1:
+        elif self._completed_by_kind[step.key] == STEP_LINES + 1:
             LOGGER.info(f"The log leaves out further steps like this: {step.describe().action}.")

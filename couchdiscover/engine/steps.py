@@ -1,4 +1,12 @@
-"""What all steps have in common. Each command has its own steps, in its ``steps.py``."""
+"""The base class of *steps*, the individual changes that a command makes to the cluster.
+
+A step, such as "add couchdb-1 to the cluster", is an immutable record that describes a change
+without making it. So the same object can be listed by a dry run, carried out by the command's
+applier, and included in the final report. Steps compare by value, which is how the loop recognizes
+that the planner is asking again for a step that was already tried.
+
+The commands define their concrete steps in their own ``steps.py``.
+"""
 
 from collections.abc import Sequence
 from enum import Enum, auto
@@ -13,7 +21,7 @@ from couchdiscover.output.listing import counted, describe_size, join_names
 
 
 class Verb(Enum):
-    """The verbs of steps. The value is the past tense."""
+    """The verb with which a step's description begins. The value is its past tense."""
 
     ADD = "added"
     COPY = "copied"
@@ -35,31 +43,37 @@ class Verb(Enum):
 
 
 class Description(Struct, frozen=True):
-    """A step in words: a verb, the rest of the sentence, and the reason if it is not obvious."""
+    """A step in words, from which the sentences for plans, logs and errors are built."""
 
     verb: Verb
     rest: str
+    """The words after the verb, for example "couchdb-1 to the cluster"."""
     reason: str = ""
+    """Why the step is needed, or "" if that is obvious. Only ``planned`` includes it."""
 
     @property
     def action(self) -> str:
-        """For example "add couchdb-1 to the cluster", as in "Failed to …"."""
+        """The phrase that follows "Failed to", for example "add couchdb-1 to the cluster"."""
         return f"{self.verb.name.lower()} {self.rest}"
 
     @property
     def planned(self) -> str:
-        """The sentence for a step that is still to do."""
+        """The sentence in a dry run, for example "Add couchdb-1 to the cluster." """
         reason = f": {self.reason}" if self.reason else ""
         return f"{self.verb.name.capitalize()} {self.rest}{reason}."
 
     @property
     def completed(self) -> str:
-        """The sentence for a step that is done."""
+        """The sentence after success, for example "Added couchdb-1 to the cluster." """
         return f"{self.verb.value.capitalize()} {self.rest}."
 
 
 class _StepWords(Formatter):
-    """Knows three formats: ``names`` for a list, ``size`` for bytes, and a noun to count a list."""
+    """Formats the templates in ``Step.words``, with three format specs of our own.
+
+    ``{0.pods:names}`` lists the names, and ``{0.bytes:size}`` formats a number of bytes. Any other
+    spec is a noun with which to count a list: ``{0.pods:pod}`` could give "3 pods".
+    """
 
     def format_field(self, value: Any, format_spec: str) -> str:
         if format_spec == "names":
@@ -73,28 +87,30 @@ _STEP_WORDS = _StepWords()
 
 
 class Step(Struct, frozen=True):
-    """One change. ``pod`` is the pod whose node changes, or through which the cluster changes."""
+    """One change to the cluster. Subclasses add fields, and set the class variables below."""
 
     key: ClassVar[str]
-    """The name in the JSON output (docs/reference/output.md)."""
+    """The name of this kind of step in the JSON output (docs/reference/output.md)."""
     words: ClassVar[tuple[Verb, *tuple[str, ...]]]
-    """The fields of its ``Description``. In the texts, ``{0.pod}`` is the step's ``pod``."""
+    """The verb, the rest and optionally the reason of the step's ``Description``. The texts are
+    templates in which ``{0}`` is the step, so ``{0.pod}`` is its pod."""
     source_field: ClassVar[str] = ""
-    """The name of the field from which ``source_pod`` comes."""
+    """The name of the field that ``source_pod`` returns, or "" if the step has no source."""
     subject_fields: ClassVar[tuple[str, ...]] = ()
-    """The names of the fields from which ``subjects`` comes."""
+    """The names of the fields whose values ``subjects`` lists."""
     completes_work: ClassVar[bool] = False
-    """Whether the work after its success is new work (``watchdog.py``). So a move can have any
-    number of steps."""
+    """Whether this step's success restarts the timeout and lets repeated work count as progress
+    again (``watchdog.py``). This allows a move to take any number of steps without timing out."""
     is_irreversible: ClassVar[bool] = False
-    """Whether warnings are logged before it, and not only at the end."""
+    """Whether the verdict's warnings are logged before this step, instead of only at the end."""
     restarts_node: ClassVar[bool] = False
     """Whether the pod's node is expected to be unavailable afterwards (``restarts.py``)."""
 
     pod: str
+    """The pod whose node is changed, or through whose node the cluster is changed."""
 
     def describe(self) -> Description:
-        """Says what the step does."""
+        """Returns the step in words, by filling in the templates in ``words``."""
         verb, *templates = self.words
         return Description(verb, *(_STEP_WORDS.format(text, self) for text in templates))
 
@@ -113,40 +129,42 @@ class Step(Struct, frozen=True):
         return subjects
 
     def remember(self, memory: Memory) -> Memory:
-        """Returns what the run remembers after this step has succeeded."""
+        """Returns ``memory``, updated with what later plans must know after this step's success."""
         return memory
 
 
 class SetupStep(Step, frozen=True):
-    """A step of ``run``."""
+    """A step of ``run``, which ``check`` can also report as missing."""
 
     symptom: ClassVar[str]
-    """What ``check`` says while the step is needed. It continues "couchdb-1 has not"."""
+    """What ``check`` reports while the step is needed. It completes "couchdb-1 has not …"."""
 
     @property
     def warning(self) -> str:
-        """What the user must know once the step has succeeded, or ""."""
+        """A warning for the user once the step has succeeded, or "" if there is none."""
         return ""
 
 
 class StepResult(Enum):
-    """How a step has ended."""
+    """How one attempt to apply a step has ended."""
 
     CHANGED = auto()
     UNCHANGED = auto()
     """There was nothing to change, because another run was faster."""
     FAILED = auto()
+    """The step failed, but a retry could succeed."""
     FAILED_FOR_GOOD = auto()
-    """Another try cannot help."""
+    """The step failed and a retry cannot help, so the command ends."""
     UNANSWERED = auto()
-    """``run`` got no answer, so the step could still take effect."""
+    """The node did not respond, so the step could still take effect. Only ``run`` uses this."""
 
 
 class Outcome(Struct, frozen=True):
-    """The end of a step. ``failure`` says why it failed, and is empty if it succeeded. ``status``
-    is as in ``CouchFailure``."""
+    """What an applier reports about one attempt to apply a step."""
 
     step: Step
     result: StepResult = StepResult.CHANGED
     failure: str = ""
+    """Why the step failed, or "" if it succeeded."""
     status: int = 0
+    """The HTTP status of CouchDB's error response, or 0 if there was none."""

@@ -1,6 +1,20 @@
-"""Pauses between observations, logs what a command waits for, and says why it gives up.
+"""Pauses between observations, logs what a command is waiting for, and explains timeouts.
 
-``watchdog.py`` decides when the time is over.
+The loop observes the cluster several times a second, so logging every wait would flood the log. We
+log a wait when its reason changes, and otherwise once a minute.
+
+A timeout is harder to explain than it seems, because requests get almost no time near the deadline.
+The last observation can therefore fail for reasons that have nothing to do with the real obstacle.
+For example, after five minutes of waiting for couchdb-2, the last request to the Kubernetes API
+times out, although the API is healthy. So we remember the previous wait and the last real failure,
+and report those.
+
+This module only checks the deadline. ``watchdog.py`` sets it.
+
+An *observation* is one reading of all nodes, a *verdict* is what the command decides from it, and a
+*step* is one change to the cluster. ``deadline.cuts_short`` means that the deadline has passed, so
+that requests get almost no time. It is never true for a command that may not wait.
+``failures.take()`` returns and forgets the last failed request.
 """
 
 import math
@@ -39,68 +53,79 @@ node within 0.3 s, long enough to send at most three requests per second to an u
 is random, so that pods do not send their requests at the same moments."""
 
 SPREAD_SECONDS = 2.0
-"""Seconds in which CouchDB's nodes learn what one of them knows, also on busy machines."""
+"""How long we allow for a change on one node to reach the others, even on busy machines."""
 
 RETRY_SECONDS = 2.0
 """Seconds to wait after a request to CouchDB has failed."""
 
 CONFIRMATION_SECONDS = 30.0
-"""Seconds after which a command without a deadline ends, although its observations still differ."""
+"""How long a command without a deadline keeps observing if consecutive observations disagree. A
+longer time would give a busy cluster more chances to settle, but delay the result."""
 
 SHORTEST_POLL, LONGEST_POLL = 0.1, 5.0
-"""Seconds between two requests of an applier. The pause grows to a twentieth of the wait."""
+"""The bounds of the pause between two polls within a step, in seconds. Between them, the pause is a
+twentieth of the time waited so far, so that short waits end promptly and long ones are cheap."""
 
 REPEAT_SECONDS = 60.0
-"""Seconds after which the log says again what the run waits for."""
+"""Seconds after which an unchanged wait is logged again."""
 
 NOT_CONFIRMED = "No time is left for a second check that could confirm the result."
 
 
 class Waiting:
-    """Waits, logs what for, and says why a command has timed out."""
+    """Carries out the waits of one loop, and remembers enough about them to explain a timeout."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._watchdog = session.watchdog
         self._last_wait: Wait | None = None
-        self._failed: Outcome | None = None
+        self._failed_step: Outcome | None = None
         self._logged_at = -math.inf
         self._rejections = Counter[Failure]()
 
     def note_progress_of_copies(self) -> None:
-        """Every command waits for as long as incomplete shard copies advance."""
+        """Keeps any command from timing out while incomplete shard copies are catching up."""
         if (observation := self._session.history.observation) is not None:
             for progress in observation.copies.progress:
                 self._watchdog.report(progress)
 
     def note_outcome(self, outcome: Outcome) -> None:
-        """Remembers the last failed step until it succeeds, or another step completes work."""
-        step, last = outcome.step, self._failed
+        """Remembers a failed step, so that a timeout message can cite it.
+
+        The failure is forgotten when the same step succeeds, or any step that finishes a piece of
+        work (``completes_work``).
+        """
+        step, last = outcome.step, self._failed_step
         if not outcome.failure:
             self._last_wait = None
             if last is not None and (last.step == step or step.completes_work):
-                self._failed = None
+                self._failed_step = None
         elif not self._session.deadline.cuts_short:  # otherwise the step had too little time
-            self._session.failures.take()  # the step's own failure says more
-            self._count(_failure_of(outcome))
+            self._session.failures.take()  # discarded: the step's own failure is more specific
+            self._count_rejection(_failure_of(outcome))
             if last is not None and last.failure == outcome.failure:
                 outcome = last  # the rest of a stage repeats the failure of its first step
-            self._failed, wait = outcome, Wait(reason=failed_to(outcome.step, outcome.failure))
+            self._failed_step, wait = outcome, Wait(reason=failed_to(outcome.step, outcome.failure))
+            # Log only the first failure of a series. A final one becomes the command's error.
             if last is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
                 self._log(wait)
             self._last_wait = wait
 
-    def _count(self, failure: Failure | None) -> None:
-        """One rejection can be an accident, such as a database that a client has just deleted."""
+    def _count_rejection(self, failure: Failure | None) -> None:
+        """Counts how often CouchDB has rejected the same request.
+
+        Only a repeated rejection changes the advice at a timeout, because a single one can be an
+        accident, for example if a client has just deleted the database.
+        """
         if failure is not None and failure.is_rejection:
             self._rejections[failure] += 1
 
-    # waiting between two observations
+    # --- waiting between two observations ---
 
     def end_if_timed_out(
         self, verdict: Verdict[OwnStep], planner: Planner[OwnStep]
     ) -> Verdict[OwnStep]:
-        """Returns the verdict, or the end of the command if no time is left for it."""
+        """Replaces a ``Wait`` or ``Confirm`` with a final verdict if no time is left for it."""
         if isinstance(verdict, Wait) and self.is_over(verdict):
             return self._give_up(planner, verdict)
         if isinstance(verdict, Confirm) and is_too_late_to_confirm(self._session):
@@ -109,49 +134,60 @@ class Waiting:
         return verdict
 
     def is_over(self, wait: Wait) -> bool:
-        """Reports the progress that a wait shows, and returns whether the deadline has passed."""
+        """Reports the wait's progress, and then returns whether the deadline has passed."""
         if wait.progress is not None:
             self._watchdog.report(wait.progress)
         return self._session.deadline.passed
 
     def wait(self, wait: Wait) -> None:
+        """Logs the wait if necessary and pauses. ``ObserveAgain`` needs neither."""
         if isinstance(wait, ObserveAgain):
             return
-        self._count(wait.failure)
+        self._count_rejection(wait.failure)
         self._log(wait)
         pause = random.uniform(*OBSERVATION_PAUSE) if wait.pause is None else wait.pause  # noqa: S311
+        # With a short ``--timeout``, leave time for another observation after the pause.
         self._session.sleep(min(pause, self._session.settings.timeout / 2))
 
     def _give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
-        # The deadline has cut the last observation short, so the wait before it has the reason.
+        # The deadline may have cut the last observation short, so prefer the previous wait.
         session, last = self._session, self._last_wait
+        # We have applied steps and not waited since, so do not blame the Kubernetes API.
         if last is None and isinstance(wait, _WaitForApi) and session.history.attempts:
             last = Wait(reason="No time is left to verify the last step.")
         wait = self._with_failure(last or wait, wait.failure)
+        # The command may replace the timeout error, for example with a success and a warning.
         return planner.at_timeout(wait) or Refuse(self._timed_out(wait), wait.warnings)
 
     def _with_failure(self, wait: Wait, later: Failure | None = None) -> Wait:
-        """Adds the last real failure: of a request since the last step, or else of a step."""
+        """Attaches the last real failure: a failed request, or else a failed step."""
         failure = later or wait.failure
-        if failure is None and self._failed is not None:
-            failure = _failure_of(self._failed)
+        if failure is None and self._failed_step is not None:
+            failure = _failure_of(self._failed_step)
         return replace(wait, failure=failure)
 
     def _timed_out(self, wait: Wait) -> TimedOut:
+        """Builds the timeout error: what we waited for, the last failure, and what to do next.
+
+        If the message is too long for both a failure and the usual advice, the advice is dropped.
+        """
         _warn_of_flaws(self._session)
-        starts = "Timed out waiting for", "Timed out:"
+        openings = "Timed out waiting for", "Timed out:"
+        # After repeated rejections, running the command again will not help. This advice must
+        # survive, so we shorten the description instead.
         if wait.failure and self._rejections[wait.failure] > 1 and TRY_AGAIN in wait.advice:
             advice = wait.advice.replace(TRY_AGAIN, CORRECT_FIRST)
             room = LONGEST - len(f". {advice}")
-            return TimedOut(f"{clip(wait.describe(*starts, room), room)}. {advice}")
-        text = wait.describe(*starts)
-        is_full = wait.failure is not None and len(f"{text}. {wait.advice}") > LONGEST
-        return TimedOut(f"{text}." if is_full else f"{text}. {wait.advice}".rstrip())
+            return TimedOut(f"{clip(wait.describe(*openings, room), room)}. {advice}")
+        text = wait.describe(*openings)
+        lacks_room_for_advice = wait.failure is not None and len(f"{text}. {wait.advice}") > LONGEST
+        return TimedOut(f"{text}." if lacks_room_for_advice else f"{text}. {wait.advice}".rstrip())
 
     def _log(self, wait: Wait) -> None:
-        """Logs a new wait. One that only counts down is repeated once a minute."""
+        """Logs a wait if it is new. An unchanged wait or a countdown is repeated once a minute."""
         last, now = self._last_wait, self._session.runtime.clock.now()
         reword = self._session.restarts.reword
+        # Compare the waits as they are logged: without failures caused by our own node restart.
         shown, earlier = reword(wait), last and reword(last)
         is_new = not (is_same(shown, earlier) or _counts_down(shown, earlier))
         if is_new or now - self._logged_at >= REPEAT_SECONDS:
@@ -159,10 +195,10 @@ class Waiting:
             self._logged_at = now
         self._last_wait = wait
 
-    # waiting within a step
+    # --- waiting within a step ---
 
     def until_done(self, poll: Callable[[], Wait | None]) -> None:
-        """See ``Waiter``."""
+        """Calls ``poll`` until it returns None. Implements ``planner.Waiter`` for the appliers."""
         with self._watchdog.waiting_in_step() as report:
             for wait in self._polls(poll):
                 if wait.progress is not None:
@@ -175,13 +211,16 @@ class Waiting:
         failure: Failure | None = None
         while (wait := poll()) is not None:
             yield wait
-            earlier = failure if deadline.cuts_short else None  # too little time to see it again
+            # After the deadline, a poll has too little time to reproduce the failure, so keep it.
+            earlier = failure if deadline.cuts_short else None
             latest = self._session.failures.take()
-            self._count(latest)
+            self._count_rejection(latest)
             failure = latest or earlier
             wait, waited = replace(wait, failure=failure), clock.now() - started
             if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
                 self._log(wait)
+            # Poll less often as the wait gets longer. A pause that ``poll`` asks for is an upper
+            # limit.
             clock.sleep(min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL, wait.pause or math.inf))
             if deadline.passed:
                 raise self._timed_out(self._with_failure(wait))
@@ -191,10 +230,14 @@ class Waiting:
 
 
 def ask_kubernetes(session: Session, request: Callable[[], Answer]) -> Answer:
-    """Repeats a request while it raises NotReadyYet, without asking any node. A dry run asks only
-    twice, and then ends like ``inspect``.
+    """Calls ``request`` until it stops raising NotReadyYet, and returns its result.
 
-    Raises TimedOut, and the other errors of the request.
+    This is for work outside the main loop that needs only Kubernetes, so no CouchDB node is
+    queried. A dry run must not wait, so it tries only twice and then fails as ``loop.inspect``
+    would.
+
+    Raises TimedOut, Forbidden if access is still denied at the deadline, and any other error of
+    ``request``.
     """
     if session.settings.dry_run:
         return _ask_twice(session, request)
@@ -231,11 +274,11 @@ def _ask_twice(session: Session, request: Callable[[], Answer]) -> Answer:
 
 
 class _WaitForApi(Wait, frozen=True):
-    """The Kubernetes API has not answered, so nothing is known about the cluster."""
+    """A wait for the Kubernetes API to respond, during which nothing is known about the cluster."""
 
 
 def wait_for(missing: NotReadyYet) -> Wait:
-    """Returns the wait for something that cannot be read yet."""
+    """Converts a NotReadyYet exception into the corresponding ``Wait`` verdict."""
     kind = _WaitForApi if isinstance(missing, ApiUnavailable) else Wait
     return kind(reason=str(missing), pause=missing.retry_after)
 
@@ -246,6 +289,7 @@ def wait_for(missing: NotReadyYet) -> Wait:
 def is_too_late_to_confirm(session: Session) -> bool:
     """Whether no time is left for a second observation."""
     deadline = session.deadline
+    # Without waiting (a dry run or ``--timeout 0``), the deadline has passed from the start.
     return deadline.passed if deadline.allows_waiting else has_looked_too_long(session)
 
 
@@ -255,15 +299,18 @@ def not_confirmed(wait: Wait) -> TimedOut:
 
 
 def has_looked_too_long(session: Session) -> bool:
-    """Whether a command without a deadline gives up. Reading many copies takes as long as it
-    takes."""
+    """Whether a command without a deadline should stop observing and give up.
+
+    The time starts again whenever more shard copies have been verified, because reading the copies
+    of a large cluster can legitimately take much longer than ``CONFIRMATION_SECONDS``.
+    """
     return session.elapsed - session.copies_verified_at > CONFIRMATION_SECONDS
 
 
 def is_same(wait: Wait, other: Wait | None) -> bool:
     """Whether two waits are for the same thing."""
     if isinstance(wait, ObserveAgain):
-        return False  # it is always for other pods than the last observation
+        return False  # each one changes the ignored pods, so it never repeats the last wait
     return other is not None and (wait.pods, wait.reason) == (other.pods, other.reason)
 
 
@@ -275,20 +322,23 @@ def _counts_down(wait: Wait, earlier: Wait | None) -> bool:
 
 
 def _warn_of_flaws(session: Session) -> None:
-    """Before a command gives up: warns of flaws in the StatefulSet or its Service that could be why
-    nodes are unavailable. The last line still says what was observed."""
+    """Warns about flaws in the StatefulSet or its Service that could explain unavailable nodes.
+
+    Called just before a command gives up. The flaws are only possible causes, so the error message
+    itself still says what was observed.
+    """
     observation = session.history.observation
     if observation is not None and observation.unavailable:
         session.warn(f"{flaw}." for flaw in observation.topology.flaws)
 
 
 def not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
-    """Returns the error of a command that would have to wait, but may not."""
+    """Returns the error for a command that would have to wait but may not, such as a dry run."""
     if isinstance(wait, _WaitForApi):
         return TimedOut(f"Nothing is known about the cluster. {wait.reason}")
-    starts = "The cluster is not ready. Expected", "The cluster is not ready:"
+    openings = "The cluster is not ready. Expected", "The cluster is not ready:"
     _warn_of_flaws(session)
-    return Incomplete(f"{wait.describe(*starts)}.")
+    return Incomplete(f"{wait.describe(*openings)}.")
 
 
 def _failure_of(outcome: Outcome) -> Failure:
@@ -296,5 +346,5 @@ def _failure_of(outcome: Outcome) -> Failure:
 
 
 def failed_to(step: Step, reason: str) -> str:
-    """Returns the sentence for a step that has failed."""
+    """Returns the sentence "Failed to ACTION: REASON." for a step."""
     return f"Failed to {step.describe().action}: {reason.rstrip('.')}."

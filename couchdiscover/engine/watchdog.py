@@ -1,10 +1,22 @@
-"""Gives up on a command that makes no progress. Only this module moves the deadline.
+"""Makes ``--timeout`` limit the time without progress, instead of a command's total time.
 
-**The rule.** The deadline starts again whenever some work gets further than ever before.
+Copying shards can take hours, so no fixed limit suits both a large move and a pod that never
+starts. But we cannot extend the deadline for any activity either, because a command that keeps
+failing and retrying would then never end.
 
-The same kind of work can come again, as copying does in each round of a move. It counts as new work
-after a step that ``completes_work``, and so does each wait within a step. Work after a failed step
-is not new, so endless retries time out. Only the first retry may wait for old requests again.
+**So the deadline restarts when some kind of work gets further than ever before.** For example, if
+copying fails at 60 % and starts over, the retry only counts as progress beyond 60 %.
+
+The same kind of work can legitimately recur, as copying does in each round of a move of shards. So
+a *step* (one change to the cluster) can declare with ``completes_work`` that its success finishes a
+piece of work, and we then forget how far each kind had come. A step may also wait for something
+while it is applied, and each such wait starts from zero as well.
+
+After a step has failed, however, repeated work and waits within steps do not count until a step
+with ``completes_work`` succeeds. The one exception is that the first retry may repeat the wait for
+*old requests*: client requests that began before a shard map changed, and could still be running.
+
+Only this module moves the deadline. docs/reference/timeouts.md lists what counts as progress.
 """
 
 import math
@@ -18,31 +30,36 @@ from couchdiscover.output.progress import Progress, ReportProgress, Work
 
 
 class Watchdog:
-    """Takes the reports of all work, moves the deadline, and feeds the ``display``."""
+    """Receives all progress reports, extends the deadline, and updates the progress display."""
 
     def __init__(self, deadline: Deadline, display: ProgressDisplay) -> None:
         self.display = display
         self._deadline = deadline
         self._timeout: float | None = None
         self._furthest = dict[Work, float]()
+        """For each kind of work, the highest ``Progress.done`` since ``begin_new_work``."""
         self._is_retry = False
-        """Whether a step has failed since the last one that has completed work."""
-        self._is_waiting = False
+        """Whether a step has failed since the last ``begin_new_work``."""
+        self._is_in_wait = False
+        """Whether a ``waiting_in_step`` block is open, so that a further one would be nested."""
 
     def start(self, timeout: float) -> None:
-        """Allows ``timeout`` seconds without progress from now on. Before, no report moves the
-        deadline."""
+        """Allows ``timeout`` seconds without progress from now on.
+
+        Before this call, progress reports do not move the deadline.
+        """
         self._timeout = timeout
         self.begin_new_work()
 
     def begin_new_work(self) -> None:
-        """Counts the next report of each kind as progress."""
+        """Restarts the deadline and forgets how far work had come, so that it counts again."""
         self._furthest.clear()
         self._is_retry = False
         self._restart()
 
     def report(self, progress: Progress) -> None:
-        """Applies the rule, and shows the progress if it has a total."""
+        """Restarts the deadline if the work is further than ever. Displays work with a total."""
+        # ``done`` can be negative for work without a total, so the default cannot be 0.
         if progress.done > self._furthest.get(progress.work, -math.inf):
             self._furthest[progress.work] = progress.done
             self._restart()
@@ -50,8 +67,10 @@ class Watchdog:
             self.display.show(progress)
 
     def note_step(self, outcome: Outcome) -> None:
-        """Notes whether the work after a step is new."""
+        """Notes whether the work after this step is a retry or new work."""
         if outcome.failure and not self._is_retry:
+            # The wait for old requests is a countdown of fixed length, so a repeat would never get
+            # further than before. Let it count once more, but only after the first failure.
             self._furthest.pop(Work.OLD_REQUESTS, None)
             self._is_retry = True
         elif not outcome.failure and outcome.step.completes_work:
@@ -59,17 +78,22 @@ class Watchdog:
 
     @contextmanager
     def waiting_in_step(self) -> Iterator[ReportProgress]:
-        """Yields where a wait reports. It is not new work within another wait, or in a retry."""
-        if self._is_waiting or self._is_retry:
+        """Yields the function to which a wait within a step reports its progress.
+
+        The deadline also restarts when the wait ends normally. But a wait that is nested in another
+        wait, or is part of a retry, is not new work, so its reports and its end are ignored.
+        """
+        if self._is_in_wait or self._is_retry:
             yield lambda _: None
             return
+        # All waits share this kind of work, so forget how far the previous one came.
         self._furthest.pop(Work.WAITING_IN_STEP, None)
-        self._is_waiting = True
+        self._is_in_wait = True
         try:
             yield self.report
         finally:
-            self._is_waiting = False
-        self._restart()
+            self._is_in_wait = False
+        self._restart()  # not reached if the wait has raised an error
 
     def _restart(self) -> None:
         if self._timeout is not None:

@@ -1,7 +1,10 @@
-"""Finds the API server and the credentials for it: the pod's service account, or a kubeconfig.
+"""Finds the Kubernetes API server and our credentials for it, in a service account or a kubeconfig.
 
-pykube reads both. Comments give the reason for each part that is done by hand, and
-``tests/kube/test_pykube.py`` shows pykube's behaviour.
+The library pykube can read both, but it differs from kubectl in ways that matter. For example, it
+cannot merge several kubeconfig files, ignores ``tokenFile``, and leaves a client's private key in a
+file that all users can read. We therefore use pykube only for what it does correctly, and do the
+rest by hand. Each workaround states its reason, and ``tests/kube/test_pykube.py`` demonstrates
+pykube's behaviour.
 """
 
 import os
@@ -30,23 +33,25 @@ DEFAULT_FILE = "~/.kube/config"
 MEMORY = "/dev/shm"  # noqa: S108 - only this user can read the file
 
 _YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""The parser in C, if PyYAML was built with it. pykube's parser takes ten times as long."""
+"""PyYAML's C parser, if available. The parser that pykube uses takes ten times as long."""
 
 
 class Access(Confidential, Struct, frozen=True):
-    """How to reach the API server.
-
-    ``tls_name`` is the name in the server's certificate if it differs from the URL's.
-    ``context`` is that of the kubeconfig, None for the pod's service account.
-    """
+    """Everything that is needed to send a request to the API server."""
 
     server: str
+    """The server's URL."""
     namespace: str | None
+    """The namespace of the service account or of the kubeconfig's context, if it has one."""
     token: str
+    """The bearer token, or "" if there is none, for example with a client certificate."""
     tls: ssl.SSLContext
+    """The trusted CAs, and the client certificate if there is one."""
     tls_name: str = ""
+    """The name to expect in the server's certificate, or "" for the host in the URL."""
     proxy: Proxy | None = None
     context: str | None = None
+    """The name of the kubeconfig's context, or None if we use the pod's service account."""
 
 
 class _Context(Struct):
@@ -64,7 +69,11 @@ class _Cluster(Confidential, Struct, rename="kebab"):
 
 
 class _User(Confidential, Struct, forbid_unknown_fields=True, rename="kebab"):
-    """Unknown fields are errors. pykube ignores ``as``, and would act with more rights."""
+    """A kubeconfig's user entry, in which unknown fields are errors.
+
+    Ignoring a field is not safe: pykube ignores ``as`` (impersonation), and so would act with more
+    rights than the user intended.
+    """
 
     token: str = ""
     token_file: str = msgspec.field(default="", name="tokenFile")
@@ -75,10 +84,10 @@ class _User(Confidential, Struct, forbid_unknown_fields=True, rename="kebab"):
 
 
 def read_access(settings: Settings) -> Access:
-    """Returns the access of the pod's service account, or that of a kubeconfig.
+    """Returns access through the service account inside a pod, and through a kubeconfig elsewhere.
 
-    An option or variable for the kubeconfig takes precedence. Raises InvalidConfig if neither can
-    be used, Denied if a credential plugin fails.
+    If the user has chosen a kubeconfig or a context, that is used even inside a pod. Raises
+    InvalidConfig if the configuration is unusable, and Denied if a credential plugin fails.
     """
     is_chosen = settings.kubeconfig or settings.context
     if "KUBERNETES_SERVICE_HOST" in settings.environment and not is_chosen:
@@ -103,9 +112,14 @@ def read_access(settings: Settings) -> Access:
 
 
 def _read_service_account(settings: Settings) -> Access:
-    """Never uses a proxy: a variable that is injected into all pods must not cut them off."""
+    """Returns access through the pod's service account.
+
+    This never uses a proxy, because a proxy variable that is injected into all pods must not cut us
+    off from the API server.
+    """
     try:
         config = pykube.KubeConfig.from_service_account(SERVICE_ACCOUNT)
+        # Without the cluster's CA file, fall back to the CA bundle from the environment.
         if settings.ca_bundle and not (SERVICE_ACCOUNT / "ca.crt").exists():
             del config.doc["clusters"][0]["cluster"]["certificate-authority"]
         cluster = msgspec.convert(_with_contents(config.cluster), _Cluster)
@@ -124,16 +138,17 @@ def _read_service_account(settings: Settings) -> Access:
 
 
 class _Entry(Confidential, Struct, frozen=True):
-    """A cluster, user or context, and the folder of its kubeconfig."""
+    """A cluster, user or context from a kubeconfig."""
 
     values: Json
     folder: Path
+    """The folder of the kubeconfig file, against which relative paths are resolved."""
 
 
 class _Kubeconfigs:
-    """The files in KUBECONFIG. pykube cannot merge them.
+    """A merged view of the files in KUBECONFIG, which pykube cannot provide.
 
-    If several files have an entry, the first file counts, as for kubectl.
+    As with kubectl, the first file wins if several files define the same entry.
     """
 
     def __init__(self, paths: Sequence[Path]) -> None:
@@ -149,7 +164,7 @@ class _Kubeconfigs:
         return next(filter(None, names), None)
 
     def entry(self, kind: Literal["cluster", "user", "context"], name: str | None) -> _Entry:
-        """Returns an entry. Raises InvalidConfig if no file has it."""
+        """Returns the entry with this name. Raises InvalidConfig if no file defines it."""
         for path, document in self._documents.items():
             for candidate in document.get(f"{kind}s", ()):
                 if candidate["name"] == name:
@@ -161,10 +176,10 @@ class _Kubeconfigs:
 
 
 def _read_entry(path: Path, kind: str, values: Json) -> _Entry:
-    """Lets pykube decode the data of one entry, and find its files.
+    """Uses pykube to load the certificates and keys of one entry, whether inline or in files.
 
-    pykube gets no other entry, because it fails if a file of any entry is missing. It gets no empty
-    value, because it would take that value for a path.
+    We pass only this entry, because pykube fails if a file of any entry is missing, even an unused
+    one. We also remove empty values, which pykube would take for paths.
     """
     values = {key: value for key, value in values.items() if value != ""}
     if kind == "cluster" and "server" not in values:  # pykube would send the token to localhost
@@ -175,7 +190,7 @@ def _read_entry(path: Path, kind: str, values: Json) -> _Entry:
 
 
 def _with_contents(entry: Json) -> Json:
-    """Returns an entry of pykube with the content of each certificate and key, as ``NAME-data``."""
+    """Replaces each certificate or key NAME in a pykube entry with its bytes, as ``NAME-data``."""
     files = {key: value for key, value in entry.items() if isinstance(value, BytesOrFile)}
     others = {key: value for key, value in entry.items() if key not in files}
     return others | {f"{key}-data": file.bytes() for key, file in files.items()}
@@ -204,7 +219,7 @@ def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
 
 
 def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> ApiCredentials:
-    """Returns the credentials of a user, or those from the user's plugin."""
+    """Returns the credentials in a user entry, or runs its credential plugin to obtain them."""
     user = msgspec.convert(user_entry.values, _User)
     if user.exec is not None:
         return user.exec.run(user_entry.folder, cluster_entry.values)
@@ -217,13 +232,16 @@ def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> ApiCredentials:
 
 
 def _pem(data: bytes) -> str:
-    """Returns PEM data as the ASCII text that ``ssl`` needs. Only comments lose characters."""
+    """Converts PEM data to the ASCII text that ``ssl`` requires. Only comments are affected."""
     return data.decode("ascii", errors="ignore")
 
 
 def _tls_context(cluster: _Cluster, settings: Settings) -> ssl.SSLContext:
-    """Returns a context that trusts the cluster's own CA. Only if the cluster has none, it trusts
-    the CAs from the environment, or else those of the system."""
+    """Returns a TLS context for the API server.
+
+    Unless verification is turned off, it trusts the cluster's own CA. Only if the cluster has none
+    does it trust the CA bundle from the environment, or else the system's CAs.
+    """
     if cluster.insecure_skip_tls_verify:
         return lenient_context(ssl.CERT_NONE)
     tls = lenient_context(ssl.CERT_REQUIRED)
@@ -239,11 +257,13 @@ def _tls_context(cluster: _Cluster, settings: Settings) -> ssl.SSLContext:
 
 
 def _load_client_certificate(tls: ssl.SSLContext, credentials: ApiCredentials) -> None:
-    """OpenSSL reads a key only from a file. On Linux this file is in memory.
+    """Loads a client certificate and its private key into a TLS context.
 
-    pykube would leave the key in the temporary folder, where all users can read it.
+    ``ssl`` reads a key only from a file, and pykube would leave that file in the temporary folder,
+    readable by all users. We use a private file instead, which is deleted at once and, on Linux,
+    kept in memory.
     """
     with NamedTemporaryFile("w", dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as file:
         file.write(f"{credentials.client_certificate_data}\n{credentials.client_key_data}")
         file.flush()
-        tls.load_cert_chain(file.name, password="")  # does not ask for a password
+        tls.load_cert_chain(file.name, password="")  # "" keeps OpenSSL from prompting for one

@@ -1,7 +1,14 @@
-"""The client for the Kubernetes API. pykube makes the queries.
+"""The client for the Kubernetes API, which wraps pykube in time limits and useful errors.
 
-Every exception of pykube, requests or the standard library is raised as one of this program's
-errors, which names the object, the verb and the fix.
+A request can fail with an exception of pykube, requests or the standard library, which tells the
+user little and may even contain the token. We convert each into one of our own errors, whose
+message states the verb, the object and the fix.
+
+The error's class tells the caller whether to try again, because this client never repeats a request
+itself. Subclasses of ``NotReadyYet`` are temporary, while ``Forbidden`` is final. A 403 can be
+either: right after ``helm install``, for example, the RoleBinding may not be in effect yet. For
+essential requests, we therefore raise ``DeniedForNow`` until the denial has lasted
+``DENIAL_SECONDS``. Methods that say "A 403 is final" raise ``Forbidden`` at once.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -26,8 +33,11 @@ from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Settings
 
 DENIAL_SECONDS = 10.0
-"""Seconds for which a request is repeated after a 401 or 403: a new API server, a rotated token or
-a new RoleBinding may cause one for a moment."""
+"""How long a 401, or the 403 of an essential request, is treated as temporary.
+
+A new API server, a rotated token or a new RoleBinding can cause one briefly. A longer time would
+delay the error about a real lack of permission.
+"""
 
 
 class _EndpointSlice(NamespacedAPIObject):  # type: ignore[misc]
@@ -39,28 +49,27 @@ class _EndpointSlice(NamespacedAPIObject):  # type: ignore[misc]
 
 
 class Missing(NotReadyYet):
-    """The object or its API group does not exist. It is requested again after a second."""
+    """The object or its API group does not exist (404), but could still be created."""
 
     retry_after = 1.0
 
 
 class InvalidAnswer(ApiUnavailable):
-    """The API server has an error, or another server answers. The request is repeated after a
-    second."""
+    """The API server returned an error, or the response came from some other server."""
 
     retry_after = 1.0
 
 
 class Conflict(NotReadyYet):
-    """An object was created or changed before a write. It must be read again."""
+    """A write failed because the object already exists or has changed (409). Read it again."""
 
 
 class Forbidden(Denied):
-    """The API server refuses a verb on an object."""
+    """The API server denies a request (401 or 403), and we have stopped trying."""
 
 
 class DeniedForNow(NotReadyYet):
-    """The API server denies access, perhaps only for a moment."""
+    """The API server denies a request (401 or 403), but a later attempt could succeed."""
 
     @property
     def denial(self) -> Forbidden:
@@ -69,19 +78,22 @@ class DeniedForNow(NotReadyYet):
 
 
 class _Request(Struct, frozen=True):
-    """What is requested. Without ``patient``, the first denial is final."""
+    """Describes a request, for error messages and for tracking how long it has been denied."""
 
     verb: str
     subject: str
+    """The object in words, such as "statefulsets/couchdb in namespace db"."""
     kind: str
+    """The ``kind`` that the response must have."""
     patient: bool
+    """Whether a 403 is treated as temporary at first. A 401 is treated that way regardless."""
 
     def __str__(self) -> str:
         return f"{self.verb} {self.subject}"
 
 
 class _Unexpected(Exception):
-    """The answer is not the requested object."""
+    """The response has an error status, or is not the requested object."""
 
     def __init__(self, status: int) -> None:
         super().__init__(status)
@@ -93,9 +105,10 @@ class _AnyObject(Struct):
 
 
 def _require_object(answer: requests.Response, **_options: object) -> None:
-    """Raises _Unexpected unless the answer is a Kubernetes object. A hook for requests.
+    """A response hook for requests that raises _Unexpected unless it gets a Kubernetes object.
 
-    pykube would follow a redirect with the token, and raise KeyError for an odd error body.
+    Without it, pykube would follow a redirect with the token, and raise KeyError for an error body
+    that has an unexpected form.
     """
     if answer.status_code not in (200, 201):
         raise _Unexpected(answer.status_code)
@@ -106,10 +119,11 @@ def _require_object(answer: requests.Response, **_options: object) -> None:
 
 
 class Kube:
-    """Reads objects from the Kubernetes API. Only ``set_replicas`` and ``create_data`` write.
+    """A client for the Kubernetes API. Only ``set_replicas`` and ``create_data`` write.
 
-    Its methods raise NotReadyYet if an object or the API is unavailable, Forbidden if access stays
-    denied. The constructor raises InvalidConfig or Denied if there are no usable credentials.
+    The methods raise NotReadyYet if an object or the API is unavailable, and Forbidden if access
+    remains denied. The constructor raises InvalidConfig or Denied if it finds no usable
+    credentials.
     """
 
     def __init__(self, deadline: Deadline, settings: Settings, runtime: Runtime) -> None:
@@ -130,7 +144,7 @@ class Kube:
         return parse(self._get(pykube.StatefulSet, namespace, name, patient=True), StatefulSet)
 
     def statefulsets(self, namespace: str | None) -> Sequence[StatefulSet]:
-        """Returns all StatefulSets, with None of all namespaces. The first denial is final."""
+        """Lists the StatefulSets of a namespace, or of all namespaces for None. A 403 is final."""
         return parse(self._list(pykube.StatefulSet, namespace), StatefulSetList).items
 
     def job(self, namespace: str, name: str) -> objects.Metadata:
@@ -143,17 +157,16 @@ class Kube:
         return parse(self._get(resource, namespace, name, patient=True), objects.Data)
 
     def service(self, namespace: str, name: str) -> objects.Service:
-        """Returns a Service. The first denial is final."""
+        """Returns a Service. A 403 is final."""
         return parse(self._get(pykube.Service, namespace, name, patient=False), objects.Service)
 
     def endpoints(self, namespace: str, service: str) -> objects.Endpoints:
-        """Returns the v1 Endpoints of a Service. The first denial is final."""
+        """Returns the v1 Endpoints of a Service. A 403 is final."""
         content = self._get(pykube.Endpoint, namespace, service, patient=False)
         return parse(content, objects.Endpoints)
 
     def endpoint_slices(self, namespace: str, service: str) -> list[objects.EndpointSlice]:
-        """Returns the EndpointSlices with the label of a Service, whoever created them. The first
-        denial is final."""
+        """Lists a Service's EndpointSlices, whoever created them. A 403 is final."""
         query = _EndpointSlice.objects(self._client, namespace=namespace)
         query = query.filter(selector={"kubernetes.io/service-name": service})
         subject = f"endpointslices of Service {service} in namespace {namespace}"
@@ -161,11 +174,11 @@ class Kube:
         return parse(self._read(request, lambda: query.response), objects.EndpointSliceList).items
 
     def pvcs(self, namespace: str) -> list[objects.Pvc]:
-        """Returns all PersistentVolumeClaims. The first denial is final."""
+        """Lists the PersistentVolumeClaims of a namespace. A 403 is final."""
         return parse(self._list(pykube.PersistentVolumeClaim, namespace), objects.PvcList).items
 
     def autoscalers(self, namespace: str) -> list[objects.Autoscaler]:
-        """Returns all HorizontalPodAutoscalers. The first denial is final."""
+        """Lists the HorizontalPodAutoscalers of a namespace. A 403 is final."""
         content = self._list(pykube.HorizontalPodAutoscaler, namespace)
         return parse(content, objects.AutoscalerList).items
 
@@ -174,12 +187,13 @@ class Kube:
     ) -> None:
         """Scales a StatefulSet. Raises Conflict if anything in it has changed since it was read.
 
-        With ``dry_run``, the API server only tests the request, and the permission for it.
+        With ``dry_run``, the API server only validates the request and our permission. A 403 is
+        final.
         """
         name, version = statefulset.metadata.name, statefulset.metadata.resource_version
         patch = {"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}}
 
-        def send() -> Json:  # pykube's own `scale` replaces the whole object, and waits for ever
+        def send() -> Json:  # pykube's own `scale` replaces the whole object, and waits forever
             answer = self._client.patch(
                 version=pykube.StatefulSet.version,
                 namespace=namespace,
@@ -196,7 +210,7 @@ class Kube:
     def create_data(
         self, kind: DataKind, namespace: str, name: str, data: Mapping[str, str]
     ) -> bool:
-        """Creates a Secret or a ConfigMap from plain texts. Returns False if it exists."""
+        """Creates a Secret or a ConfigMap from unencoded values. Returns False if it exists."""
         plural, field = f"{kind.lower()}s", "stringData" if kind is DataKind.SECRET else "data"
         content = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, field: data}
 
@@ -225,8 +239,11 @@ class Kube:
         return self._read(request, lambda: query.response)
 
     def _session(self) -> requests.Session:
-        """Returns a session in place of that of pykube, which has no limit on the time or the size
-        of an answer, and reads ``~/.netrc``."""
+        """Returns a replacement for pykube's HTTP session.
+
+        pykube's own session limits neither the duration nor the size of a response, and reads
+        ``~/.netrc``.
+        """
         session = new_session()
         session.mount(self.access.server, _Adapter(self))
         return session
@@ -241,10 +258,11 @@ class Kube:
         return self._read(request, lambda: query.get_by_name(name).obj)
 
     def _read(self, request: _Request, query: Callable[[], Json]) -> Json:
-        """Runs a query of pykube, and returns the object or the list."""
+        """Sends a request by calling ``query``, and converts any failure to one of our errors."""
         self._client.timeout = self._deadline.cap(self._settings.request_timeout)
         try:
             content = query()
+            # Status 200 stands for a successful response that is not the requested object.
             if content["kind"] != request.kind:
                 raise _Unexpected(200)  # noqa: TRY301
         except Exception as error:  # noqa: BLE001 - an answer may be wrong in any way
@@ -284,7 +302,10 @@ class Kube:
         )
 
     def _unauthorized(self, request: _Request) -> CouchdiscoverError:
-        """Reads the credentials again for the next request. pykube reads a token only once."""
+        """Reloads the credentials after a 401, and returns the error to raise.
+
+        The token may have been rotated, and pykube would read it only once.
+        """
         with suppress(CouchdiscoverError):  # the file may be half-written
             self.access = read_access(replace(self._settings, context=self.context))
         return self._denial(
@@ -294,11 +315,13 @@ class Kube:
         )
 
     def _denial(self, request: _Request, text: str) -> CouchdiscoverError:
-        """Returns Forbidden if the denial has lasted, or if there is no time to wait."""
+        """Returns DeniedForNow, or Forbidden if the denial has lasted or we cannot wait."""
         now = self.runtime.clock.now()
-        lasts = now - self._denied_since.setdefault(request, now) >= DENIAL_SECONDS
+        has_lasted = now - self._denied_since.setdefault(request, now) >= DENIAL_SECONDS
         return (
-            DeniedForNow(text) if self._deadline.allows_waiting and not lasts else Forbidden(text)
+            DeniedForNow(text)
+            if self._deadline.allows_waiting and not has_lasted
+            else Forbidden(text)
         )
 
 

@@ -1,5 +1,16 @@
-"""Finds CouchDB's administrator in couchdiscover's own environment, or in that of CouchDB's
-container."""
+"""Finds the user name and password of CouchDB's administrator in environment variables.
+
+The variables can be set for couchdiscover itself, or be read from the CouchDB container's template.
+Their values are not always what CouchDB ends up using, because the official image writes them to an
+ini file. For example, CouchDB reads the password "secret ;x" as "secret", since the rest is a
+comment. We shorten the values in the same way, so that the login succeeds.
+
+We also recognize values with which no login can work, such as a password hash, and values that look
+like an unfilled template, such as ``${PASSWORD}``, so that the user learns the likely cause.
+
+During a password rotation, some nodes still have the previous user or password. The user can supply
+these *former* credentials in two additional variables (docs/how-to/rotation.md).
+"""
 
 import re
 from collections.abc import Callable, Mapping
@@ -14,28 +25,28 @@ from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER, Credentials
 
 
 class _Pair(Struct, frozen=True):
-    """The names of the variables for an administrator."""
+    """The names of the two variables that together define an administrator."""
 
     user: str
     password: str
 
 
 _PAIRS = (
-    _Pair("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS"),  # of couchdiscover, since 0.2
-    _Pair("COUCHDB_USER", "COUCHDB_PASSWORD"),  # of the official image
+    _Pair("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS"),  # couchdiscover's own names, since 0.2
+    _Pair("COUCHDB_USER", "COUCHDB_PASSWORD"),  # the official image's names
 )
 
 FIX = "Set COUCHDB_USER and COUCHDB_PASSWORD for couchdiscover itself."
 
 _HASH = re.compile(r"-(hashed|pbkdf2)[-:]")
-"""The beginning of a password hash (CouchDB's source, src/couch/src/couch_passwords.erl)."""
+"""Matches the start of a password hash (CouchDB's source, src/couch/src/couch_passwords.erl)."""
 
 _END_IN_INI = re.compile(r"[\n\r]|[ \t];")
-"""The end of a value in an ini file, which CouchDB also trims (CouchDB's source,
-src/config/src/config.erl). The official image writes user and password to such a file."""
+"""Matches where CouchDB ends a value in an ini file: at a line break or a comment. CouchDB also
+trims the value (CouchDB's source, src/config/src/config.erl)."""
 
 _NOT_UTF8 = re.compile("[\ud800-\udfff]")
-"""The characters by which Python replaces invalid UTF-8 in the environment."""
+"""Matches the surrogates that Python substitutes for invalid UTF-8 in environment variables."""
 
 _PLACEHOLDER = re.compile(
     r"""
@@ -46,20 +57,20 @@ _PLACEHOLDER = re.compile(
     """,
     re.VERBOSE,
 )
-"""A value that another program should have filled in or decrypted. A real password can have this
-form, too."""
+"""Matches a value that another program should have filled in or decrypted. A match is only a
+suspicion, because a real password can have this form too."""
 
 
 class Administrator(Struct, frozen=True):
-    """The credentials, and where they come from. ``placeholder`` names the variable whose value
-    looks like a placeholder, None if there is none."""
+    """The credentials that were found for CouchDB's administrator."""
 
     credentials: Credentials
     placeholder: str | None = None
+    """The source of a value that looks like an unfilled placeholder, or None if neither does."""
 
 
 def placeholder_message(source: str) -> str:
-    """Returns what to say about a variable that looks like a placeholder."""
+    """Returns the message for a variable whose value looks like an unfilled placeholder."""
     return (
         f"The value of {source} looks like a placeholder that was not filled in or decrypted. Use "
         "the real value. If a webhook fills it in, set the credentials for couchdiscover itself."
@@ -75,6 +86,7 @@ def own_administrator(environment: Mapping[str, str]) -> Administrator | None:
 
 
 def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
+    """Returns our own variable NAME, or else the content of the file that NAME_FILE points to."""
     if name in environment:
         return Value(environment[name], f"couchdiscover's {name}")
     path = environment.get(f"{name}_FILE")
@@ -92,11 +104,11 @@ def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
 def container_administrator(
     environment: ContainerEnvironment, own: Mapping[str, str]
 ) -> Administrator:
-    """Returns the administrator from the environment of CouchDB's container. The former credentials
-    can also be in couchdiscover's ``own`` environment, which then counts.
+    """Returns the administrator from the environment of the CouchDB container.
 
-    Raises InvalidConfig if there is no administrator, NotReadyYet or Denied if a Kubernetes object
-    cannot be read.
+    The former credentials may also be set in couchdiscover's ``own`` environment, which takes
+    precedence for them. Raises InvalidConfig if no administrator is set, and NotReadyYet or Denied
+    if a Kubernetes object cannot be read.
     """
 
     def get(name: str) -> Value | None:
@@ -113,8 +125,10 @@ def container_administrator(
 
 
 def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | None:
-    """Returns the administrator from the first complete pair of variables. Raises InvalidConfig if
-    it is not possible to log in with these values."""
+    """Returns the administrator from the first pair of variables that are both non-empty, or None.
+
+    Raises InvalidConfig if no login can work with these values.
+    """
     for pair in _PAIRS:
         user, password = _stored_value(get(pair.user)), _stored_value(get(pair.password))
         if user is None or password is None:
@@ -123,7 +137,7 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
         former = _find_former(get, user, password)
         for variable, value in {pair.password: password, pair.user: user}.items():
             if _PLACEHOLDER.fullmatch(value.text):
-                # The message about a refused login repeats the source.
+                # The message about a failed login quotes the source, so the hint goes there.
                 source = f"{password.source} (likely cause: {variable} looks like a placeholder)"
                 credentials = Credentials(user.text, password.text, source, former)
                 return Administrator(credentials, value.source)
@@ -134,7 +148,10 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
 def _find_former(
     get: Callable[[str], Value | None], user: Value, password: Value
 ) -> Credentials | None:
-    """Returns the former credentials, None if they are the present ones."""
+    """Returns the credentials from before a rotation, or None if they equal the current ones.
+
+    If only the former user or only the former password is set, the other keeps its current value.
+    """
     old_user = _stored_value(get(FORMER_USER)) or user
     old_password = _stored_value(get(FORMER_PASSWORD)) or password
     if (old_user.text, old_password.text) == (user.text, password.text):
@@ -145,6 +162,7 @@ def _find_former(
 
 def _validate(user: Value, password: Value) -> None:
     """Raises InvalidConfig if no login with these values can work."""
+    # The colon is fatal either way, but for a value like vault:… we can name the likely cause.
     if ":" in user.text and _PLACEHOLDER.fullmatch(user.text):
         raise InvalidConfig(placeholder_message(user.source))
     if ":" in user.text or _NOT_UTF8.search(user.text + password.text):
@@ -157,7 +175,7 @@ def _validate(user: Value, password: Value) -> None:
 
 
 def _stored_value(value: Value | None) -> Value | None:
-    """Returns the part of a value that CouchDB reads from its ini file, None if it is empty."""
+    """Returns the part of a value that CouchDB would read from its ini file, or None if empty."""
     if value is None:
         return None
     text = _END_IN_INI.split(value.text)[0].strip()

@@ -1,8 +1,12 @@
-"""Resolves a variable of a container as the kubelet does.
+"""Works out the value of another container's environment variable from the pod template.
 
-``envFrom`` comes first, then ``env``. The last entry of a name counts, except an optional reference
-to a missing object or key. In a ``value``, ``$(NAME)`` is replaced if NAME is defined earlier, and
-``$$`` becomes ``$``. Values from Secrets and ConfigMaps stay as they are.
+We need variables of the CouchDB container, such as its password, but Kubernetes has no API that
+returns a container's environment. So we resolve them by the same rules as the kubelet:
+
+* ``env`` overrides ``envFrom``.
+* The last entry for a name wins, unless it is an optional reference to a missing object or key.
+* In a ``value``, ``$(NAME)`` is replaced only if NAME is defined earlier, and ``$$`` becomes ``$``.
+* Values from Secrets and ConfigMaps are not expanded.
 
 Sources: Kubernetes documentation ("Define Environment Variables for a Container", "Define Dependent
 Environment Variables"), pkg/kubelet/kubelet_pods.go and third_party/forked/golang/expansion.
@@ -24,33 +28,39 @@ _ESCAPE_OR_REFERENCE = re.compile(r"\$\$|\$\((?P<name>[^)]*)\)")
 _SERVICE_VARIABLE = re.compile(
     r"[A-Z0-9_]+_(SERVICE_HOST|SERVICE_PORT_[A-Z0-9_]+|PORT(_[0-9]+_(TCP|UDP|SCTP)(_[A-Z]+)?)?)"
 )
-"""The names that the kubelet defines for Services (pkg/kubelet/envvars/envvars.go)."""
+"""Matches the variables that the kubelet adds for Services (pkg/kubelet/envvars/envvars.go). They
+are not in the pod template, so we cannot resolve a reference to one."""
 
 ReadData = Callable[[DataKind, Reference], Mapping[str, str]]
-"""Returns the data of an object: empty if an optional object does not exist. Raises NotReadyYet or
-Denied as ``client.Kube`` does."""
+"""A function that returns the data of a Secret or ConfigMap, which is empty if an optional object
+does not exist. It raises NotReadyYet or Denied, as ``client.Kube`` does."""
 
 
 class Value(Confidential, Struct, frozen=True):
-    """The value of a variable. ``source`` names the variable and the object with its value."""
+    """The value of an environment variable, and where it came from."""
 
     text: str
     source: str
+    """Describes the variable for messages, with the Secret or ConfigMap that holds it, if any."""
 
 
 class ContainerEnvironment(Struct):
-    """The environment of a container in a pod template.
+    """The environment of a container in a pod template, resolved one variable at a time.
 
-    It reads only objects that may contain a requested variable. ``fields`` maps paths of
-    ``fieldRef`` to their values.
+    Only the Secrets and ConfigMaps that could contain a requested variable are read, so that we
+    need no permission for the others.
     """
 
     container: Container
     read: ReadData
     fields: Mapping[str, str]
+    """The values that we know for ``fieldRef``, by path, such as ``metadata.namespace``."""
 
     def certainly_sets(self, name: str) -> bool:
-        """Whether ``env`` sets this variable in every running pod. Reads no object."""
+        """Whether ``env`` guarantees this variable in every running pod. Sends no request.
+
+        A reference that is not optional is enough, because the container cannot start without it.
+        """
         for entry in reversed(self.container.env):
             if entry.name == name:
                 references = entry.value_from.values()
@@ -66,9 +76,10 @@ class ContainerEnvironment(Struct):
         return self._get(name, len(self.container.env), source)
 
     def _get(self, name: str, before: int, source: str) -> Value | None:
-        """Returns the value that a variable has before the entry of ``env`` with this index.
+        """Resolves a variable from ``envFrom`` and the first ``before`` entries of ``env``.
 
-        ``source`` names the requested variable, which may refer to this variable.
+        ``source`` describes the variable that was originally requested, whose value may refer to
+        this one.
         """
         for index, entry in reversed(list(enumerate(self.container.env[:before]))):
             if entry.name != name:
@@ -80,20 +91,20 @@ class ContainerEnvironment(Struct):
         return self._from_objects(name, source)
 
     def _expand(self, text: str, index: int, source: str) -> str:
-        """Replaces the escapes and references in the value of the entry with this index."""
+        """Expands ``$(NAME)`` and ``$$`` in the value of the ``env`` entry at ``index``."""
 
         def replace(match: re.Match[str]) -> str:
             name = match["name"]
             if name is None:
-                return "$"
+                return "$"  # the match is ``$$``
             if (value := self._get(name, index, source)) is not None:
                 return value.text
-            if _SERVICE_VARIABLE.fullmatch(name):  # the name may be part of a password
+            if _SERVICE_VARIABLE.fullmatch(name):  # not quoted: it may be part of a password
                 raise InvalidConfig(
                     f"Cannot read {source}: it could refer to the variable of a Service. Set the "
                     "variable for couchdiscover itself."
                 )
-            return match[0]
+            return match[0]  # like the kubelet, leave an unknown reference as it is
 
         return _ESCAPE_OR_REFERENCE.sub(replace, text)
 

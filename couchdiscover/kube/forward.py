@@ -1,7 +1,11 @@
-"""Reaches pods from outside the Kubernetes cluster, with one ``kubectl port-forward`` for each.
+"""Reaches pods from outside the Kubernetes cluster, through one ``kubectl port-forward`` per pod.
 
-kubectl ends when a connection fails inside the pod, for example while CouchDB restarts. The next
-request then starts it again. Its times are those of the real clock, because it is a real process.
+A pod's IP address is usually unreachable from a user's machine, so requests go to a local port that
+kubectl forwards. Such a forward is fragile: kubectl exits when a connection fails inside the pod,
+for example while CouchDB restarts, and it can also keep running after its connection is gone.
+Before each request, we therefore check the pod's kubectl process, and replace it if necessary.
+
+This module uses the real clock instead of the program's clock, because kubectl is a real process.
 """
 
 import contextlib
@@ -22,19 +26,22 @@ from couchdiscover.output.log import LOGGER
 LOOPBACK = "127.0.0.1"
 
 LISTEN_SECONDS = 20.0
-"""The longest time until kubectl listens, in seconds. It may have to run a credential plugin."""
+"""How long kubectl may take to start listening. It may have to run a credential plugin first."""
 
 RETRY_FORWARD_SECONDS = 1.0
-"""The shortest time between two starts for one pod, in seconds. A start takes processor time, and
-several requests to the API server."""
+"""The minimum interval between two starts of kubectl for one pod, because each start costs CPU time
+and several requests to the API server."""
 
 SILENCES = 3
-"""After so many requests in a row without an answer, kubectl is replaced. It does not notice that
-its connection is gone, for example after a laptop has slept."""
+"""After how many consecutive requests without a response we replace kubectl, which does not notice
+by itself that its connection is gone, for example after a laptop has slept."""
 
 GUARD = 'exec 3<&0; (read -r _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" </dev/null 3<&-'
-"""Runs a command, and kills its process group when standard input ends. The system ends it also if
-couchdiscover is killed, and cannot clean up."""
+"""A shell script that runs a command, and kills its process group when standard input is closed.
+
+We hold the other end of that input. The operating system closes it even if couchdiscover is killed
+and cannot clean up, so no kubectl process outlives us.
+"""
 
 _LISTENING = re.compile(rf"Forwarding from {re.escape(LOOPBACK)}:([0-9]+) ")
 _LOST = "lost connection to pod"
@@ -42,7 +49,7 @@ _FORBIDDEN = re.compile(r"is forbidden: |\(Forbidden\)")
 
 
 class _Forward:
-    """One process of kubectl, which forwards a port of this machine to the ``address`` of a pod."""
+    """One kubectl process, which forwards a local port to the pod that has ``address``."""
 
     def __init__(
         self, command: Sequence[str], environment: Mapping[str, str], address: Address
@@ -53,6 +60,7 @@ class _Forward:
         self._port: int | None = None
         self._last_line = "it did not start in time"
         self._has_result = threading.Event()
+        """Set once kubectl listens or has exited. ``_port`` then tells which."""
         self._process = subprocess.Popen(  # noqa: S603 - the arguments are not part of the script
             ["/bin/sh", "-c", GUARD, "sh", *command],
             env=environment,
@@ -66,7 +74,11 @@ class _Forward:
         threading.Thread(target=self._read_output, daemon=True).start()
 
     def _read_output(self) -> None:
-        """Reads to the end: kubectl prints a line for each connection, and would block."""
+        """Watches kubectl's output for the local port and for errors, until kubectl exits.
+
+        We must keep reading, because kubectl prints a line for each connection, and would block
+        once the pipe is full.
+        """
         assert self._process.stdout is not None  # noqa: S101
         with self._process.stdout as lines:
             for line in lines:
@@ -81,13 +93,13 @@ class _Forward:
 
     @property
     def is_broken(self) -> bool:
-        """Whether it must be replaced."""
+        """Whether kubectl has exited, has not started in time, or no longer delivers responses."""
         if not self._has_result.is_set():
             return time.monotonic() - self.started_at >= LISTEN_SECONDS
         return self._port is None or self.silences >= SILENCES
 
     def entrance(self) -> Address:
-        """Waits until kubectl listens, and returns where. Raises OSError or Denied."""
+        """Waits until kubectl listens, and returns the local address. Raises OSError or Denied."""
         self._has_result.wait(self.started_at + LISTEN_SECONDS - time.monotonic())
         if (port := self._port) is not None:
             return Address(LOOPBACK, port)
@@ -96,24 +108,27 @@ class _Forward:
                 "Forbidden: cannot forward the ports of the pods. Grant `create` on "
                 "pods/portforward and `get` on pods, or run this command in a Job."
             )
-        if self._last_line == _LOST:  # as for the request that ended it, so that it is logged once
+        if self._last_line == _LOST:
+            # Use the same text as for the request that made kubectl exit, so it is logged once.
             raise OSError(errno.ENOTCONN, "connection closed without an answer")
         raise OSError(errno.ENOTCONN, f"kubectl port-forward failed: {self._last_line[-160:]}")
 
     def stop(self) -> None:
-        """Ends kubectl and all that it has started."""
+        """Kills kubectl and every process that it has started."""
         assert self._process.stdin is not None  # noqa: S101
-        with contextlib.suppress(OSError):  # the guard keeps the group's number from being reused
+        with contextlib.suppress(OSError):  # GUARD keeps the group's ID from being reused
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.stdin.close()
         self._process.wait()
 
 
 class PortForwards(Route):
-    """The route through kubectl. The constructor raises InvalidConfig if kubectl is missing.
+    """The ``Route`` that sends each request through a ``kubectl port-forward`` to its pod.
 
-    ``context`` is that with which the run has begun. The user could switch to another one, whose
-    cluster has pods with the same names. ``kubeconfig`` is as in KUBECONFIG.
+    ``context`` is the kubeconfig context with which the run began. We pass it to every kubectl,
+    because the user could meanwhile switch to another cluster that has pods with the same names.
+    ``kubeconfig`` is a list of paths, as in KUBECONFIG. The constructor raises InvalidConfig if
+    kubectl is not installed.
     """
 
     def __init__(
@@ -151,13 +166,17 @@ class PortForwards(Route):
 
     @staticmethod
     def _needs_restart(forward: _Forward, address: Address) -> bool:
-        """A pod with another address was replaced, and kubectl still forwards to the old one."""
+        """Whether a forward is broken or outdated, and old enough to be replaced.
+
+        A new address means that the pod was replaced, while kubectl still forwards to the old pod.
+        """
         is_due = time.monotonic() - forward.started_at >= RETRY_FORWARD_SECONDS
         return is_due and (forward.is_broken or forward.address != address)
 
     def _start(self, pod: str, address: Address) -> _Forward:
         if old := self._forwards.pop(pod, None):
             old.stop()
+        # Without a number before the colon, kubectl picks a free local port and prints it.
         command = [*self._command, f"--address={LOOPBACK}", f"pod/{pod}", f":{address.port}"]
         forward = self._forwards[pod] = _Forward(command, self._environment, address)
         return forward

@@ -1,7 +1,8 @@
-"""The objects of the Kubernetes API, reduced to the fields that couchdiscover reads. A null in an
-answer becomes the field's default.
+"""Typed records for the objects of the Kubernetes API, reduced to the fields that we read.
 
-Source: the API reference of Kubernetes 1.36.
+The fields mean the same as in the API reference of Kubernetes 1.36, with their names in snake case.
+The API omits empty fields or sends null for them, so every field has a default, which ``parse``
+uses in both cases. The StatefulSet itself is in ``statefulset.py``.
 """
 
 from collections.abc import Mapping
@@ -21,7 +22,7 @@ Json = dict[str, Any]
 
 
 def parse(obj: Mapping[str, Any], kind: type[Parsed]) -> Parsed:
-    """Converts an object that the API sent. Raises ApiUnavailable if it has another form."""
+    """Converts an API response to a record. Raises ApiUnavailable if it does not fit the record."""
     try:
         return msgspec.convert(without_nulls(obj), kind)
     except (msgspec.ValidationError, UnicodeError) as error:  # their texts contain no value
@@ -39,22 +40,24 @@ def without_nulls(value: Any) -> Any:
 
 @dataclass_transform(frozen_default=True)
 class Object(Struct, frozen=True, rename="camel"):
-    """Base class of all Kubernetes objects and their parts. None of them can be changed."""
+    """The immutable base class of all Kubernetes objects and their parts."""
 
 
 class FieldManager(Object):
-    """A program that has set fields of an object. ``subresource`` is the way it has used."""
+    """An entry of ``managedFields``: a program that has set some of an object's fields."""
 
     manager: str = ""
     subresource: str = ""
+    """The subresource through which it did so, such as "scale", or "" for the object itself."""
 
 
 class Owner(Object):
-    """An object with which another one is deleted. A ``controller`` also manages the other one."""
+    """An entry of ``ownerReferences``. Kubernetes deletes an object together with its owner."""
 
     kind: str = ""
     name: str = ""
     controller: bool = False
+    """Whether the owner also manages the object."""
 
 
 class Metadata(Object):
@@ -84,11 +87,12 @@ class Reference(Object):
 
 
 class Variable(Object):
-    """An entry of ``env``. ``value_from`` maps the kind of the reference to the reference."""
+    """An entry of a container's ``env``."""
 
     name: str = ""
     value: str = ""
     value_from: dict[str, Reference] = {}
+    """The reference that supplies the value, under its kind, such as ``secretKeyRef``."""
 
 
 class Variables(Object):
@@ -100,7 +104,7 @@ class Variables(Object):
 
 
 class Port(Object):
-    """A port of a container, or of endpoints."""
+    """A port of a container (``container_port``), or of a Service's endpoints (``port``)."""
 
     name: str = ""
     container_port: int = 0
@@ -135,23 +139,24 @@ class Container(Object):
 
     @property
     def texts(self) -> list[str]:
-        """The command line and the values of the environment, as far as the template has them."""
+        """The command, the arguments, and those values of ``env`` that the template spells out."""
         return [*self.command, *self.args, *(variable.value for variable in self.env)]
 
 
 class PodSpec(Object):
-    """The specification of a pod. A volume has a name, and its source under the source's kind."""
+    """The specification of a pod."""
 
     containers: list[Container] = []
     init_containers: list[Container] = []
     volumes: list[Json] = []
+    """Each has a ``name`` and one key for its kind, as in ``{"name": "data", "emptyDir": {}}``."""
     security_context: Json = {}
     host_network: bool = False
     dns_policy: str = "ClusterFirst"
 
     @property
     def long_running(self) -> list[Container]:
-        """The containers, and the native sidecars."""
+        """The ordinary containers, and the native sidecars (initContainers that keep running)."""
         sidecars = [init for init in self.init_containers if init.restart_policy == "Always"]
         return [*self.containers, *sidecars]
 
@@ -164,11 +169,12 @@ class Template(Object):
 
 
 class Conditions(Object):
-    """The state of a pod in an EndpointSlice. With publishNotReadyAddresses, ``ready`` is always
-    true, and only ``serving`` tells whether the pod is Ready."""
+    """The state of a pod in an EndpointSlice."""
 
     ready: bool = True
+    """Always true if the Service sets ``publishNotReadyAddresses``."""
     serving: bool = True
+    """Whether the pod is Ready, regardless of ``publishNotReadyAddresses``."""
     terminating: bool = False
 
 
@@ -252,7 +258,7 @@ class Service(Object):
 
 
 class PvcSpec(Object):
-    """Where the volume of a PersistentVolumeClaim comes from, if it is not to be a new one."""
+    """The fields with which a PVC asks for a particular volume or snapshot."""
 
     volume_name: str = ""
     data_source: Reference | None = None
@@ -261,7 +267,7 @@ class PvcSpec(Object):
 
 
 class PvcStatus(Object):
-    """The status of a PersistentVolumeClaim. It is Pending until it has a volume."""
+    """The status of a PersistentVolumeClaim, whose phase is Pending until a volume is bound."""
 
     phase: str = ""
 
@@ -275,12 +281,12 @@ class Pvc(Object):
 
     @property
     def is_empty(self) -> bool:
-        """Whether it has no volume, and waits for no particular one, and for no snapshot."""
+        """Whether the PVC has no volume yet, and asks for no particular volume or snapshot."""
         return self.status.phase == "Pending" and self.spec == PvcSpec()
 
     @property
     def is_being_deleted(self) -> bool:
-        """Whether it is terminating, or goes with its pod because of ``whenScaled: Delete``."""
+        """Whether the PVC is terminating, or is deleted with its pod (``whenScaled: Delete``)."""
         owners = {owner.kind for owner in self.metadata.owner_references}
         return self.metadata.deletion_timestamp is not None or "Pod" in owners
 
@@ -343,9 +349,10 @@ class Spec(Object):
 
 
 class Status(Object):
-    """The status of a StatefulSet. ``observed_generation`` is None until the controller sets it."""
+    """The status of a StatefulSet."""
 
     observed_generation: int | None = None
+    """The generation that the counters refer to, or None until the controller has set them."""
     replicas: int = 0
     ready_replicas: int = 0
     current_replicas: int = 0

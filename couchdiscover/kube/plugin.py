@@ -1,6 +1,7 @@
-"""Runs a kubeconfig's credential plugin (``exec``), as EKS, GKE and AKS have.
+"""Runs a kubeconfig's credential plugin (``exec``), which is how users log in to EKS, GKE and AKS.
 
-pykube does not know plugins of version v1. It runs older plugins for each request, without a time
+A plugin is a program that prints a token or a client certificate. We run it ourselves because
+pykube does not support plugins of version v1, and runs older ones for every request, without a time
 limit. Source: Kubernetes documentation, "Authenticating", "client-go credential plugins".
 """
 
@@ -17,7 +18,7 @@ from couchdiscover.kube.objects import Json, Variable
 from couchdiscover.output.redaction import Confidential
 
 PLUGIN_SECONDS = 120.0
-"""The longest time for a credential plugin, in seconds. A person may have to log in."""
+"""How long a credential plugin may run. This is generous because a person may have to log in."""
 
 
 class ApiCredentials(Confidential, Struct, frozen=True, rename="camel"):
@@ -41,10 +42,11 @@ class Plugin(Confidential, Struct, frozen=True, rename="camel"):
     env: list[Variable] = []
 
     def run(self, folder: Path, cluster: Json) -> ApiCredentials:
-        """Runs the plugin as client-go does. Its stderr is that of this process.
+        """Runs the plugin as client-go does, and returns the credentials that it prints.
 
-        A relative path starts at ``folder``. ``cluster`` is the kubeconfig's entry. Raises Denied
-        if the plugin returns no credentials.
+        The plugin shares our stderr, so that the user sees its prompts. A relative path to the
+        command is resolved against ``folder``, and ``cluster`` is the kubeconfig's cluster entry.
+        Raises Denied if the plugin fails or prints an invalid response.
         """
         command = str(folder / self.command) if "/" in self.command else self.command
         spec = {"interactive": sys.stdin.isatty(), "cluster": cluster}

@@ -1,7 +1,8 @@
-"""Chooses the proxy for the API server of a kubeconfig, by the rules of kubectl.
+"""Chooses the proxy for a kubeconfig's API server, by the same rules as kubectl.
 
-pykube ignores ``proxy-url``, and leaves the variables to requests, whose rules differ. Source of
-the rules: the documentation of Go's golang.org/x/net/http/httpproxy.
+If kubectl can reach the server, couchdiscover should too. But pykube ignores the kubeconfig's
+``proxy-url``, and leaves HTTPS_PROXY and NO_PROXY to requests, which interprets them differently.
+So we implement kubectl's rules, as documented for Go's golang.org/x/net/http/httpproxy.
 """
 
 import re
@@ -39,7 +40,7 @@ def _variable(environment: Mapping[str, str], name: str) -> str:
 
 
 def _parse(text: str, source: str) -> Proxy:
-    """Parses a proxy's URL. No error repeats the URL, which may contain a password."""
+    """Parses a proxy's URL. The errors do not quote the URL, because it may contain a password."""
     invalid = InvalidConfig(
         f"Invalid proxy in {source}. Use http://HOST:PORT, and percent-encode special characters "
         "in a password."

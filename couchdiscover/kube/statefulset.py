@@ -1,6 +1,11 @@
-"""Interprets a StatefulSet: its pod template and its status.
+"""Answers questions about a StatefulSet from its pod template and its status.
 
-Source of the meaning of the status: Kubernetes' pkg/controller/statefulset/stateful_set_control.go.
+couchdiscover does not read the Pod objects themselves, but infers their state from the
+StatefulSet. The status contains only counters, however, so some answers are indirect. For example,
+a terminating pod shows only as a replica that is counted for no revision. The meaning of the
+counters is taken from Kubernetes' pkg/controller/statefulset/stateful_set_control.go.
+
+The pod template shows which container runs CouchDB, which volumes it has, and whether it can start.
 """
 
 import re
@@ -21,15 +26,19 @@ _OF_ONE_POD = {"emptyDir", "ephemeral", "csi"}
 """The kinds of volumes that Kubernetes creates and deletes together with a pod."""
 
 LONGEST_NAME = 52
-"""The maximum length of a StatefulSet's name: Kubernetes adds a hash to it for a label."""
+"""The longest StatefulSet name for which Kubernetes can create pods.
+
+Each pod gets a label that consists of this name and a hash, and labels are limited to 63
+characters.
+"""
 
 OWN_LABEL = "couchdiscover/statefulset"
-"""A label with the StatefulSet's name. The chart couchdb-cluster gives it to its objects, and
-Kubernetes copies it to the PVCs."""
+"""A label whose value is the StatefulSet's name. The chart couchdb-cluster sets it on its objects,
+and Kubernetes copies it to the PVCs."""
 
 
 class StatefulSet(Object):
-    """A StatefulSet."""
+    """A StatefulSet as read from the Kubernetes API, with the facts that follow from it."""
 
     metadata: Metadata = Metadata()
     spec: Spec = Spec()
@@ -47,18 +56,23 @@ class StatefulSet(Object):
 
     @property
     def may_have_terminating_pods(self) -> bool:
-        """Whether a pod may be terminating: such a pod counts as a replica, but for no revision."""
+        """Whether the status suggests that some pod is terminating.
+
+        The controller counts such a pod in ``replicas``, but not for the current or the updated
+        revision.
+        """
         status = self.status
         if not status.update_revision:
             return False  # the controller has not counted yet
         counted = status.updated_replicas
+        # If both revisions are the same, the two counters count the same pods.
         if status.current_revision != status.update_revision:
             counted += status.current_replicas
         return counted < status.replicas
 
     @property
     def named_namespaces(self) -> frozenset[str]:
-        """The namespaces in the host names of Services in the pod template."""
+        """The namespaces in the template's host names, such as "db" in couchdb.db.svc."""
         pod = self.spec.template.spec
         containers = [*pod.containers, *pod.init_containers]
         texts = "\n".join(text for container in containers for text in container.texts)
@@ -71,14 +85,17 @@ class StatefulSet(Object):
         if status.observed_generation is None:
             return False  # no pod exists yet
         if status.observed_generation < self.metadata.generation:
-            return True
+            return True  # the controller has not seen the latest change, so its counters are stale
+        # Pods that do not exist yet, or that a scale-down is removing, need no update.
         expected = min(status.replicas, self.spec.replicas) if status.update_revision else 0
         return status.updated_replicas < expected
 
     def has_present_template(self, ordinal: int) -> bool:
-        """Whether the status shows that a pod was created from the present template.
+        """Whether the status shows that the pod with this ordinal has the current template.
 
-        The status only counts such pods. But a rolling update begins at the highest ordinal.
+        The status says only how many pods are updated. But a rolling update proceeds from the
+        highest ordinal downwards, so with 3 pods of which 1 is updated, that pod must be the last
+        one.
         """
         status = self.status
         if not self.outdated:
@@ -91,15 +108,15 @@ class StatefulSet(Object):
 
     @property
     def rollout(self) -> bool:
-        """Whether Kubernetes is replacing pods by pods with a newer template.
+        """Whether a rolling update is in progress.
 
-        Always false with ``OnDelete`` or a partition, because the rollout may never end.
+        Always false with ``OnDelete`` or a partition, because such an update may never finish.
         """
         strategy, status = self.spec.update_strategy, self.status
         if strategy.type != "RollingUpdate" or strategy.rolling_update.get("partition"):
             return False
-        differ = status.update_revision not in ("", status.current_revision)
-        return self.outdated or (differ and self.created_pods is not None)
+        revisions_differ = status.update_revision not in ("", status.current_revision)
+        return self.outdated or (revisions_differ and self.created_pods is not None)
 
     @property
     def age(self) -> float | None:
@@ -121,7 +138,7 @@ class StatefulSet(Object):
 
     @property
     def has_couchdb(self) -> bool:
-        """Whether a container has the name, an image or the port of CouchDB."""
+        """Whether some container looks like CouchDB, judging by its name, image or port."""
         return any(
             container.name == "couchdb"
             or images.is_couchdb(container)
@@ -133,8 +150,10 @@ class StatefulSet(Object):
     def container(self, wanted: str | None) -> Container:
         """Returns the container that runs CouchDB, which may be a native sidecar.
 
-        Without a ``wanted`` name it is found by its name, by its image, or because it is the only
-        one that is not idle. Raises InvalidConfig if it cannot be determined.
+        Unless a name is ``wanted``, we take the first of these rules that matches exactly one
+        container: it is named "couchdb", it has a CouchDB image and is not idle, it is not idle, or
+        it is the only one. These rules skip Nouveau containers. Raises InvalidConfig if the
+        container cannot be determined.
         """
         containers = self.spec.template.spec.long_running
         if not wanted:
@@ -152,7 +171,7 @@ class StatefulSet(Object):
         )
 
     def _without_search_servers(self, containers: list[Container]) -> list[Container]:
-        """Raises InvalidConfig if the pod has nothing else."""
+        """Filters out Nouveau containers. Raises InvalidConfig if no other is left."""
         others = [other for other in containers if not images.is_search_server(other)]
         if containers and not others:
             raise InvalidConfig(
@@ -162,9 +181,10 @@ class StatefulSet(Object):
         return others
 
     def runs_before(self, container: Container) -> str | None:
-        """Returns the name of an initContainer that runs couchdiscover before CouchDB starts.
+        """Returns the name of an initContainer that runs couchdiscover before ``container`` starts.
 
-        None if there is none, or if CouchDB is a native sidecar that starts first.
+        Such an initContainer would wait for CouchDB forever. Returns None if there is none, for
+        example because CouchDB is a native sidecar that starts first.
         """
         for init in self.spec.template.spec.init_containers:
             if init is container:
@@ -174,16 +194,20 @@ class StatefulSet(Object):
         return None
 
     def restarts_couchdiscover(self) -> str | None:
-        """Returns the name of an ordinary container or a native sidecar whose whole command is
-        ``couchdiscover run``, None if there is none."""
+        """Returns the name of a container that runs only ``couchdiscover run``, or None.
+
+        That command exits, so Kubernetes would restart an ordinary container or native sidecar
+        forever. Other initContainers are not considered.
+        """
         containers = filter(images.only_runs_couchdiscover, self.spec.template.spec.long_running)
         return next((container.name for container in containers), None)
 
     def obstacle(self, container: Container, sets: Callable[[str], object]) -> str:
-        """Returns why no pod of this template can start, "" if no reason is known.
+        """Explains why no pod of this template can start. Returns "" if we know of no reason.
 
-        ``sets`` takes a name, and returns whether the container has this variable. If a pod is
-        Ready, the template works, unless it has just been changed.
+        A Ready pod proves that the template works, except during a rollout, when that pod may have
+        the previous template. ``sets`` returns whether the container sets the variable with a given
+        name.
         """
         if self.status.ready_replicas and not self.rollout:
             return ""
@@ -196,22 +220,26 @@ class StatefulSet(Object):
         return images.start_obstacle(container, context, self.volumes(container), sets)
 
     def volumes(self, container: Container) -> dict[str, Volume]:
-        """Returns the volumes of a container by mount path.
+        """Returns a container's volumes by mount path, with whether each is persistent or shared.
 
-        All pods share a volume of the pod template, unless Kubernetes creates it together with the
-        pod. A volumeClaimTemplate with the same name takes precedence, and belongs to one pod.
+        A volume in the pod template is shared by all pods, unless Kubernetes creates it together
+        with the pod, or it is mounted with ``subPathExpr``, which can give each pod its own
+        directory. A volumeClaimTemplate gives each pod its own volume, and overrides a volume with
+        the same name.
         """
+        # A volume's kind is its only key besides "name". Without one, Kubernetes uses emptyDir.
         kinds = {
             volume.get("name"): next((kind for kind in volume if kind != "name"), "emptyDir")
             for volume in self.spec.template.spec.volumes
         }
         templates = [template.metadata.name for template in self.spec.volume_claim_templates]
-        kinds |= dict.fromkeys(templates, "")
+        kinds |= dict.fromkeys(templates, "")  # the kind "" comes out as persistent and not shared
         volumes = {}
         for mount in container.volume_mounts:
             kind = kinds.get(mount.name, "")
             is_shared = not (kind in _OF_ONE_POD or mount.sub_path_expr)
             volumes[mount.mount_path] = Volume(
+                # A hostPath keeps the data only if the pod returns to the same machine.
                 None if kind == "hostPath" else kind not in _OF_ONE_POD,
                 kind if is_shared else "",
                 mount.read_only or kind in _READ_ONLY,

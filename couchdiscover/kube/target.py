@@ -1,4 +1,10 @@
-"""Determines the StatefulSet of a command, and whether couchdiscover runs in one of its pods."""
+"""Determines which StatefulSet a command works on, and whether it runs in one of its pods.
+
+couchdiscover runs in a CouchDB pod, in a Job, or on a user's machine. In a CouchDB pod it needs no
+options, because the pod's name is enough: couchdb-2 belongs to the StatefulSet couchdb. By default,
+the command is then responsible for that pod's node alone (scope ``pod``). Anywhere else, the user
+must specify the StatefulSet, and the command handles all of its pods (scope ``statefulset``).
+"""
 
 import os
 import re
@@ -22,21 +28,25 @@ RESOLV_CONF = Path("/etc/resolv.conf")
 NO_DEPLOYMENTS = "couchdiscover does not support Deployments."
 
 SUGGESTED = 2
-"""The number of StatefulSets that fit into a message. The log has all."""
+"""How many StatefulSets an error message suggests. If there are more, the log lists them all."""
 
 
 class Target(Struct, frozen=True):
-    """The StatefulSet of a command. ``own_pod`` is this process's pod, None with scope
-    ``statefulset``."""
+    """The StatefulSet that a command works on."""
 
     namespace: str
     statefulset: str
     own_pod: PodIdentity | None
+    """The pod in which this process runs, or None if the scope is ``statefulset``."""
     cluster_domain: str
+    """The DNS domain of the Kubernetes cluster, usually cluster.local."""
 
 
 def find_target(settings: Settings, kube: Kube) -> Target:
-    """Returns StatefulSet, namespace and scope. Raises InvalidConfig if they are not known."""
+    """Determines the StatefulSet, namespace and scope from the options and the environment.
+
+    Raises InvalidConfig if the StatefulSet is unknown, or if the namespace or the scope is invalid.
+    """
     environment = settings.environment
     own = _own_pod(environment)
     own_namespace = environment.get("POD_NAMESPACE") or kube.access.namespace
@@ -49,6 +59,7 @@ def find_target(settings: Settings, kube: Kube) -> Target:
             f"Cannot tell which StatefulSet to use: {socket.gethostname()} is not a StatefulSet "
             f"pod. Set --statefulset or COUCHDISCOVER_STATEFULSET. {suggest(kube, namespace)}"
         )
+    # A pod of another StatefulSet or namespace is not one of the target's pods.
     if own and (own.statefulset, own_namespace or namespace) != (statefulset, namespace):
         own = None
     own = own if _scope(settings, statefulset, own) is Scope.POD else None
@@ -56,8 +67,13 @@ def find_target(settings: Settings, kube: Kube) -> Target:
 
 
 def suggest(kube: Kube, namespace: str) -> str:
-    """Returns a sentence for a wrong or missing name: the StatefulSets with CouchDB that the user
-    of the kubeconfig may see. A service account is not meant to list them, so it does not try."""
+    """Returns a hint for a user who gave a wrong StatefulSet name, or none.
+
+    With a kubeconfig, the hint lists the StatefulSets that run CouchDB, from all namespaces if the
+    user may list those. A service account is not meant to list StatefulSets, so we do not try. If
+    we find none, the hint says that Deployments are not supported.
+    """
+    # None stands for all namespaces. A service account has no context.
     for place in (None, namespace) if kube.context is not None else ():
         with suppress(CouchdiscoverError):
             found = [found.metadata for found in kube.statefulsets(place) if found.has_couchdb]
@@ -71,19 +87,20 @@ def suggest(kube: Kube, namespace: str) -> str:
 
 
 def runs_beside_main_process(environment: Mapping[str, str]) -> bool:
-    """Whether this process is in a container, but is not the process with which the container ends.
+    """Whether this process runs in a container without being its main process, which has PID 1.
 
-    That process has PID 1. A hook, ``kubectl exec`` and the child of a script have other PIDs, as
-    do all processes of a pod with ``shareProcessNamespace`` or ``hostPID``. A rehearsal runs in no
-    container.
+    This matters because a container ends when its main process does. A hook, ``kubectl exec`` and
+    the child of a script have other PIDs, as do all processes of a pod with
+    ``shareProcessNamespace`` or ``hostPID``. The result is false outside a container, as in a
+    rehearsal (``demo --manifest``).
     """
     return "KUBERNETES_SERVICE_HOST" in environment and os.getpid() != 1
 
 
 def _own_pod(environment: Mapping[str, str]) -> PodIdentity | None:
-    """Returns the pod of this process, None if it is not the pod of a StatefulSet.
+    """Returns the pod that this process runs in, or None unless it is named like a StatefulSet pod.
 
-    This process runs in the pod POD_NAME. Without that variable, a pod's host name is its name.
+    The name comes from POD_NAME or, inside Kubernetes, from the host name, which is the pod's name.
     """
     name = environment.get("POD_NAME", "")
     if not name and "KUBERNETES_SERVICE_HOST" in environment:
@@ -92,7 +109,7 @@ def _own_pod(environment: Mapping[str, str]) -> PodIdentity | None:
 
 
 def _scope(settings: Settings, statefulset: str, own: PodIdentity | None) -> Scope:
-    """Returns the scope. Raises InvalidConfig if it is not possible here."""
+    """Resolves the scope ``auto``. Raises InvalidConfig if the scope ``pod`` is impossible here."""
     scope = settings.scope
     if scope is Scope.AUTO:
         scope = Scope.POD if own else Scope.STATEFULSET
@@ -105,10 +122,11 @@ def _scope(settings: Settings, statefulset: str, own: PodIdentity | None) -> Sco
 
 
 def _searched_domain() -> str:
-    """Returns the cluster domain from the search list in /etc/resolv.conf, or the usual one."""
+    """Returns the cluster domain from the search list in /etc/resolv.conf, or else the default."""
     try:
         text = RESOLV_CONF.read_text(errors="replace")
     except OSError:
         return DEFAULT_DOMAIN
+    # In a pod, the line reads "search NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN".
     match = re.search(r"^search\s(?:.*\s)??svc\.(\S+?)\.?(?:\s|$)", text, re.MULTILINE)
     return match[1] if match and is_subdomain(match[1]) else DEFAULT_DOMAIN

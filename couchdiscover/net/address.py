@@ -1,4 +1,4 @@
-"""Where a node listens, how to get there, and how to log in."""
+"""What is needed to connect to a CouchDB node: its address, a route to it, and credentials."""
 
 from msgspec import Struct
 
@@ -17,36 +17,43 @@ class Address(Struct, frozen=True):
 
 
 class Route:
-    """How requests get to a pod. These go directly to its address. Any thread may use it."""
+    """The way in which requests reach a pod. This base class connects directly to its address.
+
+    From outside the Kubernetes cluster, the subclass in ``kube/forward.py`` goes through ``kubectl
+    port-forward`` instead. A route may be used from any thread.
+    """
 
     def entrance(self, pod: str, address: Address) -> Address:
-        """Returns where to connect to reach this address of a pod.
+        """Returns the address to connect to in order to reach ``address`` on this pod.
 
-        Raises OSError if the pod is unreachable now. Raises Denied if waiting cannot help.
+        Raises OSError if the pod is unreachable at the moment, and Denied if waiting cannot help.
         """
         return address
 
     def note(self, pod: str, *, has_answered: bool) -> None:
-        """Learns whether a request to a pod has got an answer."""
+        """Records whether a pod responded, so that a dead port forward can be replaced."""
 
     def close(self) -> None:
-        """Ends everything that the route has started."""
+        """Stops any child processes that the route has started."""
 
 
 FORMER_USER, FORMER_PASSWORD = "COUCHDB_FORMER_USER", "COUCHDB_FORMER_PASSWORD"
-"""The variables with the credentials before the last change. What is not set has not changed."""
+"""The environment variables that hold the previous credentials during a rotation. If only one of
+them is set, the other value is taken to be unchanged."""
 
 
 class Credentials(Confidential, Struct, frozen=True):
-    """CouchDB's administrator. ``source`` names the variable with the password. ``former`` has the
-    credentials before the last change, for nodes that have not restarted since."""
+    """The login of CouchDB's administrator."""
 
     user: str
     password: str
     source: str = ""
+    """The variable from which the password came, so that messages can say what to correct."""
     former: "Credentials | None" = None
+    """The previous credentials, which nodes still use if they have not restarted since a
+    rotation."""
 
     @property
     def candidates(self) -> "list[Credentials]":
-        """The present credentials, and the former ones if there are any."""
+        """The credentials that a node might accept: the current ones, then any previous ones."""
         return [self, self.former] if self.former else [self]

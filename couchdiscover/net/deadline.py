@@ -1,11 +1,15 @@
-"""The clock, and the deadline of a run."""
+"""The program's clock, and the deadline at which a command gives up.
+
+One ``Deadline`` is shared by a whole command, and shortens its pauses and request timeouts so that
+the command ends on time. The clock is an object so that tests can simulate long waits instantly.
+"""
 
 import time
 from typing import Protocol
 
 SHORTEST_SLEEP = 0.001
-"""The shortest sleep in seconds. The rest of a wait can be a rounding error, which is too small to
-change the time. A loop that waits for this rest would never end."""
+"""The minimum duration of a sleep, in seconds. The remainder of a wait can be a rounding error that
+is too small to advance the clock, and a loop that slept for only that remainder would never end."""
 
 
 class TimeSource(Protocol):
@@ -19,7 +23,7 @@ class TimeSource(Protocol):
 
 
 class Clock:
-    """The program's clock. Only differences between its times have a meaning."""
+    """A monotonic clock. Only the differences between its times are meaningful."""
 
     def __init__(self, source: TimeSource = time) -> None:
         self._source = source
@@ -34,10 +38,11 @@ class Clock:
 
 
 class Deadline:
-    """The time at which a run gives up. Only ``engine/watchdog.py`` changes it.
+    """The time at which a command gives up. Only ``engine/watchdog.py`` moves it.
 
-    A deadline of 0 ``seconds`` allows no waiting: it has passed from the start, and requests have
-    only their own timeout.
+    A deadline of 0 ``seconds`` is special, and means "look, but do not wait". It has passed from
+    the start, but it does not shorten requests or sleeps, so that the command can still read the
+    cluster. Commands that never start the watchdog, such as ``plan``, keep such a deadline.
     """
 
     def __init__(self, seconds: float, clock: Clock) -> None:
@@ -45,7 +50,7 @@ class Deadline:
         self.restart(seconds)
 
     def restart(self, seconds: float) -> None:
-        """Sets the deadline to so many seconds from now."""
+        """Moves the deadline to ``seconds`` from now."""
         self.allows_waiting = seconds != 0
         self._end = self._clock.now() + seconds
 
@@ -61,18 +66,20 @@ class Deadline:
 
     @property
     def cuts_short(self) -> bool:
-        """Whether requests get no time any more. Then a missing answer says nothing."""
+        """Whether requests now get almost no time, so that their failures mean nothing."""
         return self.allows_waiting and self.passed
 
     def cap(self, seconds: float) -> float:
-        """Returns a timeout that does not exceed the time left, in seconds. It is never 0, which
-        means "no timeout" to a socket."""
+        """Shortens a timeout in seconds to the time that is left, if the deadline allows waiting.
+
+        The shortened timeout is at least 10 ms, because 0 is not a usable timeout for a socket.
+        """
         if not self.allows_waiting:
             return seconds
         return max(0.01, min(seconds, self.seconds_left))
 
     def sleep(self, seconds: float) -> None:
-        """Sleeps for a number of seconds, but not beyond a deadline that allows waiting."""
+        """Sleeps for ``seconds``, but not beyond the deadline, unless that is the special 0."""
         if not self.allows_waiting:
             self._clock.sleep(seconds)
         elif not self.passed:

@@ -1,4 +1,4 @@
-"""What the program gets from the machine. Tests pass in simulated parts."""
+"""Bundles the clock, the threads and the network, so that tests can simulate them."""
 
 from typing import TYPE_CHECKING
 
@@ -12,9 +12,10 @@ if TYPE_CHECKING:  # requests takes long to import, and `--help` does not need i
 
 
 class Runtime(Struct, frozen=True):
-    """The clock, the threads, and the transport of requests. Without a ``transport``, requests use
-    sockets."""
+    """How a command tells the time, works in parallel and sends requests. The defaults are real."""
 
     clock: Clock = Clock()
     for_each: ForEach = for_each
+    """Calls a function for many items in parallel."""
     transport: "Transport | None" = None
+    """A stand-in for the network, or None to use real sockets."""

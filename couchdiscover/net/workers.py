@@ -1,4 +1,8 @@
-"""Calls a function for many nodes at the same time, with a time limit."""
+"""Calls a function for many nodes in parallel, without letting one slow node hold up the rest.
+
+Python cannot cancel a running thread. So when the time limit is reached, we return the results that
+have arrived, and leave the unfinished calls running in the background.
+"""
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,11 +14,12 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 LIMIT = 32
-"""The highest number of threads."""
+"""The maximum number of threads for one ``for_each``. More threads would query a large cluster
+faster, but use more memory and connections at once."""
 
 SIGNAL_SECONDS = 0.2
-"""How often the waiting thread wakes up. Only then does Python handle a signal that has reached
-another thread."""
+"""How often the waiting thread wakes up, in seconds. Python runs signal handlers only in the main
+thread, so a signal that was delivered to a worker is not handled until the main thread wakes up."""
 
 
 class ForEach(Protocol):
@@ -29,11 +34,11 @@ class ForEach(Protocol):
 def for_each(
     items: Sequence[Item], work: Callable[[Item], Result], seconds: float
 ) -> list[Result | None]:
-    """Calls ``work`` for each item, and returns the results in the order of the items.
+    """Calls ``work`` for the items in parallel, and returns the results in the order of the items.
 
-    A result is None if its call did not return within ``seconds``. Exceptions of ``work`` are
-    raised here. It does not wait for a call that is still running, and neither does the end of the
-    process (``__main__.py``).
+    A result is None if its call has not returned within ``seconds``, which is the limit for all
+    calls together. An exception from ``work`` ends the wait and is re-raised here. Calls that are
+    still running are not awaited, not even when the process exits (``__main__.py``).
     """
     pool = ThreadPoolExecutor(LIMIT)
     try:
@@ -54,7 +59,7 @@ def _wait(futures: Sequence[Future[Result]], seconds: float) -> None:
 
 
 def batches(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
-    """Yields the items in parts of this size. They need not all be in memory at once."""
+    """Yields the items in lists of up to ``size``, without holding all items in memory at once."""
     rest = iter(items)
     while batch := list(islice(rest, size)):
         yield batch

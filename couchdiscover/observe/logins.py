@@ -9,6 +9,9 @@ src/couch/src/couch_auth_cache.erl).
 We therefore give up only after a last login that follows a pause. Wherever a connected node can
 show us the configuration of the node in question, we rely on that instead: it reveals whether the
 password is hashed yet, and whether the hash matches.
+
+*Former* credentials are the previous ones, which can be configured in addition while the password
+is being changed. A *rollout* is Kubernetes replacing the pods one by one.
 """
 
 import math
@@ -52,7 +55,7 @@ LAST_LOGIN_PAUSE = 5.0
 every command that meets a starting node. Hashing took up to 2.3 s on a busy machine."""
 
 LOCKOUT_SECONDS = 300.0
-"""The period in which CouchDB counts refused logins (``[chttpd_auth_lockout]``)."""
+"""The period over which CouchDB adds up failed logins (``[chttpd_auth_lockout]``)."""
 
 SIGNED_SESSION_SECONDS = 60
 """Seconds for which a session that we sign is valid. It only has to last until the member's first
@@ -67,28 +70,34 @@ def login_tries(pool: ReaderPool, *, is_in_pod: bool) -> int:
 
 
 class Logins(Struct):
-    """The logins at one pod.
-
-    ``times`` are those with the present credentials, in seconds. ``last_refusal`` is valid until
-    ``next_login_at``, which is infinite if there will be no further login. ``last_tried`` are the
-    credentials of the last login.
-    """
+    """The history of our logins to one pod, which determines when we may try again."""
 
     clock: Clock
     last_refusal: UnavailableNode | None = None
+    """The result of the last failed login, which we repeat until ``next_login_at``."""
     next_login_at: float = -math.inf
+    """The earliest time for another login. Infinite if we have given up."""
     times: list[float] = field(default_factory=list)
+    """When recent logins failed, in seconds on ``clock``. The single attempt with the previous
+    password is recorded separately."""
     last_tried: Credentials | None = None
+    """The credentials of the last login, which we try first the next time."""
     _former_refused_at: float = -math.inf
 
     @property
     def has_refused_former(self) -> bool:
-        """Whether the former password has had its try. One is enough: only a node's first start
-        makes it refuse a right password, and then the node has the present one."""
+        """Whether the previous password has failed within the lockout period.
+
+        One attempt is enough. A node rejects a correct password only during its first start, and
+        such a node has the current password.
+        """
         return self.clock.now() - self._former_refused_at < LOCKOUT_SECONDS
 
     def refusal(self, pod: Pod) -> UnavailableNode | None:
-        """Returns the last refusal if couchdiscover must not log in now, otherwise None."""
+        """Returns the result of the last failed login if we must not log in now, otherwise None.
+
+        If the pod has moved to another address, it is a new pod, so we forget the failures.
+        """
         refusal = self.last_refusal
         if refusal is None:
             return None
@@ -107,11 +116,12 @@ class Logins(Struct):
         tries: int,
         rollout: bool,
     ) -> UnavailableNode:
-        """Returns the result for a pod after ``count_refusal``.
+        """Schedules the next login after a failure, and returns the resulting ``UnavailableNode``.
 
-        The refusal is final after ``tries`` logins, or if the account is locked. During a rollout,
-        the password may change from pod to pod, so it is not final. The next login then waits for
-        a new pod, new credentials, or until CouchDB has forgotten the refusals.
+        Call ``count_refusal`` first. We give up after ``tries`` failures, or if the account is
+        locked. During a rollout, only a lock is final, because the password may be changing from
+        pod to pod. Once the tries are used up, the next login then waits for a new pod, for new
+        credentials, or until CouchDB has forgotten the failures.
         """
         is_locked = failure.status == 403
         pause = LAST_LOGIN_PAUSE if len(self.times) == tries - 1 else LOGIN_PAUSE
@@ -120,6 +130,7 @@ class Logins(Struct):
         self.last_refusal = UnavailableNode(message, address, refusal=refusal)
         if rollout and not is_locked:
             if len(self.times) >= tries:
+                # Wait until the oldest of the last `tries` failures has left the lockout period.
                 self.next_login_at = self.times[-tries] + LOCKOUT_SECONDS
         elif is_locked or len(self.times) >= tries:
             self.next_login_at = math.inf
@@ -127,7 +138,7 @@ class Logins(Struct):
         return self.last_refusal
 
     def count_refusal(self, *, is_former: bool) -> None:
-        """Records that a login was refused now."""
+        """Records a login that has just failed. ``is_former`` means with the previous password."""
         now = self.clock.now()
         if is_former:
             self._former_refused_at = now
@@ -135,7 +146,7 @@ class Logins(Struct):
             self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
 
     def allow_others(self) -> None:
-        """Allows a login at once, because the credentials have changed."""
+        """Allows an immediate login with changed credentials, unless we have already given up."""
         self.last_tried, self._former_refused_at = None, -math.inf
         if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
             self.last_refusal = None
@@ -166,8 +177,8 @@ def prepare_logins(
     answers = {pod: _read_config(pool, reader, own, member) for pod, member in members.items()}
     configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
     hashes_of = {pod: config["admins"] for pod, config in configs.items()}
-    # Without a volume marker, the node could be serving empty copies. Its own hash then has to wait
-    # until the node is in maintenance mode.
+    # Without a volume marker (our record that its volume is verified), the node could be serving
+    # empty copies. Its own hash then has to wait until the node is in maintenance mode.
     if own.volume_marker is not None:
         _check_hashes_in_parallel(pool, reader, own, [*hashes_of.values()])
     credentials = pool.access.credentials
@@ -244,9 +255,11 @@ def _matching(credentials: Credentials, hashes: Mapping[str, str], own: Node) ->
         user = candidate.user
         if not hashes.get(user):  # a user in `_users` can be an administrator, too
             return f"admins/{user}" not in own.config.hashes
-        is_own = (candidate is credentials) != own.has_former_credentials
-        is_same = is_own and _has_same_hash(own, hashes, user)
-        return is_same or not is_hash_of_another(candidate.password, hashes[user])
+        # If `own` has accepted this candidate and the member has the same hash, we can skip the
+        # slow hashing.
+        is_accepted_by_own = (candidate is credentials) != own.has_former_credentials
+        is_known_to_match = is_accepted_by_own and _has_same_hash(own, hashes, user)
+        return is_known_to_match or not is_hash_of_another(candidate.password, hashes[user])
 
     return [*filter(is_possible, credentials.candidates)]
 
@@ -263,8 +276,10 @@ def _correct_credentials(credentials: Credentials) -> str:
 
 
 def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAccess) -> Refusal:
-    """Returns why a node has refused the credentials. It sends no password, so it locks no
-    account."""
+    """Works out why a node has rejected our credentials, and how the operator can fix that.
+
+    This sends no password, so it cannot lock the account.
+    """
     if failure.status == 401 and _ignores_logins(reader, failure):
         fix = (
             "Add {chttpd_auth, default_authentication_handler} to "
@@ -277,10 +292,11 @@ def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAcces
 
 
 def _ignores_logins(reader: NodeReader, refused: ErrorAnswer) -> bool:
-    """Whether a node is known to lack the handler that reads the credentials.
+    """Whether the node is known to lack the handler for basic authentication.
 
-    With ``require_valid_user``, a node does not list its handlers. But without the handler, it
-    refuses a request with credentials in the same words as a request without.
+    With ``require_valid_user``, a node does not list its handlers to an anonymous client. But if
+    the handler is missing, the node rejects requests with and without credentials in the same
+    words.
     """
     try:
         return "default" not in reader.authentication_handlers()

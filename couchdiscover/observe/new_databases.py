@@ -1,8 +1,11 @@
-"""Tells which databases clients have created during a run.
+"""Recognizes the databases that clients create during a run, so that we do not wait for them.
 
-Each node gets one request after the other, so such a database can seem to lack files, a shard map,
-or documents. But all nodes were there when it was created, and clients could create one for each
-observation. So it needs no verification.
+An observation is not atomic. If a client creates a database between two of our requests, that
+database can appear to lack files, a shard map or documents on some node. On a cluster where clients
+keep creating databases, every observation could find another one, and the run would never end.
+
+Such a database needs no verification, as long as all nodes were present when it was created. So we
+remember which databases existed when a node last came or went, and treat later ones as *new*.
 """
 
 from msgspec import Struct
@@ -14,13 +17,18 @@ from couchdiscover.observe.copies.outages import has_restarted
 
 
 class NewDatabases(Struct):
-    """Remembers the databases of the first observation since a node has last come or gone."""
+    """Tells new databases from those that existed when a node last came or went."""
 
     _old: FileSet | None = None
+    """The files in the first observation since that change. None before the first observation."""
 
     def find_files(self, observation: Observation, previous: Observation) -> FileSet:
-        """Returns ``Observation.new_files``. A node that was away can bring or lack any database,
-        and so can a member outside the StatefulSet. Then no database counts as new."""
+        """Returns the files of the new databases, which never include system databases.
+
+        A node that was away can bring or lack any database, so nothing is treated as new if the
+        nodes have changed since ``previous``. The same applies while a member outside the
+        StatefulSet is connected, unless a node is being refilled.
+        """
         files = observation.maps.files | observation.files
         outside_members = observation.members_without_pod & observation.connected
         if any(node.is_refilling for node in observation.nodes):
@@ -32,7 +40,10 @@ class NewDatabases(Struct):
 
 
 def has_same_nodes(observation: Observation, previous: Observation) -> bool:
-    """Whether no node has come or gone between two observations, as far as clients can tell."""
+    """Whether no node has come or gone between two observations, from the clients' point of view.
+
+    A restart, a new volume, and a change of connections, members or maintenance mode all count.
+    """
     return observation.available_names == previous.available_names and all(
         (node.uuid, node.connected, node.members) == (before.uuid, before.connected, before.members)
         and node.is_in_maintenance == before.is_in_maintenance

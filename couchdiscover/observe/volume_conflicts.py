@@ -1,4 +1,12 @@
-"""Finds volumes that do not come from one cluster, so that adopting them would hide databases."""
+"""Detects volumes that do not come from the same cluster, so that ``adopt`` hides no documents.
+
+``adopt`` joins nodes whose volumes were written under other node names, for example restored
+snapshots. The join merges their shard maps, and if a database has two unrelated maps, CouchDB keeps
+one and the documents of the other side can no longer be read.
+
+The check in ``join_conflicts.py`` is too strict for this purpose, because snapshots can be taken
+at different moments. Here, a volume may lack a map, or have an earlier revision of it.
+"""
 
 from typing import NamedTuple
 
@@ -10,11 +18,11 @@ from couchdiscover.observe.readers import Readers
 
 
 def find_volume_conflicts(readers: Readers) -> dict[str, str]:
-    """Returns, by pod, a database that would hide documents after the nodes are joined.
+    """Returns, by pod, a message about a database whose documents a join would hide.
 
-    Volumes of one cluster have the same shard maps, or one has an earlier revision. Two maps
-    without a common history hide the documents of one side. So does a map that was created again
-    after the nodes got their new names, and before their adoption. Raises CouchFailure.
+    That happens if two maps of a database have no common history. It also happens if the database
+    was created again after the nodes got their new names but before their adoption, because the new
+    map would replace the one that lists the old files. Raises CouchFailure.
     """
     observation = readers.observation
     if len(observation.clusters) < 2:
@@ -32,6 +40,7 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
     for node, older, owner in differences:
         latest = observation.maps[older.database]
         is_on_present_nodes = latest.names & observation.available_names
+        # The suffix is the creation time, so another suffix means another database of this name.
         is_created_again = older.suffix != latest.suffix and is_on_present_nodes
         is_unrelated = older.revision in unknown_by_owner[owner].get(older.database, ())
         if is_unrelated or (is_created_again and not _is_adopted(observation, owner, older)):
@@ -40,19 +49,23 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
 
 
 def _is_adopted(observation: Observation, node: Node, old_map: ShardMap) -> bool:
-    """Whether a node lists none of a map's old names any more. Then clients could read the
-    database, and so have deleted it on purpose."""
+    """Whether the node has a volume marker, and lists none of the map's old names as members.
+
+    The marker is our record that the volume is verified. If both hold, clients have been able to
+    read the database, and may have deleted it on purpose.
+    """
     old_names = old_map.names - observation.present_names_for(node)
     return node.volume_marker is not None and not old_names & node.members
 
 
 class _Difference(NamedTuple):
-    """A ``node`` could have an ``older`` shard map than the one that CouchDB prefers. ``owner`` is
-    a node with the preferred one."""
+    """A node whose shard map of a database differs from the one that CouchDB would prefer."""
 
     node: Node
     older: ShardMap
+    """The node's own map. It is either an earlier revision of the preferred map, or unrelated."""
     owner: Node
+    """A node that has the preferred map, and whose revision history can show which is the case."""
 
 
 def _find_differences(observation: Observation) -> list[_Difference]:

@@ -1,4 +1,11 @@
-"""Shows how far long work has come: a bar on a terminal, or lines with the same numbers."""
+"""Shows the progress of long work: as a bar on a terminal, and otherwise as log lines.
+
+Refilling a volume or moving shards can take hours, during which a silent command looks as if it
+hangs. But work reports its progress far too often to log every report, and most work ends within
+moments. So we normally hide short work, and log longer work at intervals, for example::
+
+    Moving 24 shard copies (400.0 MB), phase 1 of 5, copying: 350.0 MB left, 1.3 MB/s, about 5 min
+"""
 
 import math
 import threading
@@ -18,28 +25,29 @@ if TYPE_CHECKING:
     import rich.progress
 
 LINE_SECONDS = 10.0
-"""Seconds after which the log repeats a line about the same work. That happens between requests and
-pauses, which take up to 5 s, so the lines are at most 15 s apart."""
+"""Seconds after which we log another line about the same work. We can only do so between requests
+and pauses, which take up to 5 s, so the lines are at most 15 s apart."""
 
 STILL_READING = "Still reading the nodes."
 
 QUIET_SECONDS = 2.0
-"""Work that ends within so many seconds is not shown, unless it is a phase under a heading."""
+"""Work that ends within this many seconds is not shown, unless it appears under a heading."""
 
 RATE_SECONDS = 5.0
-"""Seconds of copying after which the rate is shown."""
+"""Seconds of copying before we show a rate."""
 
 
 class _Line(Struct, frozen=True):
-    """A progress in words."""
+    """A ``Progress`` put into words."""
 
     work: Work
     numbers: str
+    """The part that changes, such as "12 s left"."""
     heading: str = ""
 
     @property
     def title(self) -> str:
-        """What stays the same while the numbers change."""
+        """The part that stays the same while the numbers change, and so identifies the work."""
         return f"{self.heading}, {self.work.value.lower()}" if self.heading else self.work.value
 
     @property
@@ -52,7 +60,7 @@ class _Line(Struct, frozen=True):
 
 
 class _Countdown(Struct, frozen=True):
-    """A wait, and the time at which it was reported."""
+    """The progress of a wait, with the time of its report, so that we can count down from there."""
 
     progress: Progress
     reported_at: float
@@ -63,14 +71,14 @@ class _Countdown(Struct, frozen=True):
 
 
 class _Schedule(Struct):
-    """When the line with some title is due next, and whether the user has seen it."""
+    """When the next line about some work is due, and whether the user has seen one yet."""
 
     due_at: float
     was_shown: bool = False
 
 
 class ProgressDisplay:
-    """Shows the progress of one work at a time. ``now`` returns the time in seconds."""
+    """Shows the progress of one piece of work at a time. ``now`` returns the time in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -85,7 +93,7 @@ class ProgressDisplay:
         self._bar: rich.progress.Progress | None = None
 
     def set_heading(self, heading: str) -> None:
-        """Shows all work from now on as a part of something larger, such as a phase of a move."""
+        """Labels all further progress as part of something larger, such as a phase of a move."""
         if heading != self._heading:
             self._stop()
         self._heading, self._copying_since = heading, None
@@ -93,6 +101,7 @@ class ProgressDisplay:
     def show(self, progress: Progress) -> None:
         """Updates the bar, or logs a line if one is due."""
         line, now = self._line_of(progress), self._now()
+        # Work under a heading is part of something larger, so reaching 0 does not end the display.
         if progress.left <= 0 and not self._heading:
             self._finish(line)
             return
@@ -101,7 +110,7 @@ class ProgressDisplay:
         self._line = line
         self._countdown = _Countdown(progress, now) if progress.unit == SECONDS else None
         if (output := terminal_output()) is None:
-            self.repeat()
+            self.repeat()  # without a terminal, log a line instead of drawing a bar
         elif now >= schedule.due_at:
             schedule.was_shown = True
             self._bar = self._bar or _start_bar(output)
@@ -131,7 +140,8 @@ class ProgressDisplay:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Keeps the log from being silent during an observation that has no progress to show."""
+        """Makes ``repeat`` log ``STILL_READING`` during a long observation that shows no
+        progress."""
         self._schedules[STILL_READING] = _Schedule(self._now() + LINE_SECONDS)
         try:
             yield
@@ -139,8 +149,11 @@ class ProgressDisplay:
             self._schedules.pop(STILL_READING, None)
 
     def repeat(self) -> None:
-        """Counts a wait down, and logs the last progress if it is due, except on a terminal. Any
-        thread may call it."""
+        """Keeps the display alive between two reports. Any thread may call this.
+
+        It counts down a wait and, unless we show a bar on a terminal, logs the latest progress if a
+        line is due.
+        """
         with self._mutex:
             line, now = self._line, self._now()
             if (countdown := self._countdown) is not None:
@@ -149,14 +162,14 @@ class ProgressDisplay:
                 if (bar := self._bar) is not None:
                     _update_bar(bar, line, progress)
             schedule = self._schedules.get(line.title if line else STILL_READING)
-            # The time comes first: each request calls this, and asking for a terminal is slow.
+            # Check the time first: every request calls this, and detecting a terminal is slow.
             if schedule is None or now < schedule.due_at or terminal_output() is not None:
                 return
             schedule.due_at, schedule.was_shown = now + LINE_SECONDS, True
             LOGGER.info(str(line or STILL_READING))
 
     def _finish(self, line: _Line) -> None:
-        """Logs the final numbers of work that was shown."""
+        """Logs the final numbers of finished work, but only if the user has seen its progress."""
         if self._line is not None and self._line.title == line.title:
             self._stop()
         schedule = self._schedules.pop(line.title, None)
@@ -188,7 +201,10 @@ def _update_bar(bar: "rich.progress.Progress", line: _Line, progress: Progress) 
 
 
 def _start_bar(output: Output) -> "rich.progress.Progress":
-    """Starts a bar, above which the log appears. Importing rich takes 50 ms."""
+    """Starts a progress bar, and redirects the log so that its lines appear above the bar.
+
+    We import rich only here, because the import takes 50 ms.
+    """
     from rich import progress
     from rich.console import Console
     from rich.table import Column

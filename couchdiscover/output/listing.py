@@ -1,18 +1,25 @@
-"""Lists of names, numbers and sizes in sentences."""
+"""Formats names, counts and sizes for messages, and keeps the messages short.
+
+A problem can affect thousands of databases, while its message has to remain one readable line. So
+we list only the first few names, and count the rest.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from heapq import nsmallest
 
 SHOWN = 5
-"""The highest number of names in a sentence. It only counts the rest."""
+"""The most names that a message lists. The remaining ones are only counted."""
 
 LONGEST = 300
-"""The highest number of characters in a message, which may be the termination message."""
+"""The most characters in a message, which may also become the container's termination message."""
 
 
 def shorten(sentence: Callable[[int], str]) -> str:
-    """Returns a sentence with as many names as fit, at least one. ``sentence`` takes the number of
-    names. 30 characters remain for words that a command adds."""
+    """Returns a sentence with as many names as fit into ``LONGEST``, but at least one name.
+
+    ``sentence`` builds the text for a given number of names. We leave 30 characters free for words
+    that the command adds later.
+    """
     for names in (SHOWN, 3, 2):
         text = sentence(names)
         if len(text) <= LONGEST - 30:
@@ -21,8 +28,10 @@ def shorten(sentence: Callable[[int], str]) -> str:
 
 
 def clip(text: str, length: int) -> str:
-    """Returns a text of at most this length. It leaves the middle out, since a sentence on a
-    failure begins with what has failed, and ends with the reason."""
+    """Shortens a text to at most ``length`` characters by cutting out its middle.
+
+    We keep both ends because an error message begins with what failed, and ends with the reason.
+    """
     if len(text) <= length:
         return text
     gap = " ... "
@@ -32,8 +41,10 @@ def clip(text: str, length: int) -> str:
 
 
 def join_names(names: Collection[str], between: str = ", ", *, shown: int = SHOWN) -> str:
-    """Sorts names and joins the first ones, for example "couchdb-0, couchdb-1 and 7 more". Shorter
-    names come first, so that couchdb-2 precedes couchdb-10."""
+    """Sorts names and lists the first ones, for example "couchdb-0, couchdb-1 and 7 more".
+
+    Shorter names come first, so that couchdb-2 precedes couchdb-10.
+    """
     return first_of(first_names(names, shown), between, shown=shown, total=len(names))
 
 
@@ -45,8 +56,10 @@ def first_names(names: Iterable[str], count: int) -> list[str]:
 def first_of(
     texts: Sequence[str], between: str, last: str = " and ", *, shown: int = SHOWN, total: int = 0
 ) -> str:
-    """Joins the first texts. ``last`` precedes the number of the remaining ones. ``total`` is the
-    number of all texts if ``texts`` has only the first ones."""
+    """Joins the first ``shown`` texts with ``between``, and appends how many more there are.
+
+    ``last`` precedes that number. Pass ``total`` if ``texts`` is only the start of a longer list.
+    """
     more = max(total, len(texts)) - shown
     return between.join(texts[:shown]) + (f"{last}{more} more" if more > 0 else "")
 

@@ -1,4 +1,13 @@
-"""The log on stderr: text or JSON, one line for each change."""
+"""Writes the log to stderr, as text or JSON, with secrets masked.
+
+The log has different readers. A container's log should record everything, whereas a person at a
+terminal wants only the result if there was nothing to do, and Helm squeezes the log of a failed
+hook into one line. But when we log an introduction such as "Checking StatefulSet …", we do not know
+yet whether any work will follow.
+
+So in the two shorter styles (see ``Style``), we hold introductions back, and write them only once
+an ordinary info line or a progress bar shows that the command is working or waiting.
+"""
 
 import json
 import logging
@@ -14,7 +23,7 @@ LOGGER = logging.getLogger("couchdiscover")
 
 
 class Style(Enum):
-    """For which reader the log and the result are written."""
+    """The kind of reader for whom we write the log and the result."""
 
     FULL = auto()
     """Every line, with its time."""
@@ -25,12 +34,13 @@ class Style(Enum):
 
 
 class Output(logging.Handler):
-    """Writes log lines without secrets. Except in the full style, it holds introductions back until
-    a line shows that the command works or waits."""
+    """The log handler, which masks secrets and, except in the full style, holds back
+    introductions."""
 
     def __init__(self, redactor: Redactor, style: Style, *, as_json: bool) -> None:
         super().__init__()
         self.write: Callable[[str], None] = _to_stderr
+        """Writes one finished line. The progress bar and ``conclude`` replace this function."""
         self._redactor = redactor
         self.as_json = as_json
         self.style = style
@@ -55,7 +65,7 @@ class Output(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Writes one record, or holds it back."""
-        if self._is_holding and hasattr(record, "can_wait"):
+        if self._is_holding and hasattr(record, "can_wait"):  # see introduce and warn_early
             self._held.append(record)
             return
         if record.levelno == logging.INFO:
@@ -79,24 +89,26 @@ class Output(logging.Handler):
 
 
 def introduce(text: str) -> None:
-    """Logs a line that matters on a terminal or in a hook only if work or a wait follows."""
+    """Logs an introduction, which a terminal or hook shows only if work or a wait follows."""
     LOGGER.info(text, extra={"can_wait": True})
 
 
 def warn_early(text: str) -> None:
-    """Logs a warning that is also part of the result. On a terminal, it is held back like an
-    introduction, so that a quick run shows it only in the result."""
+    """Logs a warning that is also part of the result.
+
+    On a terminal, it is held back like an introduction, so that a quick run does not show it twice.
+    """
     LOGGER.warning(text, extra={"can_wait": True} if current_style() is Style.TERMINAL else {})
 
 
 def written_warnings() -> set[str]:
-    """Returns the warnings that the log has written, before their secrets were removed."""
+    """Returns the warnings that were actually written, as they were before secrets were masked."""
     outputs = (output for output in LOGGER.handlers if isinstance(output, Output))
     return {text for output in outputs for text in output.written_warnings}
 
 
 def detail(text: str) -> None:
-    """Logs a line that only the full style has."""
+    """Logs a line that appears only in the full style."""
     if current_style() is Style.FULL:
         LOGGER.info(text)
 
@@ -113,7 +125,7 @@ def _to_stderr(line: str) -> None:
 
 
 def terminal_output() -> Output | None:
-    """Returns the log's output if a person reads it on a terminal, with the usual details."""
+    """Returns the log handler if it writes text to a terminal and shows info lines, else None."""
     for output in LOGGER.handlers:
         if isinstance(output, Output) and not output.as_json and LOGGER.isEnabledFor(logging.INFO):
             return output if sys.stderr.isatty() else None
@@ -121,12 +133,14 @@ def terminal_output() -> Output | None:
 
 
 def conclude(level: int, text: str) -> None:
-    """Writes the last line of the log, which says why the run ended. Drops all later lines: a
-    thread that is still running could write some."""
+    """Writes the last line of the log, which says why the run ended.
+
+    All later lines are dropped, because a thread that is still running could otherwise add some.
+    """
     for output in LOGGER.handlers:
         if not isinstance(output, Output):
             continue
-        output.acquire()  # or another thread's line could follow
+        output.acquire()  # otherwise another thread could log between these two statements
         try:
             LOGGER.log(level, text)
             output.write = lambda _: None

@@ -1,4 +1,8 @@
-"""The table of nodes, with as many columns as fit the width. docs/reference/output.md shows it."""
+"""Formats the table of nodes, which shows the status of each pod (see docs/reference/output.md).
+
+Names can be long, and a table whose rows wrap is unreadable. So we always show the pod and its
+status, and add the other columns in order of importance, as far as they fit the width.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -10,8 +14,11 @@ YELLOW, DEFAULT_COLOUR = "\x1b[33m", "\x1b[39m"
 
 
 def _copies(node: NodeReport) -> str | None:
-    """Returns a bare number only if all copies were verified, so that a sample never looks like a
-    complete check. In "900 (4+ behind)", the plus sign says that not all copies were compared."""
+    """Returns the COPIES cell, which is a bare number only if all copies were verified.
+
+    Otherwise a sample would look like a complete check. In "900 (4+ behind)", the plus sign shows
+    that not all copies were compared.
+    """
     if node.copies is None:
         return None
     verified, behind = node.copies_verified or 0, node.copies_behind or 0
@@ -31,20 +38,25 @@ COLUMNS: Mapping[str, Callable[[NodeReport], str | None]] = {
     "K8S NODE": lambda node: node.kubernetes_node,
     "ZONE": lambda node: node.zone,
 }
-"""The columns from left to right, each with the function that returns a cell, None if unknown."""
+"""The columns from left to right, each with a function that returns its cell, or None if
+unknown."""
 
 REQUIRED = ("POD", "STATUS")
-"""These always fit 80 characters, because the name of a pod has at most 63."""
+"""The columns that are always shown. They fit 80 characters, because a pod's name has at most
+63."""
 
 OPTIONAL = ("COPIES", "READY", "CONNECTED", "VERSION", "K8S NODE", "ZONE")
 """The other columns, the most important first. Each is shown if it fits the remaining width."""
 
 ONLY_IF_KNOWN = ("K8S NODE", "ZONE")
+"""The columns that are left out if no node has a value for them."""
 
 
 def node_table(nodes: Sequence[NodeReport], width: int, *, colour: bool = False) -> list[str]:
-    """Returns a header and a line for each node, or nothing if there are no nodes. With ``colour``,
-    the statuses that need attention are yellow."""
+    """Returns a header and one line for each node, or no lines if there are no nodes.
+
+    With ``colour``, the statuses that need attention are yellow.
+    """
     if not nodes:
         return []
     columns = {

@@ -1,4 +1,8 @@
-"""The summary of a dry run as text: what the command would change, and what that costs."""
+"""Formats the result of a dry run as text: what the command would change, and at what cost.
+
+A move can consist of thousands of steps, which nobody can review one by one. So the text shows each
+pod's data before and after, and the totals, and only counts the steps for single shard files.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -14,7 +18,8 @@ STEPS_FOR_ONE_FILE = {
     "delete_unused_copies": ("Delete {}.", "unused shard file", "unused shard files"),
     "copy_late_writes": ("Copy the last writes from {}.", "old file", "old files"),
 }
-"""The steps that the text only counts, each with its sentence and the forms of its noun."""
+"""The kinds of step that are counted instead of listed, each with a sentence, singular and
+plural."""
 
 
 def pod_rows(summary: PlanSummary) -> list[Sequence[str]]:
@@ -63,11 +68,14 @@ def _duration(seconds: int) -> str:
 
 
 def planned_messages(steps: Sequence[StepReport]) -> list[str]:
-    """Returns the message of each step, but one count for all steps of a kind that concern single
-    shard files. The JSON output and the debug log have their paths."""
+    """Returns the messages of the steps, with one total for each kind in ``STEPS_FOR_ONE_FILE``.
+
+    The paths of those files appear only in the JSON output and the debug log.
+    """
     counts = Counter(step.step for step in steps)
     totals = {
         key: sentence.format(counted(counts[key], noun, plural))
         for key, (sentence, noun, plural) in STEPS_FOR_ONE_FILE.items()
     }
+    # All steps of a counted kind map to the same total, which is kept only once.
     return [*dict.fromkeys(totals.get(step.step, step.message) for step in steps)]

@@ -1,4 +1,9 @@
-"""Removes secrets from texts before they are printed."""
+"""Keeps passwords and other secrets out of everything that we print.
+
+We never print a secret on purpose, but two things could leak one. A traceback or a log line can
+show the ``repr`` of an object, which ``Confidential`` prevents. And text from outside, such as an
+error message that repeats our request, can contain a secret, which ``Redactor`` masks.
+"""
 
 import base64
 import json
@@ -9,11 +14,13 @@ from urllib.parse import quote, quote_plus
 MASK = "***"
 
 SHORTEST = 3
-"""Characters of the shortest secret that is masked; a shorter one would mask everything."""
+"""The length of the shortest secret that we mask. Shorter ones would match all over ordinary
+text."""
 
 
 class Confidential:
-    """Base class of values with secrets. Logs and tracebacks do not show their fields."""
+    """Base class for values that contain secrets, whose fields logs and tracebacks must not
+    show."""
 
     __slots__ = ()
 
@@ -21,19 +28,16 @@ class Confidential:
         return f"{type(self).__name__}(...)"
 
     def __rich_repr__(self) -> list[tuple[str, object]]:
-        """Returns no fields to rich, which otherwise reads them from the base class."""
+        """Hides the fields from rich, which would otherwise get them from the other base class."""
         return []
 
 
 class Redactor:
-    """Replaces secrets in texts by ``***``, also URL-encoded, in base64, or quoted for JSON.
+    """Replaces secrets with ``***``, even if they are URL-encoded, in base64, or quoted for JSON.
 
-    The program never prints a secret on purpose; this is for texts from outside, such as an error
-    message that repeats the request.
-
-    ``names`` returns the names that are known not to be secret: a password such as ``couchdb`` must
-    not mask the name of every pod. A secret is left in place inside such a name, but masked if it
-    is the whole name.
+    A weak password such as ``couchdb`` would turn every pod name into ``***-0``. So ``names``
+    returns the names that are known to be public, and we leave a secret in place where it is only a
+    part of such a name. It is still masked where it is the whole name.
     """
 
     def __init__(self, names: Callable[[], Iterable[str]] = lambda: ()) -> None:
@@ -45,6 +49,7 @@ class Redactor:
         for secret in secrets:
             data = secret.encode(errors="surrogateescape")  # as the environment was decoded
             forms = {secret, secret.strip(), quote(data, safe=""), quote_plus(data)}
+            # The slices remove the quotation marks, and the ``b`` before those of bytes.
             forms |= {json.dumps(secret, ensure_ascii=only)[1:-1] for only in (True, False)}
             forms |= {repr(secret)[1:-1], repr(data)[2:-1]}
             for encode in (base64.b64encode, base64.urlsafe_b64encode):
@@ -64,6 +69,7 @@ class Redactor:
         if not found:
             return text
         names = _whole_words(self._names())
+        # Longest first: masking a secret inside a longer one would leave the rest of that visible.
         for secret in sorted(found, key=len, reverse=True):
             text = _mask(text, secret, names)
         return text
@@ -72,11 +78,13 @@ class Redactor:
 def _whole_words(names: Iterable[str]) -> re.Pattern[str]:
     """Returns a pattern that matches any of the names as a whole word, the longest first."""
     longest_first = sorted({name for name in names if name}, key=len, reverse=True)
-    alternatives = "|".join(map(re.escape, longest_first)) or r"(?!)"
+    alternatives = "|".join(map(re.escape, longest_first)) or r"(?!)"  # matches nothing
+    # A dot after a name ends a sentence, unless a word follows it, as in a longer host name.
     return re.compile(rf"(?<![\w.@-])(?:{alternatives})(?![\w@-]|\.\w)")
 
 
 def _mask(text: str, secret: str, names: re.Pattern[str]) -> str:
+    """Masks each occurrence of ``secret``, unless it is a proper part of a match of ``names``."""
     spared = [match.span() for match in names.finditer(text)]
 
     def masked(match: re.Match[str]) -> str:

@@ -1,11 +1,12 @@
-"""Fits text to the terminal, which would itself break lines in the middle of a word."""
+"""Adapts text to the terminal, which on its own would break lines in the middle of a word."""
 
 import os
 import shutil
 import textwrap
 
 USUAL_WIDTH = 100
-"""The columns of a terminal that does not tell its size, and the most that a table takes."""
+"""The width that we assume if the terminal reports none, and the widest that the node table
+gets."""
 
 
 def terminal_width() -> int:

@@ -1,5 +1,14 @@
-"""``adopt``: makes volumes readable again whose nodes have new names.
+"""The ``adopt`` command, which makes volumes readable again after their nodes were renamed.
 
-``observe.py`` reads what only an adoption needs, ``plan.py`` says what is left to do, and
-``apply.py`` writes. ``command.py`` ties them to the loop.
+A shard map lists nodes by name. If the names change, for example because snapshots were restored
+into another namespace, CouchDB can no longer find the files. ``adopt`` writes the new names into
+the shard maps, and then makes the copies equal. docs/how-to/restore.md is the user's guide.
+
+Read ``plan.py`` first, which decides what is left to do. The other files are:
+
+* ``steps.py`` and ``apply.py``: the possible changes, and the requests that make them.
+* ``shard_maps.py``: computes a database's new shard map from the files that exist.
+* ``verification.py``: tracks which adopted copies still have to be compared.
+* ``observe.py``: counts the replications that an adoption would start.
+* ``command.py``: the entry point, with the checks that come before any write.
 """

@@ -1,4 +1,13 @@
-"""Ties ``adopt`` to the loop."""
+"""The ``adopt`` command: checks that an adoption is safe, and runs it in the loop of ``engine/``.
+
+Rewriting shard maps from incomplete knowledge could hide data, and adopting a restored
+``_replicator`` starts its replications, even in a mere clone of production. So before it returns
+any step, ``Adoption.plan`` refuses in these cases, among others:
+
+* A ``--former-name`` is wrong.
+* Only outdated files of a database are left, and ``--undelete`` does not allow their use.
+* Replications would start, and the user has not chosen with ``--replications`` whether they should.
+"""
 
 from msgspec.structs import replace
 
@@ -29,7 +38,7 @@ def adopt(session: Session) -> str:
 
 
 class Adoption(Planner[AdoptStep]):
-    """Reads what only an adoption needs, and then plans."""
+    """The planner of ``adopt``, which also reads the facts that only an adoption needs."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -41,11 +50,13 @@ class Adoption(Planner[AdoptStep]):
         return f"Looking for volumes to adopt on {nodes} of {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[AdoptStep]:
+        # Only at the start, because an adoption removes the old names that the check looks for.
         if not self.record.begun and (error := plan.find_wrong_former_name(observation)):
             return Refuse(InvalidConfig(error, ProblemKey.VOLUME_UNIDENTIFIED))
         problems = find_problems(observation, Role.ADOPT)
         if verdict := refusal(observation, problems):
             return verdict
+        # Do not wait for pods that Kubernetes creates only after the adoption.
         if held_back := plan.held_back_pods(observation):
             return ObserveAgain(ignored_pods=held_back)
         if missing := plan.missing_volumes(observation):
@@ -62,7 +73,7 @@ class Adoption(Planner[AdoptStep]):
         )
 
     def at_timeout(self, wait: Wait) -> Refuse | None:
-        """Refuses to go on without all volumes."""
+        """Refuses at the timeout if a pod is unavailable, as it could have a needed volume."""
         observation = self.session.history.observation
         if observation is None or not observation.unavailable:
             return None
@@ -75,10 +86,14 @@ class Adoption(Planner[AdoptStep]):
         )
 
     def read_more(self, observation: Observation) -> Observation:
-        """Adds which shard maps differ between the volumes. If no volume has a new name, it also
-        reads all copies once: some could be older than their peers remember."""
+        """Adds to the observation which shard maps conflict between the volumes.
+
+        If all pods respond and no volume needs adopting, this also reads all copies once. After a
+        restore under the same names, a copy can be older than its peers remember it.
+        """
         if not observation.topology.expected:
             return observation
+        # An unfinished volume marker shows that an adoption has begun, perhaps in a killed run.
         self.record.begun |= any(node.adopting for node in observation.nodes)
         readers = self.session.readers(observation)
         has_other_work = self.record.begun or new_names(observation) or observation.unavailable
@@ -88,11 +103,17 @@ class Adoption(Planner[AdoptStep]):
             )
             self._has_read_all_copies = True
         conflicts = observation.volume_conflicts or find_volume_conflicts(readers)
+        # The ``join_conflicts`` of ``run`` are too strict for snapshots from different moments, so
+        # the more lenient ``volume_conflicts`` take their place.
         return replace(observation, join_conflicts={}, volume_conflicts=conflicts)
 
     def _hold_replications(self, observation: Observation) -> Refuse | None:
-        """Keeps replicator databases unavailable if their replications would start, unless the user
-        wants them to start. Refuses if the user has not chosen."""
+        """Applies ``--replications`` to the replicator databases that are about to become readable.
+
+        With ``hold``, a database that contains replications is added to ``record.held``, so that it
+        keeps its old shard map and stays unavailable. If there are replications and the user has
+        not chosen, this returns a refusal.
+        """
         choice = self.session.settings.replications
         if choice is ReplicationChoice.START:
             return None

@@ -1,4 +1,8 @@
-"""Reads what only an adoption must know. Its functions raise CouchFailure."""
+"""Counts the replications that would start if an adoption made a replicator database readable.
+
+The database cannot be opened yet, because its shard map lists old node names, so we read its shard
+files directly.
+"""
 
 from couchdiscover.couch.reader import NodeReader, path_of
 from couchdiscover.couch.shards import Copy, ShardFile
@@ -6,7 +10,10 @@ from couchdiscover.observe.readers import Readers
 
 
 def count_replications(readers: Readers, database: str) -> int:
-    """Returns how many documents of a replicator database would start a replication."""
+    """Returns how many documents of a replicator database would start a replication.
+
+    Raises CouchFailure if a file cannot be read.
+    """
 
     def starting(reader: NodeReader, file: ShardFile) -> set[str]:
         return {

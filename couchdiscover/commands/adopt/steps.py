@@ -1,4 +1,12 @@
-"""The steps that ``adopt`` has in addition to those of ``run``."""
+"""The steps that ``adopt`` uses in addition to those of ``run``.
+
+A *step* is a record that describes one change (see ``engine/steps.py``). ``plan.py`` decides when
+each step is needed, and ``apply.py`` sends it.
+
+In each class, ``words`` holds the verb, the rest of the sentence and optionally the reason, with
+``{0}`` standing for the step. ``key`` and ``subject_fields`` name the step and what it concerns in
+the JSON output. With ``completes_work``, the step's success restarts the timeout.
+"""
 
 from msgspec.structs import replace
 
@@ -8,7 +16,7 @@ from couchdiscover.engine.steps import Step, Verb
 
 
 class UpdateShardMaps(Step, frozen=True):
-    """Makes the shard maps of databases name the nodes that have their files."""
+    """Rewrites the shard maps of these databases to list the nodes that store the files."""
 
     key = "update_shard_maps"
     words = Verb.UPDATE, "{0.databases:shard map}", "they must name the nodes that have the files"
@@ -19,7 +27,7 @@ class UpdateShardMaps(Step, frozen=True):
 
 
 class EqualizeCopies(Step, frozen=True):
-    """Has CouchDB make the copies of databases equal, also their purges."""
+    """Has CouchDB replicate documents and purges between all copies of these databases."""
 
     key = "sync_shards"
     words = Verb.START, "making the copies of {0.databases:database} equal", "they could differ"
@@ -29,11 +37,16 @@ class EqualizeCopies(Step, frozen=True):
     databases: tuple[str, ...]
 
     def remember(self, memory: Memory) -> Memory:
+        # Record that replication has been requested, before any stall (a period without progress).
         return replace(memory, stalls_at_request=0)
 
 
 class StartReplications(Step, frozen=True):
-    """Has the nodes read replicator databases, which were unavailable when the nodes started."""
+    """Starts the replications in replicator databases that have just become readable.
+
+    CouchDB does not start them by itself, because the databases were unavailable when the nodes
+    started.
+    """
 
     key = "start_replications"
     words = Verb.START, "the replications in {0.databases:names}"

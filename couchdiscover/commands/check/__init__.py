@@ -1,1 +1,5 @@
-"""``check``: lists the problems of the cluster. Only its write test sends writes."""
+"""The ``check`` command: reports the cluster's problems without fixing them.
+
+Read ``command.py`` first, and then ``plan.py``, which decides the result. Only the optional test in
+``write_test.py`` sends writes.
+"""

@@ -1,6 +1,11 @@
-"""``rebalance`` and ``drain``: move shard copies while CouchDB is in use.
+"""The ``rebalance`` and ``drain`` commands, which move shard copies while clients keep working.
 
-Read ``phases.py`` first: it says how one copy moves. ``placement.py`` chooses the copies, and
-``plan.py`` the next steps. These three are pure. ``observe.py`` reads what they need, ``apply/``
-writes, and ``command.py`` ties them to the loop.
+CouchDB never moves data by itself: a new node gets no copies of the existing databases, and a node
+that is removed takes its copies with it. ``rebalance`` evens out the data, ``drain`` empties the
+pods that are about to be removed, and ``scale`` builds on both.
+
+Read ``phases.py`` first, which explains how one copy moves. ``placement.py`` chooses which copies
+move where, and ``plan.py`` decides the next steps. These three do no I/O: ``observe.py`` reads what
+they need, ``apply/`` carries out the steps, and ``command.py`` connects all of them to the engine's
+loop. docs/design/moves-design.md describes the whole design.
 """

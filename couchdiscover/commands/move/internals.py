@@ -1,6 +1,17 @@
-"""The placeholders and constants of a move that depend on undocumented behaviour of CouchDB. Pure.
+"""Computes the placeholders with which a move steers CouchDB's internal replication and quorum.
 
-docs/design/moves-design.md lists all such behaviour, and the releases that were tested.
+A *placeholder* is a made-up node name in a shard map. It never responds to a client's request, and
+it solves two problems:
+
+* CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
+  nodes, so listing the new node would expose its empty copy. Instead, we list a *fill placeholder*,
+  and redirect its replication to the new node.
+* While a range has an extra copy, requests must wait for a larger majority. But CouchDB derives the
+  quorum of the whole database from a single range, ``QUORUM_RANGE``. If that range gets no new copy
+  itself, we add a *quorum placeholder* to it.
+
+All of this relies on undocumented behaviour of CouchDB. docs/design/moves-design.md lists that
+behaviour, and the releases that were tested. This module does no I/O.
 """
 
 import zlib
@@ -22,41 +33,56 @@ from couchdiscover.couch.shards import (
 )
 
 REDIRECTS = "mem3.redirects"
-"""A section of the configuration. For a node name as its key, internal replication pushes to the
-node in the value instead (src/mem3/src/mem3_sync.erl, ``maybe_redirect``). So a shard map can name
-a placeholder, and CouchDB fills a file that no client uses.
+"""The section of CouchDB's configuration that redirects internal replication.
 
-``_sync_shards`` makes every copy push to the placeholders of its range. Before 3.5.1, a push that
-fails is repeated every 5 s until it succeeds or the node restarts (``is_job_current``). So each of
-these pushes gets a redirect. A push creates its file if the other node has none."""
+Each key is a node name, and whatever would be replicated to that node goes to the node in the value
+instead (src/mem3/src/mem3_sync.erl, ``maybe_redirect``). The replication creates the file if that
+node has none, so CouchDB can fill a file that no client uses.
+
+``_sync_shards`` makes *every* copy replicate to the placeholders of its range. Before 3.5.1, a
+failed replication is retried every 5 s until it succeeds or the node restarts (``is_job_current``).
+So every copy needs a redirect, and not only the source of the fill.
+"""
 
 QUORUM_RANGE = "ca58923f-ca58923f"
-"""The hash (crc32) of ``_design/foo``. CouchDB counts the copies of its range to decide how many
-answers any read or write needs (src/mem3/src/mem3.erl, ``n``)."""
+"""The hash (crc32) of ``_design/foo``, written as a range.
+
+CouchDB counts the copies of the range that contains this hash to decide how many responses any read
+or write in the database needs (src/mem3/src/mem3.erl, ``n``).
+"""
 
 
 class MapChange(Struct, frozen=True):
-    """A shard map's new node names by range, and its entries for new copies."""
+    """The new content of a shard map."""
 
     by_range: dict[str, list[str]]
+    """The names of the nodes that store each range."""
     moving: NewCopies | None = None
+    """The entries for the moves that are under way, by range."""
 
 
 class Redirect(Struct, frozen=True):
-    """The ``node`` pushes to the node ``to`` instead of the ``placeholder``."""
+    """One entry in a node's ``REDIRECTS``."""
 
     node: str
+    """The node in whose configuration the entry is set."""
     placeholder: str
+    """The made-up name in the shard map."""
     to: str
+    """The node that receives the replication instead."""
 
 
 def _placeholder(kind: str, names: Iterable[str]) -> str:
-    """A redirect counts for all files, so files share a placeholder only if they share nodes."""
+    """Derives a placeholder's name from the nodes that are involved.
+
+    A redirect applies to all files of a node, so files may only share a placeholder if they involve
+    the same nodes.
+    """
     return f"{kind}{zlib.crc32(' '.join(names).encode())}{GHOST}"
 
 
 def fill_placeholder(source: str, target: str) -> str:
-    """Returns the name that a shard map has instead of the target's while a file is filled."""
+    """Returns the name that stands in for the target in the shard map while its file is filled."""
     return _placeholder("fill", [source, target])
 
 
@@ -65,7 +91,11 @@ def _quorum_placeholder(owners: Iterable[str]) -> str:
 
 
 def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
-    """A fill needs none: its placeholder never answers, so the majorities stay as they are."""
+    """Whether this range sets the database's quorum, and only other ranges get a real new copy.
+
+    A fill needs no quorum placeholder, because the fill placeholder never responds, so the
+    majorities stay as they are.
+    """
     has_new_copy = any(
         not (entry.target.endswith(GHOST) or entry.drops) for entry in new_copies.values()
     )
@@ -73,10 +103,11 @@ def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
 
 
 def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]) -> MapChange:
-    """Returns a map that also names the targets of these ``NewCopy`` entries.
+    """Returns a shard map that also lists the targets of these ``NewCopy`` entries.
 
-    With one copy more, one answer more is needed, so that no read misses what was written before.
-    If ``QUORUM_RANGE`` gets no new copy, a placeholder is added to its range for this.
+    With one more copy, a request must wait for one more response, or a read could miss an earlier
+    write. So if only other ranges get a real new copy, the range that contains ``QUORUM_RANGE``
+    gets a quorum placeholder. Entries for other databases are ignored.
     """
     own = {
         file.range: entry
@@ -95,20 +126,23 @@ def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]
 
 
 def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Redirect]:
-    """Returns the redirect for each copy whose range has a placeholder.
+    """Returns the redirect that each copy needs because its range lists a placeholder.
 
-    The source of a fill pushes to its target, and the other copies push to the source. For the
-    quorum's placeholder, each copy pushes to the next one. A single copy pushes to itself.
+    For a fill placeholder, the source replicates to the target, and the other copies replicate to
+    the source. For a quorum placeholder, the copies form a ring in which each replicates to the
+    next, so a single copy replicates to itself. Only the nodes in ``running`` take part.
     """
     new_copies, redirects = shard_map.moving or {}, dict[Copy, Redirect]()
     for range_, names in shard_map.by_range.items():
         owners, entry = sorted(name for name in names if name in running), new_copies.get(range_)
         if _needs_quorum_placeholder(range_, new_copies):
             placeholder = _quorum_placeholder(names)
+            # `to` maps each node to the node that receives its replication.
             to = dict(zip(owners, owners[1:] + owners[:1], strict=True))
         elif entry and entry.source in owners and entry.target.endswith(GHOST):
             placeholder = entry.target
             to = {name: entry.source for name in owners if name != entry.source}
+            # The entry names only the placeholder, so we find the real target by its hash.
             for name in running:
                 if fill_placeholder(entry.source, name) == placeholder:
                     to[entry.source] = name
@@ -120,10 +154,11 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
 
 
 def checkpoints_to_itself(copy: Copy, info: FileInfo) -> dict[str, Document]:
-    """Returns, by id, the local documents with which a copy's push to itself ends at once.
+    """Returns two checkpoints, by ID, that make a copy's replication to itself end at once.
 
-    Without the first, this push fails (src/mem3/src/mem3_rpc.erl, ``compare_rev_epochs``). Without
-    the second, it leaves a checkpoint that makes CouchDB remember all later purges.
+    Without the first, that replication fails (src/mem3/src/mem3_rpc.erl, ``compare_rev_epochs``).
+    Without the second, it leaves a purge checkpoint behind that makes CouchDB remember all later
+    purges.
     """
     return {
         checkpoint_name(info, info): {"seq": LAST_SEQ, "history": {}},

@@ -1,15 +1,20 @@
-"""Lets only one run move data at a time, from its first observation to its verdict.
+"""Ensures that only one run moves data at a time, from its first observation to its verdict.
 
-The lease is a setting in the memory of the first pod's node, the *lease node*. It ends at a certain
-uptime of that node, so no clocks are compared. It names its last owner also after it has ended. So
-a run that reads its own name knows that no other run has had the lease, and a run that reads no
-name knows that the lease node has restarted.
+Moves are only safe while at most one copy of each range is moving (``phases.py``), which two
+independent runs could not ensure. So we keep a *lease* as an in-memory setting of the first pod's
+node, the *lease node*. For example, ``[couchdiscover] moving = 5020 9f3c…`` means that the run with
+the random name 9f3c… holds the lease until that node has been up for 5020 seconds. Using the node's
+uptime avoids comparing the clocks of different machines.
 
-A paused process cannot know that its lease has ended: ``couch/writer.py`` has CouchDB refuse its
-dangerous requests.
+The setting keeps the name of its last owner after it has expired. So a run that reads its own name
+knows that no other run has held the lease in between, and a run that reads no name knows that the
+lease node has restarted.
 
-``drain --cancel`` never takes the lease from a drain. It asks the drain to stop, in a second
-setting, and waits.
+A paused process cannot notice that its lease has expired. For that case, ``couch/writer.py`` sends
+dangerous requests with a short-lived session, so that CouchDB rejects them if they arrive late.
+
+``drain --cancel`` never takes the lease away from a drain. It asks the drain to stop, through a
+second setting, and waits.
 """
 
 import contextlib
@@ -34,8 +39,10 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.readers import Readers
 
 LEASE_SECONDS = 20
-"""Seconds after which another run can begin if this one has not renewed its lease. That happens
-between requests, and one request can take 10 s."""
+"""How long a lease lasts without renewal, and thus how long a killed run can block the next one.
+
+The lease is only renewed between requests, so it must outlast a request, which can take 10 s.
+"""
 
 LEASE_SECTION, LEASE_KEY, CANCEL_KEY = "couchdiscover", "moving", "cancel"
 
@@ -49,15 +56,18 @@ CANCELLED = "Stopped by `couchdiscover drain --cancel`. Do not scale down: the p
 
 
 class _Stored(Struct, frozen=True):
-    """What the lease node has in its memory."""
+    """The lease and the cancel request, as read from the lease node."""
 
     uptime: float
+    """The lease node's current uptime, in seconds."""
     ends_at: float
-    """The uptime at which the lease ends."""
+    """The uptime at which the lease expires."""
     owner: str | None
-    """None if no run has had the lease since the lease node started."""
+    """The name of the last run that held the lease. None if none has since the lease node
+    started."""
     cancel: str
-    """The last request to stop: a random word, and the pods whose drain is cancelled."""
+    """The last cancel request: a random word that makes it unique, followed by the pods
+    concerned."""
 
     @classmethod
     def of(cls, uptime: float, settings: Mapping[str, str]) -> "_Stored":
@@ -65,7 +75,7 @@ class _Stored(Struct, frozen=True):
         if not text:
             return cls(uptime, -math.inf, None, cancel)
         ends_at, _, owner = text.partition(" ")
-        # Unknown is not free.
+        # A lease that we cannot parse is treated as held, not as free.
         return cls(uptime, int(ends_at) if ends_at.isdecimal() else math.inf, owner, cancel)
 
 
@@ -74,12 +84,14 @@ class _State(Enum):
 
     NOT_TAKEN = auto()
     WAITING = auto()
-    """Another run had the lease at the last try."""
+    """Another run held the lease at the last attempt."""
     TAKEN = auto()
-    """Another run could have taken it at the same moment. This run has changed nothing yet."""
+    """This run has written its name, but another run could have overwritten it at the same moment.
+    This run has not changed the cluster yet."""
     CONFIRMED = auto()
+    """This run has read its own name back, and may change the cluster."""
     FORGOTTEN = auto()
-    """It was confirmed, and then the lease node has restarted."""
+    """The lease was confirmed, but the lease node has since restarted and lost it."""
 
     @property
     def is_held(self) -> bool:
@@ -91,13 +103,17 @@ class _State(Enum):
 
 
 class _Busy(NotReadyYet):
+    """Another run holds the lease, so the loop should try again shortly."""
+
     retry_after = KEEP_SECONDS
 
 
 @contextlib.contextmanager
 def holding_lease(session: Session, goal: Goal) -> Iterator["Lease"]:
-    """Has ``converge`` take the lease at its first observation. The run keeps it to the end of this
-    block, and releases it however the block ends."""
+    """Installs a lease as the session's lock, and releases it however the block ends.
+
+    The lease is not taken here: ``converge`` takes it at its first observation.
+    """
     lease = session.lock = Lease(session, goal)
     try:
         yield lease
@@ -107,8 +123,11 @@ def holding_lease(session: Session, goal: Goal) -> Iterator["Lease"]:
 
 
 class Lease(Lock):
-    """The lease of this run. Its methods raise Incomplete if another run has taken it, or has
-    cancelled this drain."""
+    """This run's side of the lease.
+
+    The methods raise Incomplete if another run has taken over the lease, or has cancelled this
+    drain.
+    """
 
     def __init__(self, session: Session, goal: Goal) -> None:
         self._session = session
@@ -122,16 +141,24 @@ class Lease(Lock):
         self._state = _State.NOT_TAKEN
         self._renewed_at = self._tried_at = -math.inf
         self._known_cancel: str | None = None
-        self._ending: str | None = None
+        """The cancel request at our last read, or None before the first read."""
+        self._stop_message: str | None = None
+        """Why this run must stop, once it was cancelled or has lost the lease to another run."""
 
     def take(self, observation: Observation) -> bool:
-        """Raises NotReadyYet if another run has the lease. Does nothing without the lease node."""
+        """Takes the lease unless this run already holds it, and returns whether it was taken just
+        now.
+
+        Does not take it while the lease node is unavailable. Raises NotReadyYet if another run
+        holds it.
+        """
         pod = observation.topology.first
         if pod is None:
             return False
         if unavailable := observation.unavailable.get(pod):
             if unavailable.kind is not Unavailability.NO_ANSWER:
-                # It refuses the credentials, or another node has its address.
+                # Stop using the connection: the node rejects our credentials, or its address now
+                # belongs to another node.
                 self._lease_node = None
             return False
         with self._mutex:
@@ -144,10 +171,12 @@ class Lease(Lock):
         return True
 
     def keep(self) -> None:
-        """Renews the lease if it is time. If that fails, the next ``confirm`` finds out why."""
-        if self._ending is not None:
-            raise Incomplete(self._ending)
+        """Renews the lease if that is due. A failed request is left for the next ``confirm`` to
+        detect."""
+        if self._stop_message is not None:
+            raise Incomplete(self._stop_message)
         is_due = self._state.is_held and self._clock.now() - self._tried_at >= KEEP_SECONDS
+        # If another thread is using the connection, leave the renewal to a later call.
         if is_due and self._mutex.acquire(blocking=False):
             try:
                 with contextlib.suppress(CouchFailure):
@@ -156,32 +185,42 @@ class Lease(Lock):
                 self._mutex.release()
 
     def confirm(self) -> None:
-        """Of two runs that take the lease at once, one finds out here, before it has changed
-        anything. It waits like any run that comes second."""
+        """Checks that this run still holds the lease, and renews it. Raises CouchFailure if that
+        fails.
+
+        Reading and writing the setting is not atomic, so two runs can take the lease at once. The
+        loser finds out here, before it has changed anything, and then waits like any run that comes
+        second.
+        """
         with self._mutex:
             self._renew()
             self._state = _State.CONFIRMED
 
     def confirm_if_due(self) -> None:
-        """Confirms the lease between the requests of a step, unless it was just renewed."""
+        """Confirms the lease unless it was just renewed. Steps call this between their requests."""
         if not self._state.is_held or self._clock.now() - self._renewed_at >= KEEP_SECONDS:
             self.confirm()
 
     def release(self) -> None:
-        """Lets another run begin at once, unless one has the lease by now. If this fails, the lease
-        ends by itself."""
+        """Ends the lease, if it is still ours, so that another run can begin at once.
+
+        Failures are ignored, because the lease then expires by itself.
+        """
         lease_node, self._lease_node = self._lease_node, None
         if lease_node is None or not self._mutex.acquire(timeout=KEEP_SECONDS):
             return
         try:
             with contextlib.suppress(CouchFailure):
                 if self._stored(lease_node).owner == self._owner:
-                    self._write(lease_node, 0)
+                    self._write(lease_node, 0)  # expired, but still with our name
         finally:
             self._mutex.release()
 
     def _connect(self, observation: Observation, pod: str) -> NodeWriter:
-        """Returns a connection that no other request uses, and that works after the deadline."""
+        """Returns a dedicated connection to the lease node.
+
+        It ignores the run's deadline, so that the lease can still be released after a timeout.
+        """
         readers = self._session.readers(observation)
         if self._pool is None or self._pool.access.credentials != readers.pool.access.credentials:
             self._pool = readers.pool.with_deadline(Deadline(0, self._clock))
@@ -190,7 +229,11 @@ class Lease(Lock):
         return NodeWriter(reader)
 
     def _ask_drains_to_stop(self, lease_node: NodeWriter) -> None:
-        """A cancel does this also if the lease is free: a drain could be waiting for it."""
+        """Publishes the request to stop, if this run is a ``drain --cancel`` that is allowed to
+        wait.
+
+        This happens even if the lease is free, because a drain could be waiting to take it.
+        """
         if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
             request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
             lease_node.set_in_memory(LEASE_SECTION, CANCEL_KEY, request)
@@ -204,19 +247,27 @@ class Lease(Lock):
             self._state = _State.NOT_TAKEN  # the wait is over, also if the write fails
         self._write(lease_node, stored.uptime + LEASE_SECONDS)
         self._renewed_at = self._tried_at = self._clock.now()
+        # After a restart of the lease node, `_read` has found no other owner, so this run carries
+        # on as before, with its original `taken_at`.
         if self._state is _State.FORGOTTEN:
             self._state = _State.CONFIRMED
         else:
             self._state, self.taken_at = _State.TAKEN, self._renewed_at
 
     def _is_busy(self, stored: _Stored) -> bool:
-        """After a restart of the lease node, the run for which this one has waited comes first."""
+        """Whether this run has to leave the lease to another run.
+
+        A restart of the lease node erases the lease. A run that was already waiting then holds back
+        until the node has been up for ``LEASE_SECONDS``, so that the previous owner can take the
+        lease again.
+        """
         if stored.owner is None:
             return self._state is _State.WAITING and stored.uptime < LEASE_SECONDS
         return stored.owner != self._owner and stored.uptime < stored.ends_at
 
     def _renew(self) -> None:
-        """Raises CouchFailure unless the lease is renewed."""
+        """Extends the lease. Raises CouchFailure if this run does not hold it, or if a request
+        fails."""
         lease_node = self._lease_node
         if lease_node is None or not self._state.is_held:
             raise CouchFailure("this run does not have the lease for moving data")
@@ -228,27 +279,33 @@ class Lease(Lock):
             self._write(lease_node, stored.uptime + LEASE_SECONDS)
             self._renewed_at = self._clock.now()
         except ErrorAnswer as failure:
-            if failure.status in (401, 403):  # five of these would lock the account
+            if failure.status in (401, 403):  # five failed logins would lock the account
                 self._lease_node = None
             raise
         finally:
             self._tried_at = self._clock.now()
 
     def _read(self, lease_node: NodeWriter) -> _Stored:
-        """Reads the lease. Raises Incomplete if this run must end."""
+        """Reads the lease. Raises Incomplete if this drain was cancelled, or another run has taken
+        over.
+
+        A cancel request that was already there at our first read is ignored, because it predates
+        this run.
+        """
         stored = self._stored(lease_node)
         is_new = self._known_cancel is not None and stored.cancel != self._known_cancel
         self._known_cancel = stored.cancel
         if is_new and self._is_cancelled_by(stored.cancel):
-            self._ending = CANCELLED
+            self._stop_message = CANCELLED
         elif self._state.was_confirmed and stored.owner not in (None, self._owner):
-            self._ending = TAKEN
-        if self._ending is not None:
-            raise Incomplete(self._ending)
+            self._stop_message = TAKEN
+        if self._stop_message is not None:
+            raise Incomplete(self._stop_message)
         return stored
 
     def _is_cancelled_by(self, request: str) -> bool:
-        """A request without pods is for all pods."""
+        """Whether this run is a drain that the request cancels. A request without pods cancels
+        any."""
         if not request or not isinstance(self._goal, Drain):
             return False
         _, *pods = request.split(" ")

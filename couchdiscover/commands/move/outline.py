@@ -25,7 +25,7 @@ from couchdiscover.output.progress import Progress, Work
 
 
 class ShownPhase(Enum):
-    """The phases of a whole command, in their order. The value says what happens, and why."""
+    """The phases that the user sees, in order. Each value is the explanation that is logged."""
 
     COPYING = "copying the data, while clients keep using the old copies"
     WAITING = (
@@ -99,6 +99,7 @@ class Outline:
 
     def _enter(self, phase: ShownPhase) -> None:
         is_new = phase is not self._phase
+        # Copying again after any other phase begins the next round.
         if is_new and phase is ShownPhase.COPYING and self._phase is not None:
             self._round += 1
             self._has_several_rounds = True
@@ -118,6 +119,7 @@ class Outline:
         return bool(self._moves)
 
     def _describe_moves(self, first_phase: ShownPhase) -> str:
+        """Describes what is being moved, for the heading of the progress display."""
         if first_phase is not ShownPhase.COPYING:  # a run that was stopped has begun the moves
             return "the remaining shard copies"
         copies = counted(len(self._moves), "shard copy", "shard copies")

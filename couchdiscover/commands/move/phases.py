@@ -1,12 +1,25 @@
-"""How one shard copy moves, and what comes next for a move that has begun. Pure.
+"""Defines the phases in which a shard copy moves, and decides what a begun move does next.
 
-Only one copy of a range moves at a time, so the old and the new shard map share a majority of
-copies. Requests with either map see every acknowledged write. The old copy leaves the map only
-after requests with the old map have ended. docs/design/moves-design.md has the whole argument.
+A CouchDB request keeps using the shard map with which it began, so for a while after each edit,
+requests with the old and the new map run side by side. Suppose that a range is on A, B and D, and
+that we replaced D with C in one edit. A write to A and D under the old map could then be missed by
+a read from B and C under the new one.
 
-The shard map stores the move in a ``NewCopy`` entry, so any run can continue the move. The entry
-has no time: the clocks of two runs can differ, and a map can reach a node long after it was
-written. So each run measures the wait itself, from the moment at which it has first seen the map.
+A move therefore goes from A B D to A B C D, waits until the requests with the old map have ended,
+and only then goes on to A B C. Only one copy of a range moves at a time, so the majorities of two
+consecutive maps always overlap, and requests with either map see every acknowledged write.
+docs/design/moves-design.md has the whole argument.
+
+The move is stored in the shard map itself, as a ``NewCopy`` entry, so that any later run can
+continue it. The entry has no timestamp, because the clocks of two runs can differ, and a map can
+reach a node long after it was written. Instead, each run measures the wait itself, from the moment
+at which it first saw the map.
+
+This module does no I/O.
+
+The copy that is read is the move's *source*, and the new one its *target*. A *cordoned* node is one
+that is being drained, and so receives no new databases or copies. A *layout* is a shard map without
+name, suffix and revision, which many databases can share.
 """
 
 import math
@@ -26,43 +39,58 @@ from couchdiscover.kube.topology import Topology
 from couchdiscover.output.progress import SECONDS, Progress, Work
 
 REQUEST_SECONDS = 60.0
-"""Seconds to wait for old requests after a shard map has changed: CouchDB does not list them."""
+"""How long we wait for *old requests*, which began before a shard map changed.
+
+CouchDB does not list its running requests, so we have to assume that none takes longer than this.
+"""
 
 RESTART_SECONDS = 40.0
-"""Seconds of that wait after which drained sources restart, so that they are back when it ends. The
-source has not confirmed a write that its restart cuts off, so no quorum has counted the source."""
+"""How far into that wait a drained source restarts, so that it is back when the wait ends.
+
+Restarting before the wait is over is safe: if the restart cuts off a write, the source has not
+confirmed that write, so no quorum has counted the source.
+"""
 
 SERVICE_SECONDS = 3.0
-"""Seconds in which all Kubernetes nodes stop sending new connections to a pod that is not Ready."""
+"""How long we allow all Kubernetes nodes to stop sending connections to a pod that is not Ready."""
 
 
 class Phase(IntEnum):
     """The phases of a move, in their order."""
 
     FILLING = auto()
-    """A file on the target is filled. No shard map names it, so no client uses it. If this is
-    interrupted, the ``NewCopy`` entry is removed from the map, and the move is planned again."""
+    """The target's file is being filled. The shard map does not list it yet, so no client uses it.
+    If the fill is interrupted, the ``NewCopy`` entry is removed, and the move is planned again."""
     WAITING_FOR_REQUESTS = auto()
-    """The map names both copies. Requests that began before write to the old copies only."""
+    """The shard map lists both copies, but requests that began earlier write only to the old
+    copies."""
     RESTARTING_SOURCE = auto()
-    """Only for a node that is emptied: its restart ends requests that are still running. Then the
-    move waits for the rest of ``REQUEST_SECONDS``."""
+    """The source restarts, which ends the requests that are still running on it. This only happens
+    to a node that is being emptied. The move then waits for the rest of ``REQUEST_SECONDS``."""
     FINISHING = auto()
-    """When the new copy has everything, the old one leaves the map, and the move is done. Its file
-    stays, and CouchDB pushes late writes from there to the new copy. A drain also verifies this,
-    and copies what is missing (``Mover._verify``)."""
+    """Once the new copy is complete, the old copy is removed from the shard map, which ends the
+    move.
+
+    The old file stays on disk, and CouchDB replicates any late writes from it to the new copy. A
+    drain also verifies this, and copies whatever is missing (``Mover._verify``).
+    """
 
 
 class BegunMove(Struct, frozen=True):
-    """A move that a shard map stores."""
+    """A move that is recorded in a shard map."""
 
     new_copy: NewCopy
+    """The shard map's entry for the move."""
     phase: Phase
+    """The phase that the move has reached."""
 
 
 def seconds_to_leave(topology: Topology) -> float:
-    """Returns how long a pod stays in the Service after ``/_up`` has begun to fail. 0 if that would
-    not take it out, or if Kubernetes would restart it."""
+    """Returns how long a pod stays in the Service after its ``/_up`` has begun to fail.
+
+    Returns 0 if a failing ``/_up`` would not take the pod out of the Service, or if it would make
+    Kubernetes restart the pod.
+    """
     if topology.unready_after is None or topology.restarts_in_maintenance:
         return 0.0
     return topology.unready_after + SERVICE_SECONDS
@@ -71,10 +99,11 @@ def seconds_to_leave(topology: Topology) -> float:
 def find_begun_moves(
     observation: Observation, to_restart: NodeNames, seconds_since_change: float
 ) -> list[BegunMove]:
-    """Returns the moves in the shard maps, once for all databases with the same layout.
+    """Returns the moves that are recorded in the shard maps, each with its current phase.
 
-    ``seconds_since_change`` is how long the maps have certainly been unchanged, and ``to_restart``
-    are the sources that must be restarted.
+    Databases with the same layout share their entries in the result. ``seconds_since_change`` is
+    how long the maps have certainly been unchanged, and ``to_restart`` are the sources that must be
+    restarted.
     """
     # A node counts as restarted if it started at least 30 s after the maps changed. This margin
     # covers differences between the clocks, and the age of the observation.
@@ -84,6 +113,7 @@ def find_begun_moves(
         if node.uptime < seconds_since_change - REQUEST_SECONDS / 2
     }
     not_restarted = (to_restart & observation.available_names) - restarted
+    # The source leaves the Service early enough to restart at `RESTART_SECONDS`.
     leaves_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
 
     def phase_of(new_copy: NewCopy, owners: Collection[str]) -> Phase:
@@ -107,13 +137,18 @@ def find_begun_moves(
 def continue_moves(
     observation: Observation, to_restart: NodeNames, seconds_since_change: float
 ) -> Iterator[Stage[MoveStep]]:
-    """Yields what is left of the moves that have begun. All of them go through a phase together."""
+    """Yields the remaining stages of the moves that have begun: wait, restart the sources, finish.
+
+    All moves go through a phase together. Even if nothing is moving, the last stage removes the
+    names of nodes that do not exist from those shard maps whose ranges are all stored on available
+    nodes.
+    """
     moves = find_begun_moves(observation, to_restart, seconds_since_change)
     waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
     sources = {move.new_copy.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
     if waiting and not sources:
         yield Stage(wait=wait_for_requests(seconds_since_change))
-        # These are not due yet. They are listed so that a dry run shows their restart.
+        # These restarts are not due yet. They are only listed so that a dry run shows them.
         sources = {move.new_copy.source for move in waiting} & to_restart
     nodes = [node for node in observation.nodes if node.name in sources]
     for number, node in enumerate(nodes, 1):  # one after the other
@@ -127,34 +162,40 @@ def continue_moves(
 
 
 def rounds_of(moves: Iterable[Move], cordoned: NodeNames) -> list[list[Move]]:
-    """Divides moves into rounds, each with at most one move for each range.
+    """Divides moves into *rounds*: groups that run together, with at most one move for each range.
 
-    Copies are dropped last, and one from each range in each round. So all ranges of a database keep
-    equally many copies: CouchDB takes its quorum from only one of them.
+    Drops come last, and each round drops one copy from each range. That way all ranges of a
+    database keep the same number of copies, which matters because CouchDB derives the quorum of the
+    whole database from only one of its ranges.
     """
     rounds, moves = list[list[Move]](), list(moves)
     for drops in (False, True):
         left = [move for move in moves if move.drops is drops]
         while left:
             rounds.append(_next_round(left, frozenset() if drops else cordoned))
-            begun = set(rounds[-1])
-            left = [move for move in left if move not in begun]
+            scheduled = set(rounds[-1])
+            left = [move for move in left if move not in scheduled]
     return rounds
 
 
 def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
-    """A ``cordoned`` node gives up all of its copies in the same round, or waits for a later
-    one. So it is restarted only once."""
+    """Selects the moves of the next round.
+
+    A ``cordoned`` node either gives up all of its copies in this round or waits for a later one, so
+    that it is restarted only once.
+    """
     by_source = dict[str, list[Move]]()
     for move in moves:
         if move.source in cordoned and move.removes_source:
             by_source.setdefault(move.source, []).append(move)
+    # A cordoned source is postponed if an earlier one already moves one of its ranges.
     taken, postponed = FileSet(), set[str]()
     for source, own in sorted(by_source.items()):
         if any(move.file in taken for move in own):
             postponed.add(source)
         else:
             taken.update(move.file for move in own)
+    # Of the remaining moves, take the first of each range.
     first = dict[ShardFile, Move]()
     for move in moves:
         if move.source not in postponed:
@@ -163,7 +204,7 @@ def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
 
 
 def find_sources(observation: Observation) -> NodeNames:
-    """Returns the running nodes whose copies will leave shard maps that name the new copies."""
+    """Returns the running nodes that are about to give up a copy whose target is already mapped."""
     return observation.available_names.intersection(
         new_copy.source
         for layout in observation.maps.layouts
@@ -173,13 +214,16 @@ def find_sources(observation: Observation) -> NodeNames:
 
 
 def accept_moving_copies(observation: Observation) -> Observation:
-    """Returns the observation without the incomplete copies that its moves will complete.
+    """Returns the observation without those incomplete copies that are normal during a move.
 
-    A new copy lacks the writes between its fill and its naming, and an old copy those during its
-    restart. CouchDB may never bring them by itself. But finishing completes the new copy, and the
-    old copy leaves the map. Copies on lost volumes, or without a file, stay incomplete.
+    A new copy lacks the writes between its fill and its entry into the shard map, and an old copy
+    lacks the writes during its restart. CouchDB may never replicate them by itself, so waiting
+    would not help. It is also unnecessary, because finishing the move completes the new copy and
+    removes the old one from the map. Copies on lost volumes, or without a file, are still reported
+    as incomplete.
     """
     copies = observation.copies
+    # `not_sources` are the refilled and the unreadable copies, which remain a real problem.
     accepted = {
         copy for copy in copies.incomplete - copies.not_sources if _is_moving(observation, copy)
     }
@@ -190,7 +234,8 @@ def accept_moving_copies(observation: Observation) -> Observation:
 
 
 def _is_moving(observation: Observation, copy: Copy) -> bool:
-    """Whether a copy is the new or the old one of a move whose new copy is mapped and available."""
+    """Whether a copy is the target or the departing source of a move whose target is already in the
+    shard map and available."""
     shard_map = observation.maps.get(copy.file.database)
     if shard_map is None or shard_map.suffix != copy.file.suffix:
         return False
@@ -204,12 +249,13 @@ def _is_moving(observation: Observation, copy: Copy) -> bool:
 
 
 def countdown(seconds: float) -> Progress:
-    """Returns the progress of a wait for old requests that has so many seconds left."""
+    """Returns the progress to display while the wait for old requests has ``seconds`` left."""
     return Progress(Work.OLD_REQUESTS, seconds, int(REQUEST_SECONDS), SECONDS)
 
 
 def wait_for_requests(seconds_since_change: float) -> Wait | None:
-    """Waits while requests could run that began before the last change of a shard map."""
+    """Returns a Wait while requests from before the last shard map change could still be
+    running."""
     seconds = REQUEST_SECONDS - seconds_since_change
     if seconds <= 0:
         return None
@@ -223,9 +269,13 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
 def without_old_copies(
     shard_map: ShardMap, dead_names: Collection[str] = (), cordoned: Collection[str] = ()
 ) -> MapChange:
-    """Returns a map without the copies that have moved away, without placeholders, and without
-    ``dead_names``. These stay if only they have some range. A copy is dropped only while its node
-    is ``cordoned``, so that a cancelled drain keeps it."""
+    """Returns the shard map as it will be once its moves are finished.
+
+    The result lacks the copies that have moved away, and all placeholders, which a ``ShardMap``
+    never includes in ``by_range``. It also lacks ``dead_names``, the names of nodes that no longer
+    exist, but all of these stay if some range is stored on no other node. A copy is dropped without
+    a replacement only while its node is ``cordoned``, so that cancelling a drain keeps the copy.
+    """
     others_suffice = shard_map.count_copies(shard_map.names.difference(dead_names))
     removed = dead_names if others_suffice else ()
     by_range = {
@@ -246,6 +296,7 @@ def without_old_copies(
 
 
 def _has_dead_names(observation: Observation, shard_map: ShardMap) -> bool:
-    """Whether a map names nodes that do not exist, and available nodes have all ranges."""
+    """Whether a shard map lists nodes that do not exist, while available nodes store every
+    range."""
     has_dead = not shard_map.names.isdisjoint(observation.dead_names)
     return has_dead and shard_map.count_copies(observation.available_names) > 0

@@ -1,4 +1,4 @@
-"""Divides the work of a move into batches of databases."""
+"""Divides the work of a move into batches of whole databases, and reports progress by batch."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
@@ -7,7 +7,8 @@ from couchdiscover.couch.shards import ShardFile
 from couchdiscover.output.progress import ReportProgress, Work, report_batches
 
 DATABASES = 100
-"""Databases whose copies are read, filled, added to the shard map or finished at once."""
+"""The number of databases whose copies are read, filled, added to the shard map or finished
+together. A batch shares each wait for its edited shard maps to reach all nodes."""
 
 Item = TypeVar("Item")
 
@@ -15,7 +16,7 @@ Item = TypeVar("Item")
 def group_by_database(
     items: Iterable[Item], file_of: Callable[[Item], ShardFile]
 ) -> dict[str, list[Item]]:
-    """Returns the items by the database of their files, in the order in which they come."""
+    """Groups items by the database of their shard file, keeping their order."""
     groups = dict[str, list[Item]]()
     for item in items:
         groups.setdefault(file_of(item).database, []).append(item)
@@ -25,7 +26,7 @@ def group_by_database(
 def in_batches(
     report: ReportProgress, work: Work, items: Iterable[Item], file_of: Callable[[Item], ShardFile]
 ) -> Iterator[list[Item]]:
-    """Yields items that each concern a file in batches of whole databases, and reports progress."""
+    """Yields items in batches that never split a database, and reports the progress of ``work``."""
     groups = group_by_database(items, file_of)
     for databases in report_batches(report, work, [*groups], DATABASES):
         yield [item for database in databases for item in groups.pop(database)]

@@ -2,6 +2,9 @@
 
 A plan can have thousands of moves, and nobody can approve it by reading their shard paths. The
 summary adds them up for each pod, and predicts the restarts and waits of ``phases.py``.
+
+*Old requests* are those that began before a shard map changed, and a *round* is a group of moves
+that run together, with at most one move for each range.
 """
 
 import math
@@ -25,7 +28,7 @@ AFTER_DRY_RUN = "Run the command without --dry-run."
 
 
 class Forecast(Struct, frozen=True):
-    """What a command would do with the shard copies. Nodes have their node names."""
+    """What a command would do with the shard copies. Nodes are identified by their node names."""
 
     sizes: Sizes
     """The bytes of each range, as far as they were read."""
@@ -112,6 +115,7 @@ def _total_size(files: Collection[ShardFile], sizes: Sizes) -> int | None:
 def _waiting_rounds(observation: Observation, forecast: Forecast) -> list[NodeNames]:
     """Returns, for each round that waits for old requests, the nodes that restart in it. A round
     that only adds copies does not wait."""
+    # Moves that an earlier run has begun form a round of their own.
     rounds = [forecast.to_restart] if phases.find_sources(observation) else []
     for moves in phases.rounds_of(forecast.moves, forecast.cordoned):
         sources = frozenset(move.source for move in moves if move.removes_source)

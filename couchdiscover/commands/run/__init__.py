@@ -1,7 +1,14 @@
-"""``run`` and ``plan``: make the nodes one cluster. This is what couchdiscover exists for.
+"""The ``run`` and ``plan`` commands, which join the nodes of a StatefulSet into one cluster.
 
-``plan.py`` says what is left to do, ``readiness.py`` and ``blocking.py`` whether a pod may become
-Ready. ``steps.py`` names the steps, and ``apply.py`` sends them. ``command.py`` ties them to the
-loop. ``creation_lock.py`` lets one run at a time create databases. The repair of shard copies is in
-``repair/``.
+``run`` has two modes. Outside the StatefulSet, for example in a Job, it sets up all nodes. Inside a
+CouchDB pod, it adds only that pod's node, and its exit code decides whether the pod becomes Ready.
+``plan`` prints the steps without applying them.
+
+Read ``plan.py`` first, which decides what is left to do. The other files are:
+
+* ``steps.py`` and ``apply.py``: the possible changes, and the requests that make them.
+* ``readiness.py`` and ``blocking.py``: whether a pod may become Ready.
+* ``command.py``: the entry point, which hands these parts to the loop in ``engine/``.
+* ``creation_lock.py``: keeps two runs from creating databases at the same time.
+* ``repair/``: completes the shard copies of a node that was down or has lost its volume.
 """

@@ -1,12 +1,16 @@
-"""Lets only one run create databases at a time.
+"""A lock that lets only one run create databases at a time.
 
-CouchDB builds a shard map for each request, from the present second and a random choice of nodes
-(src/fabric/src/fabric_db_create.erl). So two overlapping requests for one database can leave
-conflicting shard maps, even if both go to the same node (seen with 3.3.1).
+For each request to create a database, CouchDB builds a shard map from the current second and a
+random choice of nodes (src/fabric/src/fabric_db_create.erl). So if two starting pods both create
+``_users``, they can leave conflicting shard maps, even if both requests go to the same node (seen
+with 3.3.1).
 
-A run writes its own entry to the settings in the coordinator's memory, and then reads all entries.
-It has the lock if it finds no other one. Of two runs, at least one sees the other's entry. The
-lease of moves cannot do this job: it is held for hours, and a pod must not wait for that.
+We keep the lock in the coordinator's in-memory configuration. A run writes an entry of its own and
+then reads all entries, and it holds the lock if it finds no other entry. Because each run writes
+before it reads, at least one of two competing runs sees the other and backs off.
+
+The lease that protects shard moves cannot be used instead, because it is held for hours, and a
+starting pod must not wait that long.
 """
 
 import contextlib
@@ -21,17 +25,20 @@ from couchdiscover.output.log import LOGGER
 LOCK_SECTION, LOCK_PREFIX = "couchdiscover", "creating_"
 
 LOCK_SECONDS = 15
-"""Seconds after which an entry expires, because its run could have been killed. The entry's value
-is the node's uptime at that moment, so no clocks are compared. Finishing usually takes 0.2 s."""
+"""How long an entry is valid, so that a killed run cannot hold the lock forever.
+
+Finishing a cluster usually takes 0.2 s. An entry's value is the node's uptime at which it expires,
+so the clocks of different pods are never compared.
+"""
 
 PAUSE_SECONDS = 0.05, 0.3
-"""The range of a random pause. Two runs that saw each other must not try again at the same time."""
+"""The limits of a random pause, which keeps two colliding runs from retrying at the same moment."""
 
 BUSY = "another request could still be creating databases"
 
 
 class CreationLock:
-    """The lock on the node of ``pod``, for the steps of one stage."""
+    """One run's handle on the lock, which is stored on the node of ``pod``. Lasts for one stage."""
 
     def __init__(self, readers: Readers, pod: str) -> None:
         self._readers = readers
@@ -53,12 +60,15 @@ class CreationLock:
         return is_taken
 
     def release(self) -> None:
-        """Deletes this run's entry. If that fails, the entry expires."""
+        """Deletes this run's entry. A failure is ignored, because the entry expires anyway."""
         with contextlib.suppress(CouchFailure):
             self._node.delete_in_memory(LOCK_SECTION, self._key)
 
     def wait_until_free(self) -> None:
-        """Waits until all other entries are gone. Raises CouchFailure, also at the deadline."""
+        """Waits until no other run has a valid entry, without taking the lock.
+
+        Raises CouchFailure if a request fails or the deadline passes.
+        """
         LOGGER.info(f"Waiting, because {BUSY}.")
         deadline = self._readers.pool.deadline
         while True:
@@ -70,7 +80,7 @@ class CreationLock:
 
     @property
     def _node(self) -> NodeWriter:
-        """It is not kept, because the pool replaces a connection on which a step is blocked."""
+        """A new writer each time, because the pool replaces a connection on which a step hangs."""
         return NodeWriter(self._readers.of_pod(self._pod))
 
     def _has_other_entry(self, uptime: float) -> bool:

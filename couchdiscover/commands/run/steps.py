@@ -1,4 +1,14 @@
-"""The steps that form a cluster. ``plan.py`` says when each is needed. ``apply.py`` sends it."""
+"""The steps with which ``run`` forms a cluster.
+
+A *step* is a record that describes one change to the node of its ``pod``, together with the words
+for the log (see ``engine/steps.py``). It sends nothing itself, so ``plan`` can print the same steps
+that ``run`` applies. ``plan.py`` decides when each step is needed, and ``apply.py`` sends it.
+
+In each class, ``words`` holds the verb, the rest of the sentence and optionally the reason, with
+``{0}`` standing for the step. ``symptom`` completes "couchdb-1 has not ..." in the output of
+``check``. ``key``, ``source_field`` and ``subject_fields`` give the step's name, source pod and
+subjects in the JSON output. ``remember`` notes what later plans of this run must know.
+"""
 
 from collections.abc import Sequence
 
@@ -28,7 +38,7 @@ class EnableSingleNode(SetupStep, frozen=True):
 
 
 class SetSessionSecret(SetupStep, frozen=True):
-    """Gives a node a session secret. Finishing the cluster fails without one."""
+    """Sets the secret that signs session cookies. ``finish_cluster`` fails without one."""
 
     key = "set_session_secret"
     words = Verb.SET, "a session secret on {0.pod}", "the cluster needs one"
@@ -36,7 +46,11 @@ class SetSessionSecret(SetupStep, frozen=True):
 
 
 class AddNode(SetupStep, frozen=True):
-    """Adds a node to the cluster of the pod ``coordinator``."""
+    """Adds a node to the coordinator's cluster.
+
+    The step writes the coordinator's name into the joining node's ``_nodes`` database.
+    docs/design/how-it-works.md explains why we avoid CouchDB's own ``add_node`` action.
+    """
 
     key = "add_node"
     words = Verb.ADD, "{0.pod} to the cluster", "it joins through {0.coordinator}"
@@ -44,13 +58,14 @@ class AddNode(SetupStep, frozen=True):
     symptom = "joined the cluster"
 
     coordinator: str
+    """The pod through which the node joins."""
 
     def remember(self, memory: Memory) -> Memory:
         return replace(memory, added=memory.added | {self.pod, self.coordinator})
 
 
 class IntroduceMember(SetupStep, frozen=True):
-    """Tells a member that the node of the pod ``member`` is a member, too."""
+    """Writes another member into a node's ``_nodes``, because replication has not delivered it."""
 
     key = "add_node"
     words = Verb.TELL, "{0.pod} that {0.member} is a member", "replication has not done it"
@@ -58,10 +73,11 @@ class IntroduceMember(SetupStep, frozen=True):
     symptom = "learned of all members"
 
     member: str
+    """The pod whose node is missing from the list of members."""
 
 
 class RemoveOldName(SetupStep, frozen=True):
-    """Removes a member. ``new_name`` is the name of the node that has its volume now, if any."""
+    """Removes a member whose node name is no longer in use."""
 
     key = "remove_old_name"
     words = Verb.REMOVE, "old node name {0.name}", "no node uses it"
@@ -69,11 +85,13 @@ class RemoveOldName(SetupStep, frozen=True):
     symptom = "removed the former members"
 
     name: str
+    """The obsolete node name."""
     new_name: str | None = None
+    """The name of the node that now has this member's volume, if there is one."""
 
 
 class DeleteEmptyDatabases(SetupStep, frozen=True):
-    """Deletes empty system databases of a node that is about to join."""
+    """Deletes a joining node's empty system databases, which would conflict with the cluster's."""
 
     key = "delete_empty_databases"
     words = Verb.DELETE, "the empty {0.databases:names} on {0.pod}", "the cluster has its own"
@@ -84,22 +102,24 @@ class DeleteEmptyDatabases(SetupStep, frozen=True):
 
 
 class FinishCluster(SetupStep, frozen=True):
-    """Creates the system databases. With ``copies_settings``, CouchDB also gives all members the
-    node's administrators, UUID and session secret."""
+    """Finishes the cluster's setup, which creates the system databases."""
 
     key = "finish_cluster"
     words = Verb.FINISH, "the cluster through {0.pod}", "all expected nodes are members"
+    # The warnings are logged before this step, instead of only at the end.
     is_irreversible = True
     symptom = "finished the cluster setup"
 
     copies_settings: bool = True
+    """Whether to use CouchDB's ``finish_cluster``, which also copies this node's administrators,
+    UUID and session secret to all members. Otherwise, we only create the databases."""
 
     def remember(self, memory: Memory) -> Memory:
         return replace(memory, has_finished_cluster=True)
 
 
 class CreateDatabase(SetupStep, frozen=True):
-    """Creates a database of ``--ensure-db``."""
+    """Creates a database that the user has requested with ``--ensure-db``."""
 
     key = "create_database"
     words = Verb.CREATE, "database {0.database} through {0.pod}", "--ensure-db names it"
@@ -110,7 +130,7 @@ class CreateDatabase(SetupStep, frozen=True):
 
 
 class SetZone(SetupStep, frozen=True):
-    """Writes the pod's zone into the document of its node, through the pod ``coordinator``."""
+    """Writes a pod's zone into its node's document in ``_nodes``, for ``[cluster] placement``."""
 
     key = "set_zone"
     words = Verb.SET, "the zone of {0.pod} to {0.zone}", "`[cluster] placement` names it"
@@ -118,11 +138,12 @@ class SetZone(SetupStep, frozen=True):
     symptom = "got a zone for `[cluster] placement`"
 
     coordinator: str
+    """The pod to which the request is sent."""
     zone: str
 
 
 class EnablePeruser(SetupStep, frozen=True):
-    """Enables ``couch_peruser`` again."""
+    """Re-enables ``couch_peruser``, which switches itself off on a node that lacks ``_users``."""
 
     key = "enable_peruser"
     words = (
@@ -134,8 +155,7 @@ class EnablePeruser(SetupStep, frozen=True):
 
 
 class SyncSettings(SetupStep, frozen=True):
-    """Copies shared settings from the pod ``source``. ``keys`` have the form section/key.
-    ``replaced`` are those of them whose present values the user could have chosen."""
+    """Copies settings that must be equal on all nodes, such as the session secret, to one node."""
 
     key = "sync_settings"
     source_field = "source"
@@ -143,9 +163,14 @@ class SyncSettings(SetupStep, frozen=True):
     symptom = "got the shared settings"
 
     source: str
+    """The pod whose values are copied."""
     keys: tuple[str, ...]
+    """The settings to copy, each in the form ``section/key``."""
     has_majority: bool = True
+    """False if no value had a majority, so that the source was chosen by its uptime."""
     replaced: tuple[str, ...] = ()
+    """Those ``keys`` whose present values the user could have chosen. Replacing them causes a
+    warning."""
 
     def describe(self) -> Description:
         rest = f"shared settings from {self.source} to {self.pod}"
@@ -161,14 +186,16 @@ class SyncSettings(SetupStep, frozen=True):
 
 
 class RestoreUuid(SetupStep, frozen=True):
-    """Gives a node the UUID from the volume markers. ``replaces`` is true if it has another one."""
+    """Restores the cluster's ``[couchdb] uuid`` on a node that has lost it in a restart."""
 
     key = "restore_uuid"
     words = Verb.SET, "the former UUID on {0.pod}", "replications find their checkpoints by it"
     symptom = "got the former UUID"
 
     uuid: str
+    """The UUID that the volume markers have recorded."""
     replaces: bool = False
+    """Whether the node has a different UUID now, in which case the step causes a warning."""
 
     @property
     def warning(self) -> str:
@@ -201,4 +228,4 @@ RunStep = (
     | RestoreUuid
     | RepairStep
 )
-"""All steps of ``run``. If you add one here, mypy demands it in ``apply.py``."""
+"""All steps of ``run``. If you add one, mypy fails until ``apply.py`` handles it."""

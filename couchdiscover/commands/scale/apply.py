@@ -1,4 +1,5 @@
-"""Sets the replicas. This is the only change that couchdiscover makes in Kubernetes."""
+"""Sets a StatefulSet's replicas, which is the only change that couchdiscover makes in
+Kubernetes."""
 
 from couchdiscover.commands.scale.plan import changed_meanwhile
 from couchdiscover.commands.scale.steps import Change, SetReplicas
@@ -9,16 +10,18 @@ from couchdiscover.kube.statefulset import StatefulSet
 
 
 def try_permission(session: Session, statefulset: StatefulSet, change: Change) -> None:
-    """Raises Denied now, and not after hours of draining. Changes nothing."""
+    """Tests the permission to scale with a dry run, so that Denied is raised before a long
+    drain."""
     discovery = session.discovery
     discovery.kube.set_replicas(discovery.target.namespace, statefulset, change.new, dry_run=True)
 
 
 def set_replicas(session: Session, step: SetReplicas) -> Outcome:
-    """Sets the replicas, if they are still the old ones and this run still has its lease.
+    """Sets the replicas, provided that they are unchanged and this run still has its lease.
 
-    After a failure, the loop observes and verifies again before the next try. Raises Incomplete if
-    somebody else has scaled, Denied without the permission, and CouchFailure.
+    A temporary failure in Kubernetes is returned as a failed outcome, so that the loop observes and
+    verifies the cluster again before it retries. Raises Incomplete if somebody else has scaled the
+    StatefulSet, Denied if the permission is missing, and CouchFailure.
     """
     discovery, change = session.discovery, step.change
     try:

@@ -1,6 +1,11 @@
-"""Tells which other tool manages the replicas of a StatefulSet, and would undo a change. Pure.
+"""Detects whether another tool, such as Helm or an autoscaler, manages a StatefulSet's replicas.
 
-The labels, annotations and names of field managers are those in the documentation of each tool.
+Such a tool could undo our change. For example, if ``scale`` goes from 3 to 5 replicas while Helm's
+values still say 3, the next upgrade could remove two pods without a drain. So ``scale`` refuses by
+default, and explains how to scale through that tool.
+
+The labels, annotations and names of field managers come from each tool's documentation. This module
+does no I/O.
 """
 
 from collections.abc import Sequence
@@ -12,18 +17,22 @@ from couchdiscover.kube.objects import Autoscaler, Metadata
 
 
 class Manager(Struct, frozen=True):
-    """A tool, and where a user changes the number of replicas for it."""
+    """A tool that manages the replicas, in the words that our messages use for it."""
 
     name: str
+    """The subject of a sentence, for example "Argo CD"."""
     place: str
+    """Where a user changes the replicas, for example "in the Application's source"."""
 
 
 class _Signs(Struct, frozen=True):
-    """A tool, the labels or annotations that it sets, and its names as a field manager."""
+    """The traces that a tool leaves in a StatefulSet's metadata. Any one of them identifies it."""
 
     manager: Manager
     keys: tuple[str, ...]
+    """The keys of the labels or annotations that the tool sets."""
     field_managers: tuple[str, ...]
+    """The names under which the tool appears in ``managedFields``."""
 
 
 _TOOLS = (  # Flux comes before Helm, because its releases have Helm's signs, too
@@ -45,14 +54,14 @@ _TOOLS = (  # Flux comes before Helm, because its releases have Helm's signs, to
 )
 
 _AUTOSCALERS = {"kube-controller-manager", "keda", "keda-operator"}
-"""The field managers with which autoscalers use the subresource ``scale``."""
+"""The names under which autoscalers appear in ``managedFields`` for the ``scale`` subresource."""
 
 
 def find_manager(statefulset: Metadata, autoscalers: Sequence[Autoscaler] | None) -> Manager | None:
-    """Returns the tool that manages the replicas, None if nothing shows one.
+    """Returns the tool that manages the replicas, or None if there is no sign of one.
 
-    ``autoscalers`` is None if they cannot be listed. Then only one that has set the present number
-    is recognized.
+    ``autoscalers`` is None if they could not be listed. In that case, an autoscaler is recognized
+    only if it has set the current number of replicas.
     """
     for owner in statefulset.owner_references:
         if owner.controller:
@@ -84,8 +93,11 @@ def _find_autoscaler(
 
 
 def release_name(statefulset: Metadata) -> str | None:
-    """Returns the Helm release of a StatefulSet, None if nothing shows one. Argo CD does not set
-    Helm's annotation, so the labels of the official chart and of `helm create` count, too."""
+    """Returns the Helm release that an object belongs to, or None if there is no sign of one.
+
+    Argo CD does not set Helm's annotation, so we fall back to the labels that the official chart
+    and `helm create` use.
+    """
     labels = statefulset.labels
     annotation = statefulset.annotations.get("meta.helm.sh/release-name")
     return annotation or labels.get("release") or labels.get("app.kubernetes.io/instance")
@@ -100,7 +112,7 @@ def scale_through(manager: Manager, replicas: int) -> str:
 
 
 def refusal_for(manager: Manager, replicas: int) -> InvalidConfig:
-    """Returns the error that leaves the replicas to their manager."""
+    """Returns the error with which ``scale`` refuses to set replicas that another tool manages."""
     return InvalidConfig(
         f"{manager.name} manages the replicas. {scale_through(manager, replicas)} To scale anyway, "
         "use --force-replicas."
@@ -108,7 +120,7 @@ def refusal_for(manager: Manager, replicas: int) -> InvalidConfig:
 
 
 def manifest_warnings(statefulset: Metadata, manager: Manager | None, replicas: int) -> list[str]:
-    """Returns a warning if the StatefulSet comes from a file that still has the old number."""
+    """Returns a warning if a manager or the next `kubectl apply` could restore the old replicas."""
     if manager is not None:
         return [
             f"{manager.name} could undo the change without a drain, or fail with a conflict. Set "

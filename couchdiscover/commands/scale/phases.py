@@ -1,8 +1,15 @@
-"""The phases of a scale-down until its pods may go. Pure.
+"""The state machine of a scale-down, up to the point where its pods can safely be removed.
 
-Whether pods may go (``removal.py``) is always judged on an observation of all of them. A drain in
-between leaves out the pods that it would wait for in vain. tests/commands/scale/test_phases.py
-has the table of the transitions.
+A scale-down needs two views of the cluster. To decide whether the pods can be removed
+(``removal.py``), it must observe all of them, except those that ``--remove-unread`` excludes. A
+drain, however, waits for every pod that it observes, so it must leave out a pod that will never
+respond, such as a Pending pod without a volume. The phases track which view is needed:
+
+    JUDGING -> DRAINING -> DRAINED
+
+If the decision has to wait, or a pod that the drain skips turns up as a connected member, the
+scale-down returns to JUDGING. tests/commands/scale/test_phases.py has the table of all transitions.
+This module does no I/O.
 """
 
 from collections.abc import Collection, Sequence
@@ -16,25 +23,26 @@ class ScaleDownPhase(Enum):
     """What a scale-down does with its next observation."""
 
     JUDGING = auto()
-    """It asks whether the pods may go without a drain."""
+    """It checks whether the pods can be removed without a drain."""
     DRAINING = auto()
-    """It moves their data, and verifies that."""
+    """It moves the pods' data to other nodes, and verifies the result."""
     DRAINED = auto()
-    """It judges the pods again. Pods whose drain is verified may go."""
+    """It checks the pods again, and now also accepts those whose drain it has verified."""
 
 
 class ScaleDown(Struct, frozen=True):
-    """How far a scale-down has come. It is only in memory: the next run begins with judging."""
+    """The state of a scale-down. It exists only in memory, so every run starts with JUDGING."""
 
     unread_pods: frozenset[str]
-    """The pods of ``--remove-unread`` that were never seen as connected members."""
+    """The pods given with ``--remove-unread``, except those that were seen as connected members."""
     phase: ScaleDownPhase = ScaleDownPhase.JUDGING
     outside: frozenset[str] = frozenset()
-    """While draining: the pods that may go, and that do not take part."""
+    """While DRAINING: the pods that can already be removed, and that the drain must not wait
+    for."""
     volumes: frozenset[str] = frozenset()
-    """When drained: the UUIDs of the volumes that were read."""
+    """When DRAINED: the UUIDs of the volumes whose drain was verified."""
     verified: Sequence[str] = ()
-    """When drained: what was verified, for the last line."""
+    """When DRAINED: the descriptions of what the drain has verified, for the final message."""
 
     @property
     def ignored_pods(self) -> frozenset[str]:
@@ -42,21 +50,28 @@ class ScaleDown(Struct, frozen=True):
         return self.outside if self.phase is ScaleDownPhase.DRAINING else self.unread_pods
 
     def with_connected(self, pods: Collection[str]) -> "ScaleDown":
-        """These pods run as members, so they must be drained, whatever was decided before."""
+        """Returns the state after these pods were seen running as connected members.
+
+        Such pods must be drained, whatever was decided before. So they are no longer treated as
+        unread, and if the drain has left one of them out, the scale-down starts over.
+        """
         unread = self.unread_pods.difference(pods)
         is_unaffected = self.outside.isdisjoint(pods)
         return replace(self, unread_pods=unread) if is_unaffected else ScaleDown(unread)
 
     def draining(self, outside: Collection[str]) -> "ScaleDown":
-        """A pod may not go yet."""
+        """Returns the state for a drain that leaves out the ``outside`` pods."""
         return ScaleDown(self.unread_pods, ScaleDownPhase.DRAINING, outside=frozenset(outside))
 
     def drained(self, volumes: Collection[str], verified: Sequence[str]) -> "ScaleDown":
-        """The drain has ended with success."""
+        """Returns the state after a successful drain of these volumes."""
         return ScaleDown(
             self.unread_pods, ScaleDownPhase.DRAINED, volumes=frozenset(volumes), verified=verified
         )
 
     def waiting(self) -> "ScaleDown":
-        """Judging must wait. Anything can happen meanwhile, so a drain is verified again."""
+        """Returns the state for a wait, which is JUDGING.
+
+        Anything can happen during a wait, so a finished drain has to be verified again.
+        """
         return ScaleDown(self.unread_pods)

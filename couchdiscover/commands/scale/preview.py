@@ -1,4 +1,9 @@
-"""What a dry run of ``scale`` shows of the steps that depend on earlier ones. Pure."""
+"""Predicts the later steps of ``scale``, so that a dry run can show the whole plan.
+
+A real run plans each part only after the previous one has changed the cluster. A dry run changes
+nothing, so it would otherwise show little more than the first step, such as "set the replicas", and
+not the data that would move to the new pods. This module does no I/O.
+"""
 
 from collections.abc import Sequence
 
@@ -21,10 +26,10 @@ from couchdiscover.output.report import PlanSummary, PodPlan
 def scale_up(
     observation: Observation, change: Change, goal: Rebalance | None, sizes: Sizes
 ) -> Apply[ScaleStep]:
-    """Returns the whole plan of a scale-up. Without a ``goal``, no data moves.
+    """Returns the predicted plan of a scale-up. Without a ``goal``, no data moves.
 
-    The new nodes have no names yet, and no zones, so with ``[cluster] placement`` it predicts no
-    copies on them.
+    The new nodes do not exist yet, so they get made-up names and no zones. With ``[cluster]
+    placement``, the prediction therefore puts no copies on them.
     """
     joining = {f"new@{pod}": pod for pod in change.pods}
     pods = {**observation.pod_by_name, **joining}
@@ -46,14 +51,17 @@ def scale_down(
     *,
     keep_drains: bool,
 ) -> Apply[Step]:
-    """Adds to the plan of a drain what follows it: restarts, the new size, and the removal of the
-    old names. If the plan begins with a repair, the moves are not known yet, so it gets no summary.
+    """Extends a drain's plan with the restarts, the new size, and the removal of the members.
+
+    If the plan begins with a repair, the moves are not known yet, so the result has no summary.
     """
     resize, summary = SetReplicas.of(change), None
     if plan.summary or resize in plan.steps:
         summary = _summarize_scale_down(observation, change, forecast, keep_drains=keep_drains)
-    listed = {step.pod for step in (*plan.steps, *plan.later) if isinstance(step, RestartNode)}
-    restarting = {*(summary.restarts if summary else ())} - listed
+    already_planned = {
+        step.pod for step in (*plan.steps, *plan.later) if isinstance(step, RestartNode)
+    }
+    restarting = {*(summary.restarts if summary else ())} - already_planned
     pods = observation.pod_by_name
     leaving = sorted((pod, name) for name, pod in pods.items() if pod in change.pods)
     steps: Sequence[Step] = [
@@ -73,12 +81,13 @@ def _summarize_scale_down(
     def with_removal(plan: PodPlan) -> PodPlan:
         if plan.pod not in change.pods:
             return plan
-        if plan.pod in observation.unavailable:  # it goes without a drain
+        if plan.pod in observation.unavailable:  # it is removed without a drain
             plan = replace(plan, copies_after=0, bytes_after=0)
         return replace(plan, change="removed")
 
     pods = [*map(with_removal, summary.pods)]
     notes = [*summary.notes]
+    # Pods that stay although an earlier drain has cordoned them (closed them to new databases).
     drained = {node.pod for node in observation.nodes if node.name in forecast.cordoned}
     drained.difference_update(change.pods)
     if drained and not keep_drains:

@@ -1,19 +1,24 @@
-"""Follows the synchronization that CouchDB itself begins when a node returns.
+"""Estimates how far CouchDB has come in synchronizing a node that has returned.
 
-Each other node then pushes all shards that it shares with this node, in the order of the databases'
-names (src/mem3/src/mem3_sync.erl, ``initial_sync``). So when a source has pushed a copy in this
-order, it has begun to push all databases with earlier names. A push that needs several batches goes
-back into the queue, and counts in ``internal_replication_jobs`` from then on.
+When a node returns, each other node *pushes* (replicates) all shared shards to it. CouchDB does not
+report the progress, and reading every copy to find out would slow it down. But the pushes start in
+the order of the database names (src/mem3/src/mem3_sync.erl, ``initial_sync``), so we only need to
+watch a few copies that are behind. For example, once couchdb-0 has pushed ``orders``, it has at
+least begun to push ``accounts`` and ``invoices``. A push that needs several batches goes back into
+the queue, and appears in ``internal_replication_jobs`` from then on, so the last step is to wait
+for that number to reach 0.
 
 CouchDB documents none of this, and only this module relies on it. It was tested with 3.3.1 and
 3.5.2 (tests/observe/copies/test_catch_up.py).
 
-A write also causes a push, out of order. So a push is evidence only if all of this is true:
+A client's write also triggers a push, out of order. So we treat a push as evidence of progress only
+if all of the following are true:
 
-* The target lacked the source's *last* change. So no client has written since the node returned.
-* The source has not changed since.
-* The push was still missing after ``PUSH_DELAY``. So no write just before the return has caused it.
-* No run has asked for the push.
+* The target lacked the source's *last* change, so no client has written since the node returned.
+* The source has not changed since we read it.
+* The push was still missing after ``PUSH_DELAY``, so it was not triggered by a write just before
+  the node returned.
+* No run of couchdiscover has requested the push.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -31,15 +36,16 @@ from couchdiscover.observe.copies.comparison import find_lacking, read_copy
 from couchdiscover.observe.readers import Readers
 
 PUSH_DELAY = 6.5
-"""CouchDB pushes a file within so many seconds of a write (the defaults of ``[mem3] sync_delay``
-and ``sync_frequency``, src/mem3/src/mem3_sync_event_listener.erl)."""
+"""CouchDB pushes a file within this many seconds of a write (from the defaults of ``[mem3]
+sync_delay`` and ``sync_frequency``, src/mem3/src/mem3_sync_event_listener.erl)."""
 
 POLLED = 4
-"""The expected pushes of each source that one observation reads, besides the last two."""
+"""How many of a source's expected pushes one observation samples, in addition to the last two. More
+would show progress sooner, but cost more requests."""
 
 
 class _Route(NamedTuple):
-    """Two node names. Each source synchronizes at its own speed."""
+    """The names of a source node and a target node. Each route advances at its own speed."""
 
     source: str
     target: str
@@ -50,14 +56,14 @@ class _Route(NamedTuple):
 
 
 class _Position(Struct):
-    """How far a source has come."""
+    """How far the synchronization has come on one route."""
 
     reached: str = ""
-    """The last database that it has pushed in the order of the names."""
+    """The last database that the source is known to have pushed in name order."""
     expected: Seqs = field(default_factory=dict)
     """Later pushes that could become evidence, each with the source's update sequence."""
     overdue: set[Transfer] = field(default_factory=set)
-    """Those that were still missing after ``PUSH_DELAY``."""
+    """The expected pushes that were still missing after ``PUSH_DELAY``."""
 
     @property
     def goal(self) -> str:
@@ -65,34 +71,41 @@ class _Position(Struct):
         return max((push.file.database for push in self.expected), default=self.reached)
 
     def choose_polled(self) -> list[Transfer]:
-        """Returns some expected pushes that show progress, and the last ones."""
+        """Returns an evenly spread sample of the expected pushes, plus the last two."""
         pushes = sorted(self.expected, key=lambda push: push.file)
         return [*dict.fromkeys([*spread_sample(pushes, len(pushes), POLLED), *pushes[-2:]])]
 
     def note(self, push: Transfer, readings: Readings, *, is_late: bool) -> None:
-        """Notes what readings show of an expected push."""
+        """Updates the position from fresh readings of an expected push's source and target.
+
+        A push that has arrived advances ``reached`` only if it was overdue. If it arrived earlier,
+        or if its source has changed, it proves nothing and is dropped. ``is_late`` says whether
+        ``PUSH_DELAY`` has passed.
+        """
         source, target = readings.get(push.source), readings.get(push.target)
         if source is None or target is None or push not in self.expected:
             return
         if source.info is None or source.info.update_seq != self.expected[push]:
-            del self.expected[push]
+            del self.expected[push]  # the source has changed
         elif replicated_seq(source, target) < self.expected[push]:
-            self.overdue.update([push] if is_late else [])
+            self.overdue.update([push] if is_late else [])  # it has not arrived yet
         elif push in self.overdue:
             self.reached = push.file.database
             self.forget([other for other in self.expected if other.file.database <= self.reached])
         else:
-            del self.expected[push]
+            del self.expected[push]  # it arrived so early that a write could have triggered it
 
     def forget(self, pushes: Iterable[Transfer]) -> None:
-        """Expects these pushes no longer."""
+        """Stops expecting these pushes."""
         for push in pushes:
             del self.expected[push]
 
 
 class InitialSync:
-    """What a run knows of the synchronization. ``targets`` are the names of nodes that are behind.
-    Times are on the program's clock."""
+    """Tracks CouchDB's synchronization of the ``targets``, the nodes that are behind.
+
+    Times are on the program's clock.
+    """
 
     def __init__(self, began_at: float) -> None:
         """The nodes must have been connected at ``began_at``."""
@@ -100,12 +113,15 @@ class InitialSync:
         self._has_polled = False
         self._positions = dict[_Route, _Position]()
         self._backlogs = dict[str, int]()
-        """By source, the fewest changes that its queue has had since the last expected push."""
+        """By source node, the smallest backlog of changes seen since the last expected push."""
 
     def expect(self, readers: Readers, behind: Seqs, readings: Readings) -> None:
-        """Notes the transfers whose pushes could become evidence. ``behind`` has the update
-        sequences of their sources."""
+        """Starts to watch those transfers in ``behind`` whose pushes could become evidence.
+
+        ``behind`` maps each transfer to the update sequence of its source.
+        """
         is_late = self._is_late(readers)
+        # A push is evidence only if the target lacks the source's last change (see the module).
         last_changes = {
             push: range(seq - 1, seq)
             for push, seq in behind.items()
@@ -120,8 +136,12 @@ class InitialSync:
     def files_beyond(
         self, readers: Readers, targets: Collection[str], not_yet_read: FileSet
     ) -> Iterator[ShardFile]:
-        """Yields those of these files that the expected pushes do not cover, the last name
-        first. Each call of ``expect`` in between can shorten the rest."""
+        """Yields the files in ``not_yet_read`` that no expected push covers.
+
+        Files that no reachable source shares come first. The rest follow in reverse name order,
+        until every route has an expected or completed push with a later name. So calling ``expect``
+        during the iteration can end it sooner.
+        """
         shared = {route: route.files(readers.observation) for route in _routes(readers, targets)}
         yield from not_yet_read.difference(*shared.values())
         for database in reversed(not_yet_read.databases):
@@ -133,8 +153,10 @@ class InitialSync:
                     yield file
 
     def poll(self, readers: Readers, targets: Collection[str]) -> bool:
-        """Reads how far the sources have come. Returns whether each has made its expected pushes,
-        and has had an empty queue since."""
+        """Reads the sources' progress, and returns whether the synchronization seems to be over.
+
+        It is over when each source has made its expected pushes, and has had an empty queue since.
+        """
         if not self._has_polled:  # the time for a slow sample must not count as a stall
             self._has_polled, self.advanced_at = True, readers.now()
         routes = _routes(readers, targets)
@@ -143,6 +165,7 @@ class InitialSync:
         if any(position.expected for position in positions):
             self._backlogs.clear()
             return False
+        # A source whose queue we have once seen empty is done, even if clients fill it again.
         busy = {route.source for route in routes if self._backlogs.get(route.source) != 0}
         for name, backlog in readers.ask_nodes(busy, NodeReader.sync_backlog).values.items():
             if name not in self._backlogs or backlog < self._backlogs[name]:
@@ -150,12 +173,15 @@ class InitialSync:
         return all(self._backlogs.get(name) == 0 for name in busy)
 
     def forget_backlogs(self) -> None:
-        """Has ``poll`` read the queues again. They do not count a push during its first batch."""
+        """Makes ``poll`` read the queues again, because they omit a push during its first batch."""
         self._backlogs.clear()
 
     def has_stalled(self, readers: Readers) -> bool:
-        """Whether nothing has advanced for a third of ``--timeout``. The rest remains for reading
-        everything. A push of an equal copy leaves no trace, so a shorter silence proves nothing."""
+        """Whether nothing has advanced for a third of ``--timeout``.
+
+        A shorter silence proves nothing, because pushing a copy that is already up to date leaves
+        no trace. The other two thirds remain for reading all copies.
+        """
         return readers.now() - self.advanced_at >= readers.observation.policy.timeout / 3
 
     def _poll_pushes(self, readers: Readers, positions: Collection[_Position]) -> None:

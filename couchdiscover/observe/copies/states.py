@@ -1,10 +1,19 @@
-"""Why a shard copy keeps a pod from becoming Ready. Pure. Two questions decide this:
+"""The rules that decide whether a shard copy delays its pod's readiness. Does no I/O.
 
-1. Is there a reason to verify the copy? A run remembers that as the copy's ``MustVerify``, which
-   only ``must_verify_after`` changes. Other copies keep no pod out.
-2. Does it have everything now? ``judge`` answers that again after each observation. The pod waits
-   while a copy is ``CopyState.INCOMPLETE`` (``commands/run/repair/plan.py``). A node in
-   maintenance mode also waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
+CouchDB serves clients from a copy however far behind it is, so a pod should wait until its copies
+have caught up with their *sources*, the overlapping copies on other nodes. But verifying every copy
+would take minutes with thousands of databases. So we ask two questions:
+
+1. Is there a reason to doubt the copy? A run remembers the answer as the copy's ``MustVerify``, and
+   ``must_verify_after`` says how each event changes it. A copy without such a reason is not
+   compared further.
+2. Is a doubted copy complete now? ``judge`` decides that anew after each observation. The pod waits
+   while a copy is ``CopyState.INCOMPLETE`` (``commands/run/repair/plan.py``). A node in maintenance
+   mode also waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
+
+For example, couchdb-2 starts on an empty volume, so CouchDB must *refill* its copies from nothing.
+Each copy begins as ``DOCUMENTS_AND_SETTINGS``, and becomes ``REFILLED`` when its settings are
+verified. It is ``COMPLETE`` once it also has the documents of couchdb-0 and couchdb-1.
 
 ``watch.py`` records the events. tests/observe/copies/test_states.py has a table for each question.
 """
@@ -19,43 +28,51 @@ from couchdiscover.couch.shards import count_copies
 
 
 class MustVerify(Enum):
-    """What a run must verify of a copy."""
+    """What a run must verify before it treats a shard copy as complete."""
 
     NOTHING = auto()
     """Nothing suggests that the copy is incomplete."""
     DOCUMENTS = auto()
-    """It must have the documents that its sources had when they were first read."""
+    """The copy must contain the documents that its sources had when they were first read."""
     DOCUMENTS_AND_SETTINGS = auto()
-    """CouchDB refills it, and brings neither permissions, nor limits, nor local documents."""
+    """The copy is being refilled. It also needs its settings (permissions, limits and local
+    documents), because internal replication transfers only documents."""
     REFILLED = auto()
-    """It was refilled, and has these settings now. Its documents are still verified."""
+    """The settings of a refilled copy are verified. Its documents are still being compared."""
 
 
 class Event(Enum):
-    """What a run can find out about a copy."""
+    """Something that a run learns about a shard copy, and that can change its ``MustVerify``."""
 
     COULD_BE_BEHIND = auto()
-    """The search has found it behind or could not read it, an earlier run has listed its database
-    in the catch-up record, a shard map has just begun to name it, or a command wants it
-    verified."""
+    """The copy could lack documents, for one of these reasons:
+
+    * The search (``search.py``) found it behind, or could not read it.
+    * An earlier run listed its database as behind, in the node's catch-up record.
+    * It has just been added to a shard map.
+    * A command wants it verified.
+    """
     IS_NEW = auto()
-    """Its volume was lost, or its file is missing. Only the first is still evident once CouchDB has
-    created the file."""
+    """The copy starts from nothing, because its volume was lost or its file is missing. Once
+    CouchDB has created the file, only a lost volume can still be detected."""
     HAS_SETTINGS = auto()
-    """Its settings were found equal to those of its sources."""
+    """The copy's settings were found to match those of its sources."""
     MISSED_WRITES = auto()
-    """Its node or a source was away, so what was verified meanwhile could be outdated."""
+    """The copy's node or a source was away, so settings verified meanwhile could be outdated."""
     IS_IN_USE = auto()
-    """Another run has verified its new volume, so it is an ordinary copy."""
+    """Another run has verified the copy's new volume, so it is an ordinary copy from now on."""
 
 
 COMPARED = (MustVerify.DOCUMENTS, MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.REFILLED)
-"""The copies that ``judge`` is asked about."""
+"""Copies with one of these values are compared with their sources, and passed to ``judge``."""
 
 
 def must_verify_after(need: MustVerify, event: Event) -> MustVerify:
-    """Returns what must be verified after an event. A refilled copy stays one until its volume is
-    verified, because its settings must not serve as the source of another copy."""
+    """Returns what must be verified of a copy after an event.
+
+    A refilled copy keeps one of the two refill values until its volume is verified, because that is
+    what prevents its settings from serving as the source for another copy.
+    """
     is_refilled = need in (MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.REFILLED)
     match event:
         case Event.COULD_BE_BEHIND if not is_refilled:
@@ -72,49 +89,63 @@ def must_verify_after(need: MustVerify, event: Event) -> MustVerify:
 
 
 class Source(Struct, frozen=True, kw_only=True):
-    """A copy on another node whose range overlaps the range of the judged copy."""
+    """What is known about one source: a copy on another node that overlaps the judged copy."""
 
     node: str
     range: str
     is_reachable: bool
     has_just_answered: bool
-    """Whether its node has answered within the last ``outages.GRACE_SECONDS``."""
+    """Whether the source's node has responded within the last ``outages.GRACE_SECONDS``."""
     has_lost_volume: bool
     has_file: bool
     is_unreadable: bool
+    """Whether reading the source's file keeps failing (``unreadable_files.py``)."""
     is_verified: bool
-    """Whether the judged copy has everything that this source had."""
+    """Whether the judged copy contains everything that this source had when it was first read."""
     was_ahead: bool
-    """Whether a reading has shown that the judged copy could lack changes of this source."""
+    """Whether a comparison has shown that the judged copy could lack changes of this source."""
 
     @property
     def is_awaited(self) -> bool:
-        """Whether the judged copy must still get changes from this source. If a source was ahead
-        and stops answering, the pod waits ``GRACE_SECONDS`` for it. Other unavailable sources keep
-        no pod out: a pod must be able to become Ready while its peers are down."""
+        """Whether the judged copy must still receive changes from this source.
+
+        An unreachable source is normally not awaited, because a pod must be able to become Ready
+        while its peers are down. The exception is a source that was ahead and has only just stopped
+        responding, for which the pod waits ``GRACE_SECONDS``.
+        """
         if not self.is_reachable:
             return self.was_ahead and not self.is_verified and self.has_just_answered
-        # A source on a lost volume counts once it has the file, because clients then write to it.
+        # A source on a lost volume matters once its file exists, because clients then write to it.
         could_have_more = not self.has_lost_volume or self.has_file
         return could_have_more and not self.is_verified and not self.is_unreadable
 
 
 class Facts(Struct, frozen=True, kw_only=True):
-    """All that a verdict on a copy may depend on. The database's name is not part of it."""
+    """Everything that the verdict on one shard copy may depend on.
+
+    The database's name is left out, so that one verdict can apply to all copies with equal facts
+    (``evidence.py``).
+    """
 
     range: str
     sources: tuple[Source, ...]
     is_failing: bool
+    """Whether the last attempt to read the copy failed."""
     is_unreadable: bool
+    """Whether reading the copy has failed for so long that we no longer wait for it."""
     lacks_settings: bool
-    """Whether it is being refilled, and has a file whose settings are not verified."""
+    """Whether the copy is being refilled, and its file exists, but its settings are unverified."""
     is_lost: bool
-    """Whether its volume was lost after its database was created, and no other copy is left."""
+    """Whether the copy's volume was lost after its database was created, and the sources on intact
+    volumes do not cover its range."""
 
 
 def judge(facts: Facts) -> CopyState:
-    """Judges a copy that is compared. It is incomplete for one of three reasons: its last read has
-    failed, it lacks settings, or it could lack documents of an awaited source."""
+    """Decides the state of a copy that is being compared with its sources.
+
+    Unless it is unreadable, the copy is incomplete if its last read failed, if it lacks settings,
+    or if it could lack documents of an awaited source.
+    """
     if facts.is_unreadable:
         return CopyState.UNREADABLE
     awaits_source = any(source.is_awaited for source in facts.sources)
@@ -124,8 +155,11 @@ def judge(facts: Facts) -> CopyState:
 
 
 def judge_caught_up(facts: Facts) -> CopyState:
-    """Judges a copy that has everything that its available sources have. One such source is enough:
-    of three copies, any two together have each write that CouchDB has answered with 201."""
+    """Decides the state of a copy that has caught up with all its available sources.
+
+    One readable source on an intact volume is enough, because any two of three copies together
+    contain every write that CouchDB has confirmed with status 201.
+    """
     kept = on_kept_volumes(facts.sources)
     readable = (source for source in kept if source.is_reachable and not source.is_unreadable)
     if cover(readable, facts.range):
@@ -141,5 +175,5 @@ def on_kept_volumes(sources: Iterable[Source]) -> list[Source]:
 
 
 def cover(sources: Iterable[Source], range_: str) -> bool:
-    """Whether the sources together have a whole range."""
+    """Whether the ranges of these sources together cover all of ``range_``."""
     return count_copies(tuple(source.range for source in sources), range_) > 0

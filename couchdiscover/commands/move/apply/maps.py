@@ -1,4 +1,13 @@
-"""Edits shard maps."""
+"""Edits shard maps, and waits until every available node actually uses the new maps.
+
+A shard map is a document in ``_dbs``. An edit on one node reaches the others only through
+replication, and each node routes requests by a cache that is updated later still. A move must not
+continue before that, or a node could keep writing to the old set of copies.
+
+Nodes apply the changes of ``_dbs`` in order, which saves us from querying every cache for every
+database. We write all maps except one, wait until they have replicated, and then write the last
+map. A node that uses the last map therefore uses all of them.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
@@ -11,37 +20,48 @@ from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.missing_maps import RING_SECONDS
 
-LEARN = "to use the new shard maps"
+WAITING_TO = "to use the new shard maps"
+"""Completes the message "waiting for POD"."""
 
 FindBehind = Callable[[Collection[str]], list[str]]
-"""Asks the nodes with these names, and returns those that lack a change."""
+"""Queries the nodes with these names, and returns those that do not have a change yet."""
 
 
 def edit_maps(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> None:
-    """Changes shard maps, and waits until all members use them. Raises CouchFailure."""
+    """Applies ``change`` to these shard maps, and waits until all available nodes use the result.
+
+    If the copies of the users database change, this also restarts ``couch_peruser``, which does not
+    follow the shard map by itself. Raises CouchFailure.
+    """
     context.renew_lease()
     documents = _changed_documents(context, databases, change)
     if not documents:
         return
-    with_other_copies = filter(partial(_changes_copies, context), documents)
-    with_peruser = announce_edits(context.readers, with_other_copies)
-    # Nodes apply changes in their order. So a node that uses the last map uses all of them.
+    # `couch_peruser` creates a database for each new user. If the users database is among these, we
+    # first leave a note on the nodes that run it, so that a later run restarts it if we are killed.
+    with_changed_copies = filter(partial(_changes_copies, context), documents)
+    peruser_nodes = announce_edits(context.readers, with_changed_copies)
+    # Nodes apply changes in order, so a node that uses the last map uses all of them.
     *others, last = documents
     try:
         if others:
             context.first_node.put_maps(others)
             _wait_until_replicated(context, [document["_id"] for document in others])
         _put_and_wait_until_used(context, last)
-    finally:  # also if an answer is lost, or if a member does not answer
+    finally:  # the maps may have changed even if a response was lost, or a node is unreachable
         context.journal.maps.changed_at = context.clock.now()
-    for name in with_peruser:  # the next observation can be hours away
+    # The planner would also find the note, but its next look at the cluster can be hours away.
+    for name in peruser_nodes:
         restart_peruser(context.writer(name))
 
 
 def _changes_copies(context: MoveContext, document: Document) -> bool:
-    """Whether an edit does more than to add or remove placeholders, which serve no user."""
+    """Whether an edit changes the real copies, instead of only adding or removing placeholders.
+
+    A *placeholder* is a made-up node name (``internals.py``), so it is never an available node.
+    """
 
     def copies_in(shard_map: ShardMap) -> dict[str, NodeNames]:
         by_range, available = shard_map.by_range.items(), context.observation.available_names
@@ -54,7 +74,10 @@ def _changes_copies(context: MoveContext, document: Document) -> bool:
 def edit_maps_without_waiting(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> None:
-    """Only for the end of a run: a member with a full volume cannot store the new maps."""
+    """Edits shard maps without waiting for the other nodes. Use it only at the end of a run.
+
+    A node with a full volume cannot store the new maps, so ``edit_maps`` would wait in vain.
+    """
     context.lease.confirm_if_due()
     if databases and (documents := _changed_documents(context, databases, change)):
         context.first_node.put_maps(documents)
@@ -63,14 +86,22 @@ def edit_maps_without_waiting(
 def _changed_documents(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
+    """Reads the current shard maps, and returns the edited documents of those that change.
+
+    An edit can win against a client's simultaneous deletion of the database. If an earlier edit has
+    revived a database in this way, this deletes it again and raises CouchFailure.
+    """
+    # One deletion is enough: the failure leads to a new plan, which deletes any others.
     for shard_map in context.map_edits.find_revived(context.readers):
         context.first_node.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
     documents = list[Document]()
     for document in context.first_node.map_documents(databases).values():
         shard_map = shard_map_of(document)
+        # Lets `find_revived` recognize a deletion that conflicts with this edit.
         context.map_edits.add(shard_map)
         changed = change(shard_map)
+        # `update_document` returns None if nothing would change.
         if updated := update_document(document, changed.by_range, changed.moving):
             documents.append(updated)
     return documents
@@ -82,6 +113,7 @@ def _wait_until_replicated(context: MoveContext, databases: Sequence[str]) -> No
     def find_behind(names: Collection[str]) -> list[str]:
         answers = readers.ask_nodes({first, *names}, lambda node: node.map_versions(databases))
         versions = answers.complete()
+        # The edits were written on the first node, so its versions are the ones to reach.
         return [name for name in names if versions[name] != versions[first]]
 
     _wait_for_maps(context, databases, find_behind)
@@ -101,13 +133,21 @@ def _put_and_wait_until_used(context: MoveContext, document: Document) -> None:
 
 
 def _fill_shard_caches(context: MoveContext, database: str) -> None:
-    """From now on, each node answers from its cache, which follows the order of the changes."""
+    """Makes every node load this shard map into its cache, before the map is edited.
+
+    Afterwards, ``_shards`` responds from the cache. The cache is updated in the order of the
+    changes, so the new map shows up there only after all earlier edits have been applied.
+    """
     names = context.observation.available_names
     context.readers.ask_nodes(names, lambda node: node.shards(database)).complete()
 
 
 def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:
-    """Waits until no node is behind. A node that has caught up is not asked again."""
+    """Waits until no node is behind. A node that has caught up is not queried again.
+
+    CouchDB's replication of ``_dbs`` can get stuck, so every ``RING_SECONDS`` we copy the maps
+    directly to the nodes that are still behind.
+    """
     behind = sorted(context.observation.available_names)
     copy_at = context.clock.now() + RING_SECONDS
 
@@ -118,6 +158,6 @@ def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: 
             for name in behind:
                 context.writer(name).copy_maps(context.first_node, databases)
             copy_at = context.clock.now() + RING_SECONDS
-        return context.pending(behind, LEARN, len(behind))
+        return context.pending(behind, WAITING_TO, len(behind))
 
     context.wait(poll)

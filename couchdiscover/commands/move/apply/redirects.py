@@ -1,4 +1,14 @@
-"""Gives every push to a placeholder a node at which it succeeds (see ``REDIRECTS``)."""
+"""Makes CouchDB replicate a shard to a node that clients cannot see yet.
+
+CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
+nodes, so listing the new node would expose its empty copy. Instead, we list a made-up node name,
+the *placeholder*, and use ``[mem3.redirects]`` on the source to send its traffic to the new node.
+
+The range's other copies also replicate to the placeholder, and before CouchDB 3.5.1, a failed
+replication is retried until it succeeds or the node restarts. So each of these copies gets a
+redirect to a real node as well, as do the copies in a range whose placeholder only raises the
+quorum. ``commands/move/internals.py`` decides where each redirect points.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -11,10 +21,10 @@ from couchdiscover.couch.writer import NodeWriter
 
 
 def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> None:
-    """Redirects the placeholders that the shard maps of these databases name now.
+    """Sets the redirects for the placeholders that are currently in these databases' shard maps.
 
-    A node forgets its redirects when it restarts. So call this before each ``_sync_shards``. Call
-    it also before placeholders leave the maps, because others can have sent ``_sync_shards``.
+    A node forgets its redirects when it restarts, so call this before each ``_sync_shards``. Also
+    call it before removing placeholders, because somebody else may have sent ``_sync_shards``.
     """
     redirects = dict[Copy, internals.Redirect]()
     for document in context.first_node.map_documents(databases).values():
@@ -24,8 +34,12 @@ def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> Non
 
 
 def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
-    """Ends the pushes to these targets, which no shard map names: the sources push to themselves.
-    Pass all transfers between the same two nodes whose pushes could still run."""
+    """Stops the replication to these unmapped targets, by redirecting each source to itself.
+
+    A redirect applies to all files that are filled between the same two nodes, but each file needs
+    its own checkpoints in order to replicate to itself. So pass all transfers between those nodes
+    that could still be running.
+    """
     redirects = {
         source: internals.Redirect(
             source.node, internals.fill_placeholder(source.node, target.node), source.node
@@ -36,6 +50,12 @@ def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
 
 
 def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redirect]) -> None:
+    """Sets these redirects in the nodes' memory.
+
+    A copy that is redirected to itself first gets checkpoints that make this replication end at
+    once, instead of failing.
+    """
+
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:
         for name, document in internals.checkpoints_to_itself(
             copy, reader.file_info(copy.file)

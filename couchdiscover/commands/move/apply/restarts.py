@@ -1,8 +1,13 @@
-"""Restarts a drained node, after its pod has left the Service.
+"""Restarts CouchDB on a drained node, after taking its pod out of the Service.
 
-``maintenance_mode = nolb`` fails only ``/_up``, and so the readiness probe. The mode and its owner
-are only in the node's memory, so the restart ends both. If a run is killed before that, the owner
-tells the next one that the mode is not an operator's.
+The restart ends the node's running requests, which could still write to old copies only. So that
+the Service does not send clients to a node that is down, we first set ``maintenance_mode = nolb``,
+which fails only ``/_up``, and wait as long as the readiness probe needs to notice. This is skipped
+if it would not take the pod out of the Service, or if it would make Kubernetes restart the pod.
+
+Together with the mode, we set an *owner* that attributes it to a drain. Both are only in the node's
+memory, so the restart clears them. If the run is killed before the restart, the owner shows the
+next run that no operator has set the mode, so that it may end it.
 """
 
 from contextlib import ExitStack, suppress
@@ -20,24 +25,29 @@ from couchdiscover.observe.readers import Readers
 
 
 def restart(context: MoveContext, name: str) -> None:
-    """Restarts a node. The restart record tells later runs that they need not restart the node
-    again for these moves."""
+    """Restarts a node. If that fails, tries to return its pod to the Service.
+
+    It first writes the *restart record*, a local document which shows later runs that they need not
+    restart the node again for these moves.
+    """
     writer = context.writer(name)
+    # The update sequence of the node's `_dbs`, which tells which shard maps the restart covers.
     seq = next(node.edits for node in context.observation.nodes if node.name == name)
     with ExitStack() as after_failure:
+        # This is 0 if the pod cannot be taken out of the Service.
         if seconds := seconds_to_leave(context.observation.topology):
             after_failure.callback(_try_to_resume, context, name)
             _leave_service(context, name, seconds)
         copy_before_restart(context, name)
         with suppress(CouchFailure):  # without the restart record, a later run restarts it again
             writer.put_restart_record(seq)
-        with suppress(NoAnswer):  # the connection can end before the answer comes
+        with suppress(NoAnswer):  # the restart can close the connection before the response
             writer.restart()
-        after_failure.pop_all()
+        after_failure.pop_all()  # success: the restart itself ends the maintenance mode
 
 
 def _try_to_resume(context: MoveContext, name: str) -> None:
-    """Tries to return the pod to the Service, with a new deadline: the run could have timed out."""
+    """Tries to return the pod to the Service, with a new deadline in case the run has timed out."""
     pool = context.readers.pool.with_deadline(Deadline(0, context.clock))
     with suppress(CouchFailure):  # then the next observation shows the mode
         writer = NodeWriter(Readers(context.observation, pool).of_node(name))

@@ -1,9 +1,12 @@
-"""Notices new copies that could validate writes with outdated functions.
+"""Detects new copies that could validate writes with outdated ``validate_doc_update`` functions.
 
-An open file keeps the ``validate_doc_update`` functions that it has loaded at its first write.
-CouchDB announces a change only to the copies in the shard map (src/fabric/src/fabric.erl,
-``reset_validation_funs``). Only a new revision of a design document repeats that, and a move does
-not edit the documents of an application. The methods raise CouchFailure.
+An open shard file caches the functions that it loaded at its first write. When they change, CouchDB
+notifies only the copies in the shard map (src/fabric/src/fabric.erl, ``reset_validation_funs``), so
+a copy that is still being filled keeps the old functions.
+
+Only a new revision of a design document triggers another notification, and a move does not edit an
+application's documents. So we only detect the case, and a warning tells the user to save the design
+document again. The methods raise CouchFailure if a request fails.
 """
 
 from collections.abc import Collection
@@ -15,25 +18,29 @@ from couchdiscover.observe.readers import Readers
 
 
 class LoadedValidation:
-    """The validation functions from when this run created each new file."""
+    """Remembers which validation functions were current when this run created each new file."""
 
     def __init__(self) -> None:
         self._loaded = dict[Copy, Digest]()
 
     def remember(self, readers: Readers, copies: Collection[Copy]) -> None:
-        """Remembers the functions that these copies will load. Their files do not exist yet."""
+        """Records the functions that these copies will load. Call it before their files are
+        created."""
         self._loaded |= _read_functions(readers, copies)
 
     def take_changed(self, readers: Readers, copies: Collection[Copy]) -> set[str]:
-        """Forgets these copies. Returns the databases whose functions have changed since, or that
-        have functions and a file that is older than this run."""
+        """Forgets these copies, and returns the databases that could use outdated functions.
+
+        That applies if the functions have changed since ``remember``. It also applies if a database
+        has functions and its file predates this run, because we do not know what that file loaded.
+        """
         present = _read_functions(readers, copies)
         loaded = {copy: self._loaded.pop(copy, None) for copy in copies}
         return {copy.file.database for copy in copies if loaded[copy] != present.get(copy)}
 
 
 def _read_functions(readers: Readers, copies: Collection[Copy]) -> dict[Copy, Digest]:
-    """Leaves out the copies of databases without any."""
+    """Returns a digest of each copy's validation functions, omitting copies that have none."""
     node_for = {copy.file.database: copy.node for copy in copies}
     found = readers.ask_databases(node_for, NodeReader.validation_functions)
     return {copy: digest(found[copy.file.database]) for copy in copies if found[copy.file.database]}

@@ -1,4 +1,6 @@
-"""Repairs the shard copies of a node that was away or has lost its volume, once it is a member.
+"""The part of ``run`` that repairs a member which was down or has lost its volume.
 
-``plan.py`` says what is left to do, ``steps.py`` names the steps, and ``apply/`` sends them.
+CouchDB serves clients from a shard copy however far behind it is, so joining the cluster is not
+enough. Read ``plan.py`` first, which decides what the node still needs. ``steps.py`` describes the
+possible changes, and ``apply/`` sends them.
 """

@@ -1,6 +1,12 @@
-"""Tells the parts of CouchDB that remember their shard copies about a new shard map.
+"""Makes ``couch_peruser`` and CouchDB's replicator notice that a shard map has changed.
 
-docs/design/moves-design.md has the table of these parts. The functions raise CouchFailure.
+Both follow the changes of the shard copies on their own node, but do not look up these copies again
+when a shard map is edited. If a node gains a copy of ``_users``, some new users would never get
+their databases. If it gains a copy of ``_replicator``, the replications in it might not start. So
+we restart ``couch_peruser``, and wake the replicator with a write.
+
+docs/design/moves-design.md lists all such parts of CouchDB. The functions raise CouchFailure if a
+request fails.
 """
 
 import secrets
@@ -17,8 +23,12 @@ from couchdiscover.observe.readers import Readers
 
 
 def announce_edits(readers: Readers, shard_maps: Iterable[Document]) -> Collection[str]:
-    """Returns the names of the nodes whose ``couch_peruser`` must restart after these shard maps
-    are written. The nodes remember this, so that any later run does it if this one is killed."""
+    """Notes on the nodes that ``couch_peruser`` must restart once these shard maps are written.
+
+    Call this before writing the maps. The note is kept in each node's memory, so that a later run
+    performs the restart if this run is killed. Returns the names of the affected nodes.
+    """
+    # The note is the revision from before the edit, or "0" for a map that does not exist yet.
     revisions = {document["_id"]: document.get("_rev", "0") for document in shard_maps}
     names = list[str]()
     for node in readers.observation.nodes:
@@ -29,18 +39,23 @@ def announce_edits(readers: Readers, shard_maps: Iterable[Document]) -> Collecti
 
 
 def restart_peruser(writer: NodeWriter) -> None:
-    """Has ``couch_peruser`` listen to the node's present copies, and read all users again. Each
-    write of its settings does that (src/couch_peruser/src/couch_peruser.erl, ``update_config``)."""
+    """Makes ``couch_peruser`` listen to the node's present copies, and read all users again.
+
+    Any write to its settings has that effect, even with an unchanged value
+    (src/couch_peruser/src/couch_peruser.erl, ``update_config``). This also clears the note of
+    ``announce_edits``.
+    """
     if config_of(writer.config()).peruser == "true":
         writer.set_in_memory("couch_peruser", "enable", "true")
     writer.set_in_memory(*PERUSER_MAP, "")
 
 
 def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
-    """Has the nodes read those of these copies that have replications.
+    """Makes the nodes start the replications in these copies. Ignores non-replicator databases.
 
-    A node reads the copies that its shard maps name at its start, and other ones only after a write
-    (src/couch/src/couch_multidb_changes.erl). The least visible write is a deleted design document.
+    A node reads the copies that its shard maps list when it starts, and any other copy only after a
+    write to it (src/couch/src/couch_multidb_changes.erl). So we make the least visible write there
+    is, a deleted design document, with an ID that hashes into the copy's range.
     """
     revision = f"1-{secrets.token_hex(16)}"
 

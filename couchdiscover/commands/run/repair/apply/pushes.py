@@ -35,6 +35,7 @@ def request_pushes(
     Returning proves nothing: only a later observation shows whether the copies have caught up.
     Raises CouchFailure if the node returns an error or is silent itself, or if the time is up.
     """
+    # ``all`` stops at the first timeout, so the loop below continues with the next database.
     remaining = iter(databases)
     if all(_responds_in_time(writer, database) for database in remaining):
         return
@@ -44,7 +45,7 @@ def request_pushes(
         "is unreachable. Continuing without waiting for CouchDB's responses."
     )
     for sent, database in enumerate(remaining):
-        if readers.pool.deadline.cuts_short:
+        if readers.pool.deadline.cuts_short:  # the deadline has passed, so requests would fail
             raise CouchFailure("no time is left for the remaining databases")
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
