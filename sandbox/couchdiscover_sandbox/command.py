@@ -10,8 +10,8 @@ def start(
 ) -> "subprocess.Popen[str]":
     """Starts couchdiscover with these arguments and exactly this environment.
 
-    It writes its result and its log to this process's stdout, or to the file descriptor ``output``.
-    With both in one stream, it prints each step only once.
+    Both its result (stdout) and its log (stderr) go to this process's stdout, or to the file
+    descriptor ``output``. When the two share a stream, couchdiscover prints each step only once.
     """
     return subprocess.Popen(  # noqa: S603 - our own program
         [sys.executable, "-m", "couchdiscover", *arguments],

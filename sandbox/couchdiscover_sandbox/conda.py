@@ -1,9 +1,11 @@
-"""Installs pinned packages of conda-forge into the user's cache folder, without root.
+"""Installs pinned conda-forge packages into the user's cache folder, without root.
 
-A set of packages is installed beside its final folder, and then renamed. So an interruption leaves
-no incomplete installation. A lock lets only one process install at a time.
+The demo uses this to get a real CouchDB when COUCHDB_HOME is not set. Since an installation can be
+interrupted, we install into a temporary folder beside the final one and then rename it, so that an
+incomplete installation is never used. A file lock keeps two processes from installing the same
+packages at once.
 
-The libraries that this needs are in the extra ``demo``. They are imported only for an installation.
+The third-party libraries for this are imported only when something has to be installed.
 """
 
 import asyncio
@@ -33,7 +35,11 @@ DOWNLOAD_SECONDS = 480.0
 """How long the download of a set may take, and the wait for another process that installs it."""
 
 TRIES = 3
-"""How often to ask for a package if other bytes have arrived, so that there is a network."""
+"""The maximum number of attempts to download a package.
+
+We retry only if some bytes of any package have arrived, because otherwise there is probably no
+network.
+"""
 
 
 class UnavailableError(SandboxError):
@@ -46,11 +52,14 @@ class NoBuildError(UnavailableError):
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """A file of the channel: its path there, its size in bytes, and its SHA-256 as hex digits."""
+    """One package file in the channel."""
 
     path: str
+    """Its path below the channel's URL."""
     size: int
+    """Its size in bytes."""
     sha256: str
+    """Its checksum as hex digits."""
 
     @property
     def file_name(self) -> str:
@@ -76,15 +85,18 @@ class PackageSet:
 
     @property
     def folder(self) -> Path:
-        """The folder of the installation. Other packages get another folder."""
+        """The installation folder, whose name contains a hash of the packages' checksums."""
         digests = " ".join(package.sha256 for package in self.packages)
         digest = hashlib.sha256(digests.encode()).hexdigest()[:8]
         return cache_folder() / f"{self.name.lower()}-{self.version}-{digest}"
 
     @property
     def is_installed(self) -> bool:
-        """Whether the folder has a record of each package. Programs that clean up caches delete old
-        files, but leave their folders."""
+        """Whether the folder contains conda's record of every package.
+
+        It is not enough that the folder exists, because cache cleaners delete old files but leave
+        their folders.
+        """
         return len([*self.folder.glob("conda-meta/*.json")]) == len(self.packages)
 
 

@@ -1,4 +1,9 @@
-"""What Kubernetes' controllers derive from Services and pods: EndpointSlices and DNS names.
+"""Imitates how Kubernetes derives EndpointSlices and DNS names from Services and pods.
+
+couchdiscover finds pods through a Service's endpoints, and CouchDB nodes find each other through
+DNS. Both depend on details of the manifests. For example, a pod that is not Ready has no DNS name
+unless its Service sets ``publishNotReadyAddresses``. So the sandbox computes both by Kubernetes'
+rules.
 
 Sources: recordings of Kubernetes 1.36, its source (``k8s.io/endpointslice``) and its documentation
 ("DNS for Services and Pods").
@@ -18,21 +23,22 @@ HOST_NAME = "sandbox"
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """A pod as the controllers see it. A pending pod has no address."""
+    """A pod as the controllers see it."""
 
     name: str
     namespace: str
     uid: str
     labels: Mapping[str, str]
     service: str
-    """``spec.serviceName`` of its StatefulSet. Only this Service gives it a host name."""
+    """``spec.serviceName`` of its StatefulSet. Only this Service publishes the pod's host name."""
     address: str | None
+    """Its IP address, or None while it is pending."""
     ready: bool
     terminating: bool = False
     ports: Mapping[str, int] = field(default_factory=dict)
     """The numbers of the named ports."""
     port_map: Mapping[int, int] = field(default_factory=dict)
-    """The ports at which it listens on this machine, by the ports in the manifests."""
+    """Maps a port in the manifests to the port that stands in for it on this machine."""
     place: Mapping[str, str] = field(default_factory=dict)
     """Its ``zone`` and its ``nodeName``."""
 
@@ -110,8 +116,10 @@ def endpoint_slices(service: Object, pods: Iterable[Pod]) -> list[Object]:
 
 
 def _ports(spec: ServiceSpec, pod: Pod) -> Sequence[tuple[str, int]]:
-    """Returns names and numbers of the Service's ports at this pod, except ports whose name the pod
-    does not have."""
+    """Resolves the Service's ports for one pod, as pairs of name and number.
+
+    A port is omitted if its ``targetPort`` is a name that the pod does not define.
+    """
     ports = []
     for port in spec.ports:
         target = port.target_port or port.port
@@ -155,7 +163,7 @@ def endpoints(service: Object, slices: Iterable[Object]) -> Object:
 
 
 def pod_object(pod: Pod) -> Object:
-    """Returns a pod as the API has it, with the fields that couchdiscover uses."""
+    """Returns the API object of a pod, with only the fields that couchdiscover uses."""
     metadata = {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid}
     ready = {"type": "Ready", "status": str(pod.ready)}
     return {

@@ -1,7 +1,12 @@
-"""Finds why Kubernetes would not create a pod, or would not start one of its containers.
+"""Finds the reasons why Kubernetes would not create a pod, or would not start its containers.
 
-It finds all reasons at once, for all containers. Sources: the API reference of Kubernetes 1.36, and
-its documentation ("Volumes", "Configure a Security Context for a Pod or Container").
+The sandbox starts no containers, so without these checks a rehearsal (``demo --manifest``) would
+succeed with manifests that fail in a real cluster, for example because a sidecar mounts a Secret
+that does not exist. We report the faults of all containers at once, so that the user can correct
+them together.
+
+Sources: the API reference of Kubernetes 1.36, and its documentation ("Volumes", "Configure a
+Security Context for a Pod or Container").
 """
 
 import re
@@ -21,23 +26,25 @@ _PORT_NAME = re.compile(r"(?=.{1,15}$)(?=.*[a-z])[a-z0-9]+(-[a-z0-9]+)*")
 _IMAGE = re.compile(
     r"([\w.:\[\]-]+/)?[a-z0-9][a-z0-9._/-]*(:\w[\w.-]{0,127})?(@[a-z0-9]+:[0-9a-f]+)?", re.ASCII
 )
-"""A registry, a repository, a tag and a digest."""
+"""A valid image reference: a repository, with an optional registry, tag and digest."""
 
 _FIELD = re.compile(
     r"metadata\.(name|namespace|uid|(labels|annotations)\['.+'\])"
     r"|spec\.(nodeName|serviceAccountName)|status\.(host|pod)IPs?"
 )
-"""The fields of a pod that a variable can have."""
+"""The values of ``fieldPath`` that Kubernetes allows for an environment variable."""
 
 _IN_EACH_NAMESPACE = ("ConfigMap", "kube-root-ca.crt")
-"""Kubernetes creates this object by itself."""
+"""Kubernetes creates this object in every namespace, so the manifests need not contain it."""
 
 
 def find_faults(
     manifests: Manifests, namespace: str, pod: PodSpec, pvcs: Collection[str] = ()
 ) -> list[str]:
-    """Returns a message for each reason, without a value of any Secret. ``pvcs`` are the names of
-    the StatefulSet's volumeClaimTemplates."""
+    """Returns one message for each fault of a pod. No message contains a Secret's value.
+
+    ``pvcs`` are the names of the StatefulSet's volumeClaimTemplates.
+    """
     faults = [*_name_faults("container", (c.name for c in pod.all_containers))]
     faults += _name_faults("volume", (volume.name for volume in pod.volumes))
     volumes = {volume.name: volume for volume in pod.volumes if volume.name not in pvcs}

@@ -1,5 +1,12 @@
-"""A small HTTP/1.1 server: one thread accepts connections for all listeners, and each connection
-has its own thread."""
+"""A small HTTP/1.1 server that can also misbehave on purpose.
+
+Tests need to see how couchdiscover handles a response that stalls or breaks off, or a connection
+that is reset. So a handler returns either an ordinary ``Response``, or a ``Wire``, which describes
+the exact bytes and pauses to send.
+
+One thread accepts the connections of all listeners of a ``Loop``. Each connection then has its own
+thread, so a handler may block without delaying other connections.
+"""
 
 import contextlib
 import json
@@ -22,13 +29,16 @@ MAX_BODY = 16 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request. ``path`` is decoded, ``target`` is the path and query as they were sent."""
+    """An HTTP request that has been read completely."""
 
     method: str
     target: str
+    """The path and the query, exactly as they were sent."""
     path: str
+    """The percent-decoded path, without the query."""
     query: Mapping[str, str]
     headers: Mapping[str, str]
+    """The headers, with their names in lower case."""
     body: bytes
 
     @classmethod
@@ -55,7 +65,7 @@ class Request:
 
 
 READS = ("/_revs_diff", "/_all_docs", "/_changes", "/_session")
-"""Ends of paths where a POST changes nothing (CouchDB's manual, API Reference)."""
+"""Path suffixes for which we treat a POST as a read (CouchDB's manual, API Reference)."""
 
 
 def is_write(method: str, target: str) -> bool:
@@ -66,7 +76,7 @@ def is_write(method: str, target: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """An ordinary answer. A body of type str or bytes is sent as it is, anything else as JSON."""
+    """A well-formed response. A str or bytes body is sent unchanged, any other body as JSON."""
 
     status: int
     body: Any = b""
@@ -82,7 +92,7 @@ class Response:
         return json.dumps(self.body, separators=(",", ":")).encode() + b"\n"
 
     def encode(self) -> bytes:
-        """Returns the answer as bytes."""
+        """Returns the status line, the headers and the body, as they are sent."""
         body = self.content
         headers = {"content-type": "application/json", **self.headers}
         headers["content-length"] = str(len(body))
@@ -93,15 +103,15 @@ class Response:
 
 @dataclass(frozen=True, slots=True)
 class Wire:
-    """A broken answer: raw bytes and pauses (floats, in seconds), then the end of the connection.
-
-    With ``reset``, the connection is reset instead of closed. The server then closes all
-    connections, and refuses new ones for ``refusing`` seconds.
-    """
+    """A deliberately broken response, after which the connection ends."""
 
     parts: tuple[bytes | float, ...] = ()
+    """The raw bytes to send, and the pauses between them (floats, in seconds)."""
     reset: bool = False
+    """Whether the connection is reset instead of being closed normally."""
     refusing: float = 0.0
+    """If not 0, the server then closes all its connections and refuses new ones for this many
+    seconds."""
 
 
 Answer = Response | Wire

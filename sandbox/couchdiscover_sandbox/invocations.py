@@ -1,4 +1,10 @@
-"""Finds where the user's manifests run couchdiscover, and with which arguments."""
+"""Finds where the user's manifests run couchdiscover, and with which arguments.
+
+A rehearsal (see ``rehearsal.py``) has to start couchdiscover as Kubernetes would. But manifests can
+call it from an initContainer, a postStart hook, an ordinary container, a Job or a CronJob, and the
+call may be buried in a script, such as ``sh -c "couchdiscover run > /tmp/log"``. This module
+reduces all of these to an ``Invocation``.
+"""
 
 import json
 import posixpath
@@ -30,21 +36,21 @@ _KEYS = {
 
 @dataclass(frozen=True, slots=True)
 class Invocation:
-    """A container that runs couchdiscover with these arguments, in a pod in this namespace.
-
-    ``source`` names it in messages.
-    """
+    """A place in the manifests that calls couchdiscover."""
 
     kind: Kind
     source: str
+    """How messages refer to it, such as "Job couchdiscover"."""
     container: Container = field(repr=False)
     arguments: tuple[str, ...]
+    """The arguments of couchdiscover, in which ``$(NAME)`` has not been expanded yet."""
     pod: PodSpec = field(repr=False)
     namespace: str
 
     @property
     def target(self) -> tuple[str, str]:
-        """Namespace and name of the StatefulSet that a Job is for. The name may be missing."""
+        """The namespace and name of the StatefulSet that a Job targets. The name is "" if not
+        set."""
         variables = {variable.name: variable.value for variable in self.container.env}
         values = []
         for name, default in (("namespace", self.namespace), ("statefulset", "")):
@@ -58,16 +64,19 @@ class Invocation:
 
     @property
     def is_restarted(self) -> bool:
-        """Whether couchdiscover is the program of a container that Kubernetes restarts after each
-        exit code. A script could keep the container running."""
+        """Whether Kubernetes would restart the container whenever couchdiscover exits, even with 0.
+
+        This is false if couchdiscover is called from a script, which could keep the container
+        running.
+        """
         program, *_ = self.container.command or ["couchdiscover"]
         return self.kind == "container" and posixpath.basename(program) == "couchdiscover"
 
     def variables(self, manifests: Manifests, fields: Mapping[str, str]) -> dict[str, str]:
-        """Returns its environment in a pod with these fields.
+        """Returns the container's environment, in a pod with these downward API fields.
 
-        Includes the contents of the mounted files that ``…_FILE`` variables name. Raises
-        NotStartedError.
+        If a variable ``X_FILE`` points to a mounted file, the result also contains the file's
+        contents as ``X``, because the file does not exist on this machine. Raises NotStartedError.
         """
         context = PodContext(manifests, self.namespace, fields)
         variables = context.environment(self.container)
@@ -117,8 +126,11 @@ def in_jobs(manifests: Manifests) -> list[Invocation]:
 
 
 def add_generated(manifests: Manifests) -> None:
-    """Adds the Secrets and ConfigMaps that Jobs with ``couchdiscover.credentials`` would create,
-    with example values."""
+    """Adds the Secrets and ConfigMaps that a ``couchdiscover.credentials`` Job would create.
+
+    The rehearsal does not run such a Job, so pods would otherwise refer to missing objects. The
+    values are made up, and objects that the manifests already contain are kept.
+    """
     for job in manifests.find("Job"):
         namespace = job["metadata"]["namespace"]
         for container in spec_of(job, JobSpec).template.spec.containers:

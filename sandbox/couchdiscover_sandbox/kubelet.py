@@ -22,11 +22,12 @@ class NotStartedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PodContext:
-    """What a container can refer to: its pod's fields by their ``fieldPath``, and the manifests."""
+    """What a container's variables and mounts can refer to."""
 
     manifests: Manifests = field(repr=False)
     namespace: str
     fields: Mapping[str, str]
+    """The values that the downward API offers, by ``fieldPath``, such as ``metadata.name``."""
 
     def environment(self, container: Container) -> dict[str, str]:
         """Returns a container's variables. Raises NotStartedError if something is missing."""
@@ -43,11 +44,13 @@ class PodContext:
         return variables
 
     def files(self, container: Container, pod: PodSpec) -> tuple[dict[str, str], list[str]]:
-        """Returns the mounted files by path, and the folders whose content is unknown.
+        """Returns the contents of the mounted files by path, and the mounts with unknown contents.
 
-        A mounted folder is in the first result as an empty text, its path ending with ``/``.
+        Only the contents of ConfigMap and Secret volumes are known. If such a volume is mounted as
+        a whole folder, it hides the image's files there. To show this, the first result also
+        contains the folder itself, as an empty text whose path ends with ``/``.
 
-        Raises NotStartedError if something is missing.
+        Raises NotStartedError if a required Secret or ConfigMap is missing.
         """
         volumes = {volume.name: volume for volume in pod.volumes}
         files: dict[str, str] = {}

@@ -1,4 +1,9 @@
-"""A read-only Kubernetes API server that answers like a real one, also to invalid requests."""
+"""A simulated Kubernetes API server, which clients can only read.
+
+It stores objects and serves them with a real server's paths, metadata and error responses, so that
+couchdiscover's client needs no special case for the sandbox. It runs no controllers:
+``Sandbox.publish`` computes the pods and endpoints, and stores them with ``put_all``.
+"""
 
 import copy
 import json
@@ -28,7 +33,7 @@ KINDS = {
     "Service": ("v1", "services"),
     "StatefulSet": ("apps/v1", "statefulsets"),
 }
-"""The ``apiVersion`` and the name in paths, by kind of object."""
+"""Maps each kind that is served to its ``apiVersion`` and to its plural name in URL paths."""
 
 _PATH = re.compile(r"/(?:api|apis/([^/]+))/(v[12])(?:/namespaces/([^/]+))?/([^/]+)(?:/([^/]+))?/?")
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "DELETE": "delete"}
@@ -46,7 +51,7 @@ class ApiRequest:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What a request does, and to which object or list, which may not exist."""
+    """The verb of a request and the object or list that it addresses, which need not exist."""
 
     verb: str
     group: str
@@ -87,8 +92,8 @@ class KubernetesApi:
     def __init__(self, clock: Clock | None = None) -> None:
         self.requests: list[ApiRequest] = []
         self.intercept: Callable[[Request, Handler], Answer] | None = None
-        """If set, it answers the requests from the socket. It may call ``handle``, which it gets as
-        the second argument."""
+        """If set, this function responds to the requests that arrive on the socket. Its second
+        argument is ``handle``, which it can call for the normal response."""
         self._clock = clock or Clock(1.0)
         self._objects: dict[tuple[str, str, str], Object] = {}
         self._published: set[tuple[str, str, str]] = set()
@@ -116,8 +121,8 @@ class KubernetesApi:
         self._objects[key] = {"kind": key[0], "apiVersion": KINDS[key[0]][0], **new}
 
     def put_all(self, objects: Iterable[Object]) -> None:
-        """Puts all objects that controllers have created, and removes those of the last call that
-        are missing now."""
+        """Replaces the objects that controllers create: stores these objects, and removes any that
+        the previous call stored and this call omits."""
         published = set()
         for obj in objects:
             self.put(obj)
@@ -170,7 +175,7 @@ class KubernetesApi:
         return Response(response.status, response.body, {"date": date, **response.headers})
 
     def check(self, request: Request, target: Target) -> None:
-        """Raises StatusError if the request is forbidden. Here, everything is allowed."""
+        """A hook in which a subclass can forbid a request by raising StatusError."""
 
     def respond(self, request: Request) -> Response:
         """Returns the requested object or list. Raises StatusError."""

@@ -1,4 +1,8 @@
-"""Finds loopback addresses that no other program uses."""
+"""Allocates loopback addresses and ports for the sandbox's servers.
+
+In Kubernetes, every pod has its own address and CouchDB listens on the same port in each. Linux
+routes all of 127.0.0.0/8 to loopback, so we can imitate that without configuring the network.
+"""
 
 import secrets
 import socket
@@ -22,11 +26,11 @@ def is_free(host: str, port: int) -> bool:
 
 
 class Addresses:
-    """Assigns a loopback address to each node, and ports on it.
+    """Assigns a loopback address to each node, and finds free ports on it.
 
-    If the system has only 127.0.0.1, like macOS, all nodes share it. The addresses start at a
-    random point in 127.0.0.0/8, so that concurrent sandboxes do not collide, or at ``first``, which
-    may be an IPv6 address.
+    Addresses are consecutive. They start at a random point in 127.0.0.0/8, so that concurrent
+    sandboxes are unlikely to collide, or after ``first``, which may be an IPv6 address. On a system
+    that has only 127.0.0.1, such as macOS, all nodes share that address and use different ports.
     """
 
     def __init__(self, first: str | None = None) -> None:

@@ -1,7 +1,9 @@
-"""Reads manifests: YAML from ``helm template``, ``kubectl get -o yaml`` or written by hand.
+"""Reads manifests: YAML from ``helm template``, from ``kubectl get -o yaml``, or written by hand.
 
-It refuses what an API server would refuse. A message names the file and the object, but never
-quotes them, since a line of a manifest may contain a password.
+A rehearsal (``demo --manifest``) should not succeed with manifests that an API server would reject.
+So we check the types of the fields that the sandbox uses (see ``objects.py``), a StatefulSet's
+selector, and the base64 in Secrets. An error message identifies the file and the object, but never
+quotes their contents, because any line may contain a password.
 """
 
 import base64
@@ -30,13 +32,15 @@ class ManifestError(SandboxError):
 
 @dataclass(slots=True)
 class Manifests:
-    """The objects by kind, namespace and name, and the kinds of those that are not used."""
+    """The Kubernetes objects that have been read from manifests."""
 
     objects: dict[tuple[str, str, str], Object] = field(default_factory=dict, repr=False)
+    """The objects that the sandbox uses, by kind, namespace and name."""
     skipped_kinds: list[str] = field(default_factory=list)
+    """The kind of each object that was ignored because the sandbox does not simulate it."""
 
     def find(self, kind: str, namespace: str | None = None) -> list[Object]:
-        """Returns all objects of a kind in their order, of all namespaces with None."""
+        """Returns the objects of a kind in the order of reading, from one namespace or from all."""
         return [
             obj
             for (obj_kind, obj_namespace, _), obj in self.objects.items()
@@ -94,7 +98,7 @@ def add(manifests: Manifests, content: bytes | str, title: str, namespace: str) 
 
 
 def _expand(files: Sequence[str]) -> Iterator[str]:
-    """Yields the names, with those of the files in a folder in place of the folder."""
+    """Yields the file names, replacing each folder by the YAML and JSON files directly in it."""
     for name in files:
         if name == STANDARD_INPUT or not Path(name).is_dir():
             yield name
@@ -139,9 +143,10 @@ def _add(manifests: Manifests, document: Any, title: str, namespace: str) -> Non
 
 
 def _data(obj: Object) -> dict[str, str]:
-    """Returns the data as the API server stores it: all values of a Secret are in base64.
+    """Returns the data as the API server stores it, with all values of a Secret in base64.
 
-    A placeholder that another program will replace is kept as it is.
+    A Secret's ``data`` may contain a placeholder that another program will replace, such as
+    ``${PASSWORD}``. That is not valid base64, so we treat it as plain text instead of rejecting it.
     """
     data = msgspec.convert(obj.get("data", {}), dict[str, str])
     texts = msgspec.convert(obj.pop("stringData", {}), dict[str, str])

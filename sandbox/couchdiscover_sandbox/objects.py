@@ -13,7 +13,7 @@ Object = dict[str, Any]
 
 
 class Part(Struct, rename="camel"):
-    """A part of an object."""
+    """The base class of all types here, which maps snake_case fields to Kubernetes' camelCase."""
 
 
 class Reference(Part):
@@ -62,7 +62,7 @@ class Port(Part):
 
 
 class Mount(Part):
-    """Where a container has a volume."""
+    """An entry of ``volumeMounts``."""
 
     name: str
     mount_path: str
@@ -275,5 +275,5 @@ Spec = TypeVar("Spec", bound=Part)
 
 
 def spec_of(obj: Object, kind: type[Spec]) -> Spec:
-    """Returns the spec of an object. Raises msgspec.ValidationError, whose text has no values."""
+    """Parses an object's ``spec``. Raises msgspec.ValidationError, whose text quotes no values."""
     return msgspec.convert(obj.get("spec", {}), kind)

@@ -1,8 +1,10 @@
-"""Nodes of an installed CouchDB release, each a process with its own loopback address.
+"""Runs real CouchDB nodes on this machine, each as a process with its own loopback address.
 
-They do not use EPMD, a daemon that would outlive the sandbox. Instead, each node listens for the
-Erlang distribution on the same port of its own address (``-erl_epmd_port``, Erlang/OTP 23.1 and
-later), and Erlang reads the host names from a file.
+Erlang nodes normally find each other through DNS and EPMD, a daemon that maps node names to ports.
+Neither suits the sandbox: the pods' host names do not exist in DNS, and EPMD would outlive the
+sandbox. So Erlang reads the host names from a file, and every node listens for its peers on the
+same port of its own address, which makes EPMD unnecessary (``-erl_epmd_port``, Erlang/OTP 23.1 and
+later).
 """
 
 import contextlib
@@ -28,8 +30,11 @@ LOG_LINES = 20
 """How many lines of its log to show if a node does not start."""
 
 _GUARD = 'read -r _ || kill -KILL "-$1"'
-"""Kills a process group at the end of the standard input, which closes when this process ends for
-any reason."""
+"""A shell script that prevents a node from outliving this process, even after a SIGKILL.
+
+The script waits for the end of its standard input, a pipe that closes when this process ends for
+any reason, and then kills the node's process group.
+"""
 
 
 class NodeStartError(SandboxError):
@@ -52,8 +57,8 @@ def program(home: Path) -> Path:
 
 
 class RealNetwork:
-    """What real nodes share: the release in ``home``, a folder, the host names, and the port of the
-    Erlang distribution.
+    """What real nodes share: the default release (``home``), a folder, the host names, and the port
+    on which Erlang nodes connect to each other.
 
     Raises NoReleaseError.
     """
@@ -70,7 +75,8 @@ class RealNetwork:
         self.inetrc = folder / "erl_inetrc"
 
     def add_hosts(self, names: Sequence[str]) -> None:
-        """Adds host names. Nodes read them when they start."""
+        """Assigns addresses to host names, and writes them to the file that nodes read at their
+        start."""
         self.hosts |= {name: self._addresses.host() for name in names if name not in self.hosts}
         lines = ["{lookup, [file]}."]
         for host, address in self.hosts.items():
@@ -79,13 +85,18 @@ class RealNetwork:
 
 
 class RealNode:
-    """A real node, used like the simulated ``Node``.
+    """A real CouchDB process, which is started, stopped and wiped like the simulated ``Node``.
 
-    Its configuration is the release's default with the settings in ``ini``. ``home`` gives it
-    another release than the network's. With ``certificate``, a PEM file with key and chain, it
-    serves https at ``port``. ``arguments`` are more lines of vm.args. With the name ``NO_NAME``,
-    it starts without a name. It also reads the files in ``default.d`` and ``local.d`` of its
-    ``folder``. Raises NoReleaseError.
+    Its configuration consists of the release's defaults, the settings in ``ini``, and any files in
+    ``default.d`` and ``local.d`` below its ``folder``.
+
+    * ``name`` is the Erlang node name. With ``NO_NAME``, the node starts without one.
+    * ``home`` selects another release than the network's.
+    * ``certificate``, a PEM file with the key and the chain, makes the node serve https at
+      ``port``.
+    * ``arguments`` are additional lines for vm.args.
+
+    Raises NoReleaseError.
     """
 
     def __init__(
@@ -174,9 +185,10 @@ class RealNode:
             self.wait()
 
     def wait(self, seconds: float = START_SECONDS) -> None:
-        """Waits until a started node answers and its administrator can log in.
+        """Waits until a started node responds and its administrator can log in.
 
-        Raises NodeStartError after so many seconds, or if the process ends.
+        Raises NodeStartError if the process ends, or if ``seconds`` pass, in which case it is
+        killed.
         """
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline and self.running:
@@ -200,7 +212,10 @@ class RealNode:
             os.killpg(self._process.pid, number)
 
     def stop(self, *, kill: bool = False) -> None:
-        """Ends the process with SIGTERM, or with SIGKILL."""
+        """Ends the process with SIGTERM, and with SIGKILL if it still runs after ``STOP_SECONDS``.
+
+        With ``kill``, sends SIGKILL at once.
+        """
         process, guard = self._process, self._guard
         self._process = self._guard = None
         if process is not None:

@@ -1,5 +1,17 @@
-"""``couchdiscover demo --manifest``: runs ``run`` and ``check`` on the user's own manifests, in the
-sandbox."""
+"""``couchdiscover demo --manifest``: tries out the user's own manifests in the sandbox.
+
+A mistake in the manifests, such as a missing Secret or a wrong NODENAME, normally shows only after
+deployment. A *rehearsal* finds it earlier. It creates simulated nodes that are configured as the
+manifests would configure real ones, and runs the real ``couchdiscover run`` as the manifests would:
+in each pod, as a Job, or from outside if they do not call it. If that succeeds, it runs ``check``.
+
+The order of events matters, so ``Rehearsal`` imitates it. For example, with ``OrderedReady`` the
+second pod is created only when the first one is Ready, which cannot happen while couchdiscover is
+still running in the first pod's initContainer.
+
+A successful rehearsal proves nothing about what was not simulated, so the output ends with a list
+of those things.
+"""
 
 import os
 import re
@@ -55,12 +67,14 @@ def rehearse(
     pace: float = 1.0,
     find_obstacle: FindObstacle = lambda *_: "",
 ) -> int:
-    """Runs ``run``, then ``check``, on the StatefulSet in these manifests.
+    """Rehearses ``run``, and then ``check``, on the StatefulSet in these manifests.
 
-    Returns the exit code of ``run`` if that is not 0, else that of ``check``, or 4 if a pod does
-    not become Ready. ``namespace`` is for objects without one. ``timeout`` is that of ``run``, in
-    seconds. Nodes of several StatefulSets under one Service start as one cluster. Raises
-    ManifestError, and OSError if no address is free.
+    Returns the exit code of ``run`` if that is not 0, and otherwise that of ``check``. If both
+    succeed but a pod is not Ready, returns 4. ``namespace`` applies to objects that specify none,
+    and ``timeout`` is that of ``run``, in seconds. If the manifests do not call couchdiscover, the
+    nodes of several StatefulSets under one Service start as one cluster.
+
+    Raises ManifestError, and OSError if no address is free.
     """
     manifests = read(files, namespace or "default")
     invocations.add_generated(manifests)
@@ -158,13 +172,16 @@ def _find_invocation(manifests: Manifests, chosen: Object) -> Invocation | None:
 
 @dataclass(slots=True)
 class Rehearsal:
-    """A rehearsal in progress. ``neighbours`` are the other StatefulSets that run CouchDB."""
+    """A rehearsal in progress, which plays the StatefulSet controller while couchdiscover runs."""
 
     sandbox: Sandbox
     neighbours: list[Sandbox]
+    """The sandboxes of the other StatefulSets that run CouchDB."""
     echo: Echo
     invocation: Invocation | None
+    """How the manifests call couchdiscover for the chosen StatefulSet, or None if they do not."""
     seconds: float
+    """The requested timeout of ``run``."""
 
     @property
     def sandboxes(self) -> list[Sandbox]:
@@ -173,7 +190,8 @@ class Rehearsal:
 
     @property
     def timeout(self) -> str:
-        """The value of ``run --timeout``. It is short if no pod can start."""
+        """The value of ``run --timeout``: at most 5 s if no pod can start, since waiting cannot
+        help."""
         is_hopeless = all(pod.trouble for pod in self.sandbox.existing.values())
         return f"{min(self.seconds, 5.0 if is_hopeless else self.seconds):g}s"
 
@@ -362,6 +380,7 @@ class Rehearsal:
             return command.start(arguments, environment, file.fileno()), output
 
     def _fields(self, name: str) -> dict[str, str]:
+        """Returns the downward API fields that we simulate for couchdiscover, by ``fieldPath``."""
         pod = self.sandbox.existing.get(name)
         return {
             "metadata.name": name,
@@ -433,5 +452,5 @@ def _kind(request: Request) -> str:
 
 
 def _exit_code(code: int) -> int:
-    """Returns an exit code as a shell shows it: 128 and the number for a signal."""
+    """Converts a return code as a shell does: death by signal N becomes 128 + N."""
     return code if code >= 0 else 128 - code

@@ -1,4 +1,4 @@
-"""CouchDB releases for real nodes: those in COUCHDB_HOME, or else that of conda-forge."""
+"""Finds a CouchDB release for real nodes: in COUCHDB_HOME, or as a download from conda-forge."""
 
 import os
 import re

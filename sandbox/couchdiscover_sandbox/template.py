@@ -77,13 +77,11 @@ _VARIABLE = """\
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """The names and values in the manifests.
-
-    ``service`` is the headless Service, ``folder`` contains the data. An empty ``cookie`` or
-    ``secret`` leaves the variable out.
-    """
+    """The names and values that are filled into the default manifests. Not a Kubernetes
+    Deployment."""
 
     service: str
+    """The name of the headless Service."""
     statefulset: str = "couchdb"
     namespace: str = "default"
     domain: str = "cluster.local"
@@ -92,9 +90,12 @@ class Deployment:
     user: str = "admin"
     password: str = "sandbox password"  # noqa: S105
     secret: str = field(default_factory=lambda: secrets.token_hex(16))
+    """The session secret. If it is empty, COUCHDB_SECRET is omitted."""
     cookie: str = "sandbox-cookie"
+    """The Erlang cookie. If it is empty, COUCHDB_ERLANG_COOKIE is omitted."""
     publish_not_ready: bool = True
     folder: str = "/opt/couchdb/data"
+    """The path at which the data volume is mounted."""
 
     def text(self, replicas: int) -> str:
         """Returns the manifests."""

@@ -1,4 +1,4 @@
-"""CouchDB's error answers."""
+"""Builds CouchDB's error responses. Handlers raise them, and ``Node.handle`` returns them."""
 
 import zlib
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ OK = {"ok": True}
 
 
 class RefusalError(Exception):
-    """CouchDB refuses a request. ``response`` is the answer."""
+    """Aborts the handling of a request. ``response`` is the HTTP error that the client receives."""
 
     def __init__(self, response: Response) -> None:
         super().__init__(response.status)
@@ -19,12 +19,12 @@ class RefusalError(Exception):
 def refusal(
     status: int, error: str, reason: str, headers: Mapping[str, str] | None = None
 ) -> RefusalError:
-    """Returns an error answer, to be raised."""
+    """Returns an exception for an error response with CouchDB's usual JSON body."""
     return RefusalError(Response(status, {"error": error, "reason": reason}, headers or {}))
 
 
 def crash(error: str, reason: str) -> RefusalError:
-    """Returns a 500 with the hash of a stack trace."""
+    """Returns the 500 for an internal error. Its ``ref`` imitates CouchDB's stack trace hash."""
     ref = zlib.crc32(f"{error} {reason}".encode())
     body = {"error": error, "reason": reason, "ref": ref}
     return RefusalError(Response(500, body, {"x-couch-stack-hash": str(ref)}))

@@ -1,7 +1,16 @@
-"""What a release can read of a volume to which another release has written.
+"""Simulates the data that seems to vanish when a node is downgraded to CouchDB 3.3.
 
-Sources: experiments with CouchDB 3.5.2 and 3.3.1. Unlike there, the setting counts only when a node
-starts, nothing is compacted, and a newer shard file is lost by a write, not already by a read.
+Newer releases can write xxHash checksums instead of MD5 checksums, and 3.5 does so by default
+(``[couchdb] write_xxhash_checksums``). CouchDB 3.3 cannot verify these, so it sees each file as it
+was at its last MD5 checksum. For example, a shard file that was created under 3.5 looks empty under
+3.3, and its database is missing from ``_dbs``. The data reappears after an upgrade, except in the
+files to which 3.3 has written.
+
+We imitate this with a snapshot of the volume, taken before the first xxHash checksum is written.
+
+Sources: experiments with CouchDB 3.5.2 and 3.3.1. The simulator differs from them in three ways: it
+reads the setting only when a node starts, it compacts nothing, and a newer shard file is lost only
+when 3.3 writes to it, whereas on real nodes a read is enough.
 """
 
 from couchdiscover_sandbox.couchdb.member import Member
@@ -9,7 +18,8 @@ from couchdiscover_sandbox.couchdb.volume import File, Volume
 
 
 def open_volume(node: Member) -> None:
-    """Makes the volume of a starting node look as its release sees it."""
+    """Hides or restores data on a starting node's volume, depending on what its release can read.
+    Takes the snapshot if the node is about to write its first xxHash checksum."""
     volume = node.volume
     if node.is_old:
         _hide(volume)
@@ -22,7 +32,8 @@ def open_volume(node: Member) -> None:
 
 
 def _hide(volume: Volume) -> None:
-    """Takes each file back to its last MD5 checksum. A file without one is listed, and empty."""
+    """Reverts each file to its state at its last MD5 checksum, and keeps the newer state in
+    ``volume.hidden``. A file that never had an MD5 checksum still exists, but is empty."""
     before = volume.md5_state
     if before is None or volume.hidden:
         return
@@ -34,7 +45,7 @@ def _hide(volume: Volume) -> None:
 
 
 def _reveal(volume: Volume) -> None:
-    """Brings back what was hidden, except in the files to which CouchDB 3.3 has written."""
+    """Restores what ``_hide`` has hidden, except in the files to which CouchDB 3.3 has written."""
     if not volume.hidden:
         return
     before, now = volume.md5_state or {}, _copy_files(volume)

@@ -1,4 +1,12 @@
-"""The configuration of a simulated node, in sections as ``_config`` returns them."""
+"""The configuration of a simulated node, in sections as ``_config`` returns them.
+
+CouchDB's running configuration can differ from its ini files. A change that is not persisted, for
+example because the file is read-only, takes effect but is lost at the next restart. ``Config``
+therefore keeps both versions.
+
+CouchDB also replaces a plain administrator password with a hash that has a random salt, so two
+nodes that start with the same password end up with different hashes.
+"""
 
 import copy
 import hashlib
@@ -10,7 +18,7 @@ SYSTEM_DBS = ("_users", "_replicator")
 LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 ROUNDS = 10
-"""The rounds of a password hash. CouchDB's 600,000 would only take time."""
+"""The PBKDF2 iterations of a password hash. CouchDB's 600,000 would only slow the tests down."""
 
 Sections = dict[str, dict[str, str]]
 
@@ -29,7 +37,8 @@ def ini_value(text: str) -> str:
 
 
 def ini_sections(*parts: Mapping[str, Mapping[str, str]]) -> Sections:
-    """Returns the settings that CouchDB reads from several ini files. The last value counts."""
+    """Returns the settings that CouchDB reads from several ini files. A later value overrides an
+    earlier one, unless the later value is empty."""
     sections: Sections = {}
     for part in parts:
         for section, texts in part.items():
@@ -47,7 +56,8 @@ def is_hashed(stored: str, *, old: bool = False) -> bool:
 
 
 def hash_password(password: str, *, old: bool = False, salt: str = "") -> str:
-    """Returns the hash that CouchDB stores for an administrator. Keeps a value that is a hash."""
+    """Returns the hash that CouchDB stores for a password. An existing hash is returned as it
+    is."""
     if is_hashed(password, old=old):
         return password
     salt = salt or secrets.token_hex(16)
@@ -67,12 +77,16 @@ def _hash(password: str, scheme: str, salt: str) -> str:
 
 
 class Config:
-    """The configuration of the process (``sections``), and that in its ini files."""
+    """A node's running configuration (``sections``), and the one stored in its ini files.
+
+    ``old`` selects the password hashes of releases before 3.4.
+    """
 
     def __init__(self, sections: Sections, *, old: bool = False) -> None:
         self._old = old
         self.write_error = ""
-        """Erlang's name of the error when the ini file is written, such as ``erofs``."""
+        """The Erlang error with which writes to the ini file fail, such as ``erofs``. It is empty
+        if they succeed."""
         self._stored = copy.deepcopy(sections)
         admins = sections.get("admins", {}).items()
         self.plain_passwords = {user: text for user, text in admins if not is_hashed(text, old=old)}
@@ -116,7 +130,9 @@ class Config:
 
     @property
     def enabled(self) -> bool:
-        """Whether the node has an administrator and listens beyond loopback."""
+        """Whether ``/_cluster_setup`` regards the node as enabled for a cluster: it has an
+        administrator, and listens on an address other than loopback. CouchDB itself excludes only
+        ``127.0.0.1`` (``is_cluster_enabled`` in src/setup/src/setup.erl)."""
         return bool(self.admins) and self.get("chttpd", "bind_address") not in (None, *LOOPBACK)
 
     @property

@@ -1,4 +1,13 @@
-"""Documents with revision trees."""
+"""Simulates CouchDB's documents and their revision trees.
+
+Replication never overwrites a document. It merges the two revision trees, and if neither revision
+descends from the other, both remain as conflicting *leaves*. Every node chooses the same leaf as
+the *winner*: a live leaf before a deleted one, then the highest position, then the highest digest.
+
+We store only the leaves, each with the digests of its ancestors. As in CouchDB, that history is
+trimmed to ``_revs_limit``, so a very old revision that is replicated again is no longer recognized
+as an ancestor, and becomes a conflict.
+"""
 
 import hashlib
 import json
@@ -11,16 +20,19 @@ Json = dict[str, Any]
 
 
 class ConflictError(Exception):
-    """A write does not name a leaf revision of the document."""
+    """A write is not based on a leaf revision of the document, which CouchDB rejects with a 409."""
 
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """A leaf of a document's revision tree. ``ancestors`` has their digests, newest first."""
+    """A leaf of a document's revision tree."""
 
     position: int
+    """The number before the hyphen in ``_rev``, which increases with each edit."""
     digest: str
+    """The hash after the hyphen in ``_rev``."""
     ancestors: tuple[str, ...]
+    """The digests of the ancestors that are still remembered, newest first."""
     body: Mapping[str, Any]
     deleted: bool = False
 
@@ -37,7 +49,11 @@ class Revision:
 
     @classmethod
     def after(cls, parent: "Revision | None", body: Mapping[str, Any], deleted: bool) -> "Revision":
-        """Returns the revision after an edit of ``parent``. Equal edits get equal names."""
+        """Returns the revision that results from an edit of ``parent``.
+
+        The digest depends only on the parent and the edit, so two nodes that make the same edit
+        create the same revision, and no conflict.
+        """
         ancestors = (parent.digest, *parent.ancestors) if parent is not None else ()
         content = json.dumps([deleted, ancestors[:1], body]).encode()
         digest = hashlib.md5(content, usedforsecurity=False).hexdigest()
@@ -78,7 +94,7 @@ class Document:
 
     @cached_property
     def checksum(self) -> int:
-        """Equal for equal documents. Files combine it, so that they can be compared quickly."""
+        """A hash of the ID and the leaf revisions, from which ``File.checksum`` is computed."""
         return hash((self.id, frozenset(leaf.name for leaf in self.leaves)))
 
     def json(self, query: Mapping[str, str]) -> Json:
@@ -96,8 +112,8 @@ class Document:
         return value
 
     def stemmed(self, limit: int) -> "Document":
-        """Returns the document with at most so many revisions in the history of each leaf
-        (CouchDB's src/couch/src/couch_key_tree.erl)."""
+        """Returns the document with each leaf's history trimmed to ``limit`` revisions, which
+        CouchDB calls stemming (src/couch/src/couch_key_tree.erl)."""
         if all(len(leaf.ancestors) < limit for leaf in self.leaves):
             return self
         leaves = (replace(leaf, ancestors=leaf.ancestors[: limit - 1]) for leaf in self.leaves)
@@ -122,7 +138,11 @@ def edit(
     *,
     deleted: bool = False,
 ) -> Document:
-    """Returns a document with one more revision. Raises ConflictError."""
+    """Returns the document after an edit of its leaf ``revision``.
+
+    ``revision`` may be None only to create a document, or to recreate a deleted one. Otherwise,
+    raises ConflictError unless ``revision`` is a leaf.
+    """
     leaves = old.leaves if old is not None else ()
     parent = next((leaf for leaf in leaves if leaf.name == revision), None)
     if revision is None and old is not None and old.winner.deleted and not deleted:

@@ -1,4 +1,8 @@
-"""Answers that are the same for a database and for one of a node's files."""
+"""Handles the endpoints that clustered databases and single database files have in common.
+
+``databases.py`` passes the files of several ranges or copies to these functions, while ``files.py``
+passes a single file.
+"""
 
 import json
 from bisect import bisect_left, bisect_right
@@ -22,7 +26,7 @@ SETTINGS: Json = {
 
 
 def body_object(request: Request) -> Json:
-    """Returns the body as a JSON object. Raises a 400."""
+    """Returns the request's body as a JSON object. Raises a 400 if it is anything else."""
     try:
         body: Any = request.json()
     except ValueError:
@@ -80,7 +84,7 @@ def changes(file: File, query: Mapping[str, str]) -> Json:
 
 
 def setting(request: Request, files: Sequence[File], name: str) -> Response:
-    """Answers ``_security`` or a limit."""
+    """Handles ``_security`` or a limit: a PUT writes to all files, and a read uses the first."""
     if request.method == "PUT":
         for file in files:
             file.put_setting(name, request.json())
@@ -103,9 +107,13 @@ def local_docs(files: Sequence[File], query: Mapping[str, str]) -> Json:
 
 
 def local_answers(files: Sequence[File], name: str, copies: int) -> list[Json | None]:
-    """Returns what a read of a local document can get from the reachable ``files`` of a range with
-    so many ``copies``. CouchDB answers as soon as most copies agree. If another answer was faster,
-    it chooses the highest revision (src/fabric/src/fabric_doc_open.erl)."""
+    """Returns the possible results of reading a local document, where None means "not found".
+
+    ``files`` are the reachable copies of a range, and ``copies`` is the number of copies in the
+    shard map. The result depends on timing: CouchDB responds as soon as a majority of the copies
+    agree, but if a different response arrived earlier, it chooses the highest revision
+    (src/fabric/src/fabric_doc_open.erl).
+    """
     values = [file.local.get(name) for file in files]
     highest = max(filter(None, values), key=lambda body: int(body["_rev"][2:]), default=None)
     return [*(value for value in values if 2 * values.count(value) > copies), highest]

@@ -1,4 +1,8 @@
-"""A simulated node as the network and the other nodes see it."""
+"""The state of a simulated node, without its HTTP interface.
+
+``Node`` depends on the network and on the request handlers, which in turn need the state of the
+nodes. They use this base class of ``Node``, so that the imports are not circular.
+"""
 
 import secrets
 from collections.abc import Iterable
@@ -35,17 +39,18 @@ class Member:
 
     @property
     def is_old(self) -> bool:
-        """Whether the release is older than 3.4: it has older hashes, and no account lockout."""
+        """Whether the release is older than 3.4, which changed password hashes and added
+        lockouts."""
         return self.release < (3, 4)
 
     @property
     def dbs(self) -> File:
-        """The file ``_dbs`` with the shard maps."""
+        """This node's ``_dbs`` database, which contains the shard maps."""
         return self.volume.dbs
 
     @property
     def membership(self) -> File:
-        """The file ``_nodes`` with a document for each member."""
+        """This node's ``_nodes`` database, which contains a document for each member."""
         return self.volume.nodes
 
     @property
@@ -59,16 +64,17 @@ class Member:
         return self.config.get("couchdb", "maintenance_mode")
 
     def uuid(self) -> str:
-        """Returns the UUID. Generates it first if there is none."""
+        """Returns ``[couchdb] uuid``, after generating and storing one if it is not set."""
         if self.config.get("couchdb", "uuid") is None:
             self.config.set("couchdb", "uuid", secrets.token_hex(16))
         return self.config.sections["couchdb"]["uuid"]
 
     def speaks_to(self, other: "Member") -> bool:
-        """Whether Erlang would connect to a node with the other's name.
+        """Whether this node's Erlang naming mode allows a connection to the other node's name.
 
-        With ``-name``, the host needs a dot or a colon (else ``Hostname couchdb-0 is illegal``).
-        With ``-sname``, it must have none.
+        With ``-name``, the other host must contain a dot or a colon, or Erlang reports ``Hostname
+        couchdb-0 is illegal``. With ``-sname``, it must contain neither. A node without a name
+        never connects.
         """
         dotted = "." in other.host or ":" in other.host
         return NO_NAME not in (self.name, other.name) and dotted != self.short_names
@@ -90,9 +96,9 @@ class Member:
         return self.volume.shards.setdefault(shards.path(hash_range), File())
 
     def create_files(self, names: Iterable[str]) -> None:
-        """Creates the files that this node should have of these databases, if they are missing.
+        """Creates the missing shard files that the maps of these databases assign to this node.
 
-        A node does so when it receives a shard map (CouchDB's src/mem3/src/mem3_shards.erl).
+        A real node does so when it receives a shard map (src/mem3/src/mem3_shards.erl).
         """
         for shards in filter(None, map(self.map_of, names)):
             for hash_range, holders in shards.by_range.items():

@@ -1,4 +1,16 @@
-"""The network of simulated nodes: their connections, and the replication of members and maps."""
+"""Simulates the Erlang connections between nodes, and the replication of members and shard maps.
+
+In CouchDB, being a member and being connected are different things. Each node has its own member
+list (``_nodes``) and its own shard maps (``_dbs``), and a change reaches other nodes only over a
+connection, and often after a delay. So nodes can disagree for a while, which couchdiscover must
+tolerate. For example, after a network partition ends, two members without databases take 34 s to
+reconnect, while members with databases take 1 s.
+
+A *silent* node is one that is frozen or behind a partition. Unlike a stopped node, it does not
+refuse connections, so its callers have to wait for a timeout.
+
+The replication of shard copies is in ``replication.py``.
+"""
 
 import random
 from collections import deque
@@ -19,11 +31,11 @@ SETUP_TIME = 7.0
 """Seconds after which Erlang stops trying to connect to a node (``net_setuptime``)."""
 
 POLL = 0.05
-"""Seconds between two checks whether a wait for a silent node is over."""
+"""Seconds between two checks of whether a wait for a silent node is over."""
 
 
 class Network(Clock):
-    """The nodes by their names, the connections between them, and their replication."""
+    """All simulated nodes by name, the connections between them, and their shared clock."""
 
     def __init__(self, *, pace: float = 1.0) -> None:
         super().__init__(pace)
@@ -56,8 +68,12 @@ class Network(Clock):
         )
 
     def reachable(self, a: Member, b: Member) -> bool:
-        """Whether two nodes could connect: both run, have the same cookie, can resolve each other's
-        name, and are not separated."""
+        """Whether ``a`` could connect to ``b``.
+
+        Both must be running and not frozen, have the same cookie, and accept the form of each
+        other's name. In addition, DNS must resolve the host of ``b`` unless it is an IP address,
+        and no partition may separate the nodes.
+        """
         is_address = ":" in b.host or b.host.replace(".", "").isdigit()
         return (
             (a is not b and a.running and b.running and not a.frozen and not b.frozen)
@@ -83,7 +99,8 @@ class Network(Clock):
             del self.nodes[node.name]
 
     def cut(self, a: str, b: str) -> None:
-        """Separates the nodes whose names end with ``a`` from those whose names end with ``b``."""
+        """Creates a network partition between the nodes whose names end with ``a`` and those whose
+        names end with ``b``. Their existing connections close at once."""
         with self.lock:
             self.settle()
             self._cuts.add(frozenset((a, b)))
@@ -92,7 +109,7 @@ class Network(Clock):
                     self.disconnect(name, peer)
 
     def heal(self, a: str, b: str) -> None:
-        """Ends a separation. Members reconnect after the usual delay."""
+        """Ends a partition that ``cut`` created. Members reconnect after the usual delay."""
         with self.lock:
             self.settle()
             self._cuts.discard(frozenset((a, b)))
@@ -102,7 +119,10 @@ class Network(Clock):
                         self.reconnect(node, peer)
 
     def connect(self, a: Member, b: Member) -> bool:
-        """Tries to connect two nodes, and returns whether they are connected."""
+        """Tries to connect two nodes, and returns whether they are connected.
+
+        If either node has databases, a new connection also starts internal replication.
+        """
         if self.linked(a.name, b.name):
             return True
         if not self.reachable(a, b):
@@ -115,10 +135,11 @@ class Network(Clock):
         return True
 
     def wait_for_frozen(self, node: Member, names: Iterable[str]) -> bool:
-        """Waits while a frozen node of these names is connected to ``node``, since it does not
-        answer calls. Returns whether there was one.
+        """Blocks while any of the named nodes is frozen and still connected to ``node``, and
+        returns whether it had to wait.
 
-        With 3.5.2 this took 70 s, until Erlang closed the connection.
+        This imitates a remote call to a frozen node. With 3.5.2, such a call took 70 s, until
+        Erlang closed the connection.
         """
         waited = False
         while any(self.linked(node.name, name) and self.nodes[name].frozen for name in names):
@@ -128,7 +149,8 @@ class Network(Clock):
         return waited
 
     def is_silent(self, node: Member, name: str) -> bool:
-        """Whether ``node`` gets no response from the node with this name, not even a refusal."""
+        """Whether the named node is frozen or partitioned from ``node``, so that a call to it hangs
+        instead of being refused."""
         peer = self.nodes.get(name, node)
         return peer is not node and (peer.frozen or self.parted(node.name, name))
 
@@ -197,7 +219,11 @@ class Network(Clock):
     # -- replication of members and shard maps
 
     def exchange(self, pairs: Iterable[tuple[Member, Member]]) -> None:
-        """Connects pairs of nodes and replicates between them, and from there to other members."""
+        """Connects each pair of nodes if possible, and replicates their members and shard maps.
+
+        A node replicates only to nodes that it lists as members. Whatever changes on the receiving
+        node then spreads to further members.
+        """
         queue = deque(pairs)
         while queue:
             a, b = queue.popleft()
@@ -213,12 +239,18 @@ class Network(Clock):
                     queue.extend(self._spread(target, members, dbs))
 
     def spread(self, node: Member, *, members: Iterable[str] = (), dbs: Iterable[str] = ()) -> None:
-        """Replicates changed documents of a node to all reachable members."""
+        """Replicates changed documents of a node's ``_nodes`` (IDs in ``members``) and ``_dbs``
+        (IDs in ``dbs``) to all reachable members."""
         self.exchange(self._spread(node, set(members), set(dbs)))
 
     def _spread(
         self, start: Member, members: set[str], dbs: set[str]
     ) -> list[tuple[Member, Member]]:
+        """Passes changed documents from ``start`` along the existing connections between members.
+
+        Returns the pairs that ``exchange`` should connect next: each node that was reached, with
+        each of its members whose document is among the changes.
+        """
         # Each node gets the change once: a thousand connected members need a thousand steps, not a
         # million.
         reached = [start]
@@ -243,4 +275,5 @@ class Network(Clock):
         ]
 
     def _lost(self) -> bool:
+        """Decides at random whether one replication of a member list is dropped. See ``loss``."""
         return self.loss > 0 and self.random.random() < self.loss

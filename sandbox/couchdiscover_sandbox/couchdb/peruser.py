@@ -1,4 +1,8 @@
-"""``couch_peruser``, which creates a database for each user.
+"""Simulates ``couch_peruser``, the CouchDB feature that creates a database for each user.
+
+The feature has two pitfalls. A node turns it off if ``_users`` does not exist a few seconds after
+the node has started, which can happen in a new cluster. And only one node is responsible for each
+user, so if the feature is off on that node, the user's database is not created.
 
 Source: CouchDB's src/couch_peruser/src/couch_peruser.erl. Real nodes also catch up on existing
 users when the setting changes. That is not simulated.
@@ -17,8 +21,8 @@ START_PERIOD = "5"
 
 
 def schedule_start(node: Member, network: Network) -> None:
-    """Has a node that has just started disable ``couch_peruser`` if it does not know ``_users`` at
-    the end of the start period."""
+    """Schedules the check at the end of a node's start period, which disables ``couch_peruser`` if
+    the node has no shard map for ``_users`` by then."""
     started_at = node.started_at
 
     def start() -> None:
@@ -37,8 +41,11 @@ def is_enabled(node: Member) -> bool:
 
 
 def creates_database(user_id: str, holders: Sequence[Member]) -> bool:
-    """Whether a new user gets a database. A hash of the ID selects one of the running nodes with
-    the user's document, and no other node steps in."""
+    """Whether a database is created for a new user.
+
+    A hash of the ID selects one of ``holders``, the running nodes that store the user's document.
+    If the feature is off on that node, no other node takes over.
+    """
     ordered = sorted(holders, key=lambda node: node.name)
     owner = ordered[crc32(user_id.encode()) % len(ordered)]
     return user_id.startswith(USER_PREFIX) and is_enabled(owner)

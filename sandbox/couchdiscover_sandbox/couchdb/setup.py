@@ -1,4 +1,13 @@
-"""``/_cluster_setup``: its states and actions, as observed on real nodes."""
+"""Simulates ``/_cluster_setup``, with the states and actions that were observed on real nodes.
+
+CouchDB does not store a setup state. Each node derives it from its own configuration, and from
+whether it can open the system databases. So a node that was ``cluster_finished`` reports
+``cluster_enabled`` again while all copies of a range of ``_users`` are unreachable.
+
+``finish_cluster`` does more than create the system databases. It first overwrites the
+administrators' hashes, the UUID and the session secret on all other members, even if it then fails
+with "Cluster is already finished".
+"""
 
 import json
 from collections.abc import Sequence
@@ -19,7 +28,7 @@ CONNECT_TIMEOUT_FROZEN = 7.05
 
 
 class ClusterSetup:
-    """The cluster setup of a node."""
+    """Handles ``/_cluster_setup`` for one node."""
 
     def __init__(self, node: Member, network: Network, databases: Databases) -> None:
         self._node = node
@@ -38,12 +47,12 @@ class ClusterSetup:
         return "cluster_finished" if finished else "cluster_enabled"
 
     def get(self, request: Request) -> Response:
-        """Answers a GET."""
+        """Handles ``GET /_cluster_setup``."""
         dbs = json.loads(request.query.get("ensure_dbs_exist", json.dumps(SYSTEM_DBS)))
         return Response(200, {"state": self.state(dbs)})
 
     def post(self, request: Request) -> Response:
-        """Answers a POST. Raises RefusalError."""
+        """Handles ``POST /_cluster_setup``. Raises RefusalError."""
         try:
             options: Any = request.json()
         except ValueError:
@@ -87,7 +96,8 @@ class ClusterSetup:
     def _finish(self, dbs: Sequence[str]) -> None:
         node, network = self._node, self._network
         uuid = node.uuid()
-        # Read now and written later, so two concurrent calls exchange their values.
+        # The hashes are read now but written after the wait, so two nodes that finish at the same
+        # time end up with each other's hashes.
         admins = dict(node.config.admins)
         self._wait_connected()
         network.pause(0.02)
@@ -102,8 +112,12 @@ class ClusterSetup:
             self._create_missing(dbs)
 
     def _sync(self, section: str, key: str, value: str | None) -> None:
-        """Sets one value on all other members. CouchDB gives the same reason for each failure
-        (src/setup/src/setup.erl, ``sync_config``)."""
+        """Sets one value on all other members, if there are any.
+
+        Raises a 500 if that fails, because the value is None or a member cannot write its ini file.
+        CouchDB's error blames the admin passwords, whichever setting has failed
+        (src/setup/src/setup.erl, ``sync_config``).
+        """
         peers = [self._network.nodes[name] for name in self._node.members - {self._node.name}]
         if value is not None:
             for peer in peers:
@@ -113,6 +127,7 @@ class ClusterSetup:
         self._network.midway()
 
     def _wait_connected(self) -> None:
+        """Waits until all members are connected, and raises a 500 after a timeout."""
         network = self._network
         waited = 0.0
         while True:

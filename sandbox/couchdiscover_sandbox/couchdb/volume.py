@@ -1,4 +1,11 @@
-"""A node's volume: its database files, with their documents, sequences and UUIDs."""
+"""A simulated node's data volume: its database files, kept in memory.
+
+A clustered database is divided into *ranges* of document ID hashes, and each copy of a range is a
+separate file, such as ``shards/00000000-7fffffff/orders.1700000000``. Each file has its own UUID
+and its own update sequence, so two copies with the same documents can have different sequences.
+couchdiscover reads these values to compare copies, which is why the simulator models single files
+and not just databases.
+"""
 
 import base64
 import hashlib
@@ -28,11 +35,14 @@ AUTH_DESIGN = Document.of(
 
 @dataclass(frozen=True, slots=True)
 class ShardMap:
-    """By range, the nodes with the copies of a database, as in its document in ``_dbs``."""
+    """A database's shard map, parsed from its document in ``_dbs``."""
 
     name: str
+    """The name of the database."""
     suffix: str
+    """The end of its file names: a dot and the time of its creation in Unix seconds."""
     by_range: Mapping[str, tuple[str, ...]]
+    """For each range, the names of the nodes that store a copy."""
 
     @classmethod
     def of(cls, document: Document) -> "ShardMap":
@@ -47,7 +57,7 @@ class ShardMap:
         return [hash_range for hash_range in self.by_range if has_hash(hash_range, doc_id)]
 
     def near(self, hash_range: str) -> list[tuple[str, str]]:
-        """Returns the copies that share documents with a range: the nodes, and the files' paths."""
+        """Returns (node name, file path) for each copy whose range overlaps ``hash_range``."""
         low, high = hash_range.split("-")
         return [
             (name, self.path(key))
@@ -74,16 +84,18 @@ def bounds(hash_range: str) -> tuple[int, int]:
 
 
 class Purge(NamedTuple):
-    """A purge of a document's revisions. The file keeps it for the other copies."""
+    """A record of a purge, which a file keeps so that replication can repeat it on other copies."""
 
     seq: int
+    """The purge's position among the purges of this file, starting at 1."""
     uuid: str
+    """Identifies the purge across copies, so that each copy applies it only once."""
     doc_id: str
     revisions: tuple[str, ...]
 
 
 class File:
-    """A database file. ``docs`` is in the order of the last changes."""
+    """One database file. ``docs`` is ordered by each document's latest change, oldest first."""
 
     def __init__(self) -> None:
         self.uuid = secrets.token_hex(16)
@@ -91,6 +103,7 @@ class File:
         self.live: set[str] = set()
         """The ids of the documents that are not deleted."""
         self.checksum = 0
+        """A combined hash of all documents' leaf revisions, for comparing two files quickly."""
         self.update_seq = 0
         self.size = 0
         """In bytes. Each write makes the file longer."""
@@ -112,7 +125,8 @@ class File:
         return copy
 
     def put(self, document: Document) -> None:
-        """Stores a document, in place of any former version. It forgets old revisions."""
+        """Stores a document in place of its previous version, and trims its revision history to
+        ``_revs_limit``."""
         document = document.stemmed(self.settings.get("_revs_limit", REVS_LIMIT))
         self._forget(document.id)
         self.update_seq += 1
@@ -130,7 +144,7 @@ class File:
         self.checksum ^= old.checksum if old is not None else 0
 
     def get(self, doc_id: str) -> Document | None:
-        """Returns a document, also a deleted one, or None."""
+        """Returns a document even if it is deleted, or None if the file does not contain it."""
         return self.docs.get(doc_id)
 
     def sorted_ids(self) -> tuple[str, ...]:
@@ -224,9 +238,10 @@ class Volume:
         self.others: dict[str, File] = {}
         """Databases that were created on this node only, by name."""
         self.md5_state: Mapping[str, File] | None = None
-        """The files as they were before the first xxHash checksum, None if there is none."""
+        """A snapshot of the files from before the first xxHash checksum was written, or None if
+        none has been written. See ``checksums.py``."""
         self.hidden: Mapping[str, File] = {}
-        """While CouchDB 3.3 runs: the files as a newer release has left them."""
+        """While CouchDB 3.3 runs: the files as a newer release left them, which 3.3 cannot read."""
 
     @property
     def paths(self) -> list[str]:
@@ -263,10 +278,10 @@ class Volume:
 
 
 def checkpoint_id(source: str, target: str) -> str:
-    """Returns the id, without ``_local/``, of the checkpoint of internal replication between files
-    with these UUIDs.
+    """Returns the ID (without ``_local/``) of the replication checkpoint between two files.
 
-    It contains hashes of the UUIDs as Erlang terms (CouchDB's src/mem3/src/mem3_rep.erl).
+    ``source`` and ``target`` are the files' UUIDs. Like CouchDB, we hash each UUID in Erlang's
+    binary term format (src/mem3/src/mem3_rep.erl).
     """
     return f"shard-sync-{_hashed(source)}-{_hashed(target)}"
 
