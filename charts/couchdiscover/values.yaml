@@ -8,10 +8,10 @@ imagePullSecrets: []
 statefulset: ""
 # Its headless Service. Default: the name of the StatefulSet.
 service: ""
-# The Secret with CouchDB's administrator. couchdiscover finds the keys in CouchDB's container. Default: the name of the
-# StatefulSet.
+# The Secret with the credentials of CouchDB's administrator. couchdiscover finds out which keys to read from the
+# environment variables of CouchDB's container. Default: the name of the StatefulSet.
 secret: ""
-# The key of the password in this Secret. Only the notes use it.
+# The key of the password in this Secret. It is only used in the notes that Helm prints.
 passwordKey: adminPassword
 # More objects that couchdiscover may read, if CouchDB's container takes its variables from them.
 otherSecrets: []
@@ -20,37 +20,45 @@ configMaps: []
 # Whether to give new nodes their share of the data. It also adds copies to databases that have fewer than `[cluster] n`.
 # Data that has only grown unevenly is left to `couchdiscover rebalance`.
 rebalance: false
-# Whether a drained pod that an upgrade keeps stays drained. Otherwise keeping the old size takes back a scale-down that
-# has failed halfway.
+# By default, an upgrade cancels the drain of every pod that it keeps, so you can undo a scale-down that failed halfway
+# by upgrading with the old size. Set this to true if such pods should stay drained.
 keepDrains: false
-# Two ways past a refusal of the drain hook. Set them for one upgrade only: `--reuse-values` would keep them.
-# Lets new pods start with old volumes. Keep clients away until these pods have joined.
+# The next two values override a refusal of the drain hook, which runs before each upgrade. Set them for one upgrade
+# only, and remember that `--reuse-values` would keep them.
+#
+# Lets new pods start with the volumes of earlier pods. Keep clients away until these pods have joined.
 reuseClaims: false
-# Pods that a scale-down removes without reading them, unless they are connected members. Their data is left behind.
+# Pods that a scale-down may remove without checking what they store, for example because they will never start again.
+# Documents that only these pods store are left behind. This has no effect on a member that is still connected.
 removeUnread: []
-# `existing` never forms a new cluster, which would hide the loss of all volumes. Set it after the first installation.
+# Set this to `existing` after the first installation. couchdiscover then never forms a new cluster, so that the loss of
+# all volumes causes an error instead of an empty cluster that looks healthy.
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.
 timeout: 5m
 # More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. docs/reference/options.md lists them.
 env: []
 
-# Makes the shared settings the same again after a CouchDB container has restarted between two upgrades. If it is not
-# enabled, the CronJob is suspended, and serves as a template: see "Run it by hand" in README.md.
+# When a CouchDB container restarts, settings that all nodes must share, such as the administrator's password hash, can
+# diverge. The CronJob repairs them without waiting for the next upgrade. If it is not enabled, it is suspended, and
+# only serves as a template for manual runs: see "Run it by hand" in README.md.
 cronJob:
   enabled: false
   schedule: "*/10 * * * *"
 
-# For each container of couchdiscover. Enough to check 100,000 databases, and to move 20,000.
+# The resources of each container of couchdiscover. They are enough to check 100,000 databases, and to move 20,000.
 resources:
   requests:
     cpu: 50m
     memory: 48Mi
   limits:
     memory: 128Mi
-# For the drain and join hooks, which move data. This is merged into `resources`, and wins where both set a number. Moves need 45 MiB,
-# and 4 MiB for each 1,000 databases. For 100,000: {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
-# The parent chart sets the default, because a dependency's new default would also change upgrades with `--reuse-values`.
+# The resources of the drain and join hooks, which move data. They are merged into `resources`, and take precedence
+# where both set a number. Moves need 45 MiB, plus 4 MiB for each 1,000 databases. For 100,000 databases, use
+# {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
+#
+# The default is left to the parent chart, because a new default in a dependency would also affect upgrades with
+# `--reuse-values`.
 moveResources: {}
 
 podLabels: {}

@@ -27,8 +27,9 @@ spec:
       initContainers:
         - name: wait-for-couchdb
           image: localhost/couchdiscover:1.0.0
-          # This command changes nothing. It waits until the system databases answer: add your own with
-          # --ensure-db. A node that is down is only a warning, so it does not stop the application.
+          # This command changes nothing. It waits until the system databases can be read, and you can add
+          # your own databases with --ensure-db. A node that is down only causes a warning, so it does not
+          # keep the application from starting.
           args: [check, --for=serving, --wait, --statefulset=couchdb, --timeout=10m]
           # Only an administrator can read the list of members. The application below does not need these
           # credentials.
@@ -62,7 +63,7 @@ spec:
         - name: app
           image: registry.k8s.io/pause:3.10.1 # replace this with your application
           env:
-            - name: COUCHDB_URL # this Service only leads to Ready pods
+            - name: COUCHDB_URL # this Service only routes to Ready pods
               value: http://couchdb-http:5984
           securityContext:
             allowPrivilegeEscalation: false

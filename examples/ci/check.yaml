@@ -14,7 +14,7 @@ rules:
     resourceNames: [couchdb]
     verbs: [get]
   - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices] # their names are not known in advance
+    resources: [endpointslices] # cannot be limited by name, because Kubernetes generates the names
     verbs: [list]
   - apiGroups: [""]
     resources: [services] # to report a missing or wrong Service

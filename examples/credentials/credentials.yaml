@@ -18,7 +18,7 @@ rules:
   - apiGroups: [""]
     resources: [secrets, configmaps]
     verbs: [create]
-  # To notice a lost Secret.
+  # The Job needs these permissions to detect that the Secret is missing although older PVCs exist.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [couchdb-admin]

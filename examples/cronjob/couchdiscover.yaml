@@ -1,9 +1,10 @@
-# A CronJob that makes shared settings the same on all nodes of the StatefulSet "couchdb". Use it in
-# addition to another example. Kubernetes 1.29 or newer.
+# A CronJob that keeps shared settings identical on all nodes of the StatefulSet "couchdb". Use it in
+# addition to another example. It needs Kubernetes 1.29 or newer.
 #
-# Use it if CouchDB's container can restart without couchdiscover. The official image then creates a new
-# password hash, and the administrator's sessions can fail on other nodes. The CronJob does not form a
-# cluster, so apply it when the cluster exists.
+# Use it if CouchDB's container can restart without couchdiscover running afterwards. The official image
+# then hashes the administrator's password with a new salt, and because session cookies depend on that
+# salt, a session from one node can fail on the others. The CronJob never forms a cluster, so apply it
+# once the cluster exists.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -19,7 +20,7 @@ rules:
     resourceNames: [couchdb]
     verbs: [get]
   - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices] # their names are not known in advance
+    resources: [endpointslices] # cannot be limited by name, because Kubernetes generates the names
     verbs: [list]
   - apiGroups: [""]
     resources: [services] # to report a missing or wrong Service
@@ -59,7 +60,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 0 # the next run is the retry
-      activeDeadlineSeconds: 86400 # couchdiscover waits until lost copies are filled again
+      activeDeadlineSeconds: 86400 # one day, because couchdiscover waits until lost shard copies are rebuilt
       podFailurePolicy:
         rules:
           - action: Ignore # an eviction does not count as a failure
@@ -97,7 +98,8 @@ spec:
                     secretKeyRef:
                       name: couchdb-admin
                       key: COUCHDB_PASSWORD
-                # Only for a change of the credentials: see docs/how-to/rotation.md.
+                # The previous credentials, which are only needed during a rotation: see
+                # docs/how-to/rotation.md.
                 - name: COUCHDB_FORMER_USER
                   valueFrom:
                     secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_USER, optional: true}

@@ -3,8 +3,9 @@
 
 couchdiscover:
   rebalance: true # gives new nodes their share of the data
-  # For the drain and join hooks, which move data: enough for 100,000 databases. This is merged into couchdiscover.resources, and wins
-  # where both set a number.
+  # The drain and join hooks, which run before and after an upgrade, need more memory because they move data. This is
+  # enough for 100,000 databases. It is merged into couchdiscover.resources, and takes precedence where both set a
+  # number.
   moveResources:
     requests:
       memory: 128Mi
@@ -16,8 +17,9 @@ couchdb:
   # Change only this number to scale up or down.
   clusterSize: 3
 
-  # No volume is ever deleted for you. After a scale-down, delete the PVCs that the drain hook names. It refuses to
-  # scale up onto them: this chart's probe would give such a pod clients before it is a member.
+  # No volume is ever deleted for you. After a scale-down, delete the PVCs that the drain hook lists. The hook refuses
+  # to scale up onto them, because the official chart's readiness probe would let clients reach such a pod before it is
+  # a member.
   persistentVolumeClaimRetentionPolicy:
     enabled: true
     whenScaled: Retain
@@ -30,10 +32,10 @@ couchdb:
     # couchdb:
     #   uuid: required. Use the output of `openssl rand -hex 16`, and never change it.
     couch_peruser:
-      cluster_start_period: 60 # if `_users` does not exist by then, CouchDB disables databases for each user
+      cluster_start_period: 60 # seconds; if `_users` does not exist by then, CouchDB disables per-user databases
 
-  # The chart's own Secret gets a new password at every upgrade. Name yours in extraSecretName, or
-  # templates/credentials.yaml creates one.
+  # The official chart would generate a new password for its own Secret at every upgrade. Instead, name your Secret in
+  # extraSecretName, or let templates/credentials.yaml create one.
   createAdminSecret: false
 
   image:
@@ -43,8 +45,9 @@ couchdb:
     pullPolicy: IfNotPresent
 
   erlangFlags:
-    # Adds `+Q 65536` to ERL_FLAGS. Otherwise Erlang's memory at the start grows with the container runtime's limit of
-    # open files. The chart writes each entry as `-KEY VALUE`, and -noshell changes nothing.
+    # Adds `+Q 65536` to ERL_FLAGS, because Erlang's memory at startup otherwise grows with the container runtime's
+    # limit of open files. The chart can only write flags as `-KEY VALUE`, so we attach ours to -noshell, which changes
+    # nothing.
     noshell: +Q 65536
 
   resources: # for a small cluster; adjust them
@@ -54,7 +57,8 @@ couchdb:
     limits:
       memory: 1Gi
 
-  # On a busy machine, the defaults kill CouchDB before it has started, and while a drain restarts it.
+  # On a busy machine, the default liveness probe kills CouchDB before it has started, and also while a drain restarts
+  # it.
   livenessProbe:
     initialDelaySeconds: 60
     timeoutSeconds: 5

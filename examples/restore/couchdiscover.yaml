@@ -15,7 +15,7 @@ rules:
     resourceNames: [couchdb]
     verbs: [get]
   - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices] # their names are not known in advance
+    resources: [endpointslices] # cannot be limited by name, because Kubernetes generates the names
     verbs: [list]
   - apiGroups: [""]
     resources: [services] # to report a missing or wrong Service
@@ -48,7 +48,8 @@ metadata:
     app.kubernetes.io/name: couchdiscover
 spec:
   backoffLimit: 3
-  # A day. --timeout starts again after each successful step, so many databases can take much longer.
+  # One day. --timeout restarts after each successful step, so a restore of many databases can take much
+  # longer than --timeout.
   activeDeadlineSeconds: 86400
   ttlSecondsAfterFinished: 86400 # keeps the log for a day
   podFailurePolicy:

@@ -10,7 +10,7 @@ kind: VolumeSnapshotContent
 metadata:
   name: copy-couchdb-0 # has no namespace, so the name must be unique in the cluster
 spec:
-  deletionPolicy: Retain # the snapshot belongs to the original
+  deletionPolicy: Retain # deleting this object must not delete the original's snapshot
   driver: DRIVER
   source:
     snapshotHandle: HANDLE-OF-COUCHDB-0
@@ -31,7 +31,7 @@ kind: VolumeSnapshotContent
 metadata:
   name: copy-couchdb-1 # has no namespace, so the name must be unique in the cluster
 spec:
-  deletionPolicy: Retain # the snapshot belongs to the original
+  deletionPolicy: Retain # deleting this object must not delete the original's snapshot
   driver: DRIVER
   source:
     snapshotHandle: HANDLE-OF-COUCHDB-1
@@ -52,7 +52,7 @@ kind: VolumeSnapshotContent
 metadata:
   name: copy-couchdb-2 # has no namespace, so the name must be unique in the cluster
 spec:
-  deletionPolicy: Retain # the snapshot belongs to the original
+  deletionPolicy: Retain # deleting this object must not delete the original's snapshot
   driver: DRIVER
   source:
     snapshotHandle: HANDLE-OF-COUCHDB-2

@@ -1,5 +1,6 @@
-# Volumes from the snapshots. The StatefulSet uses these PVCs because of their names. It does not
-# matter which pod gets which volume. Kubernetes 1.29 or newer.
+# PVCs that are filled from the snapshots. They have the names that the StatefulSet would give its own
+# PVCs, so it uses them instead of creating empty ones. It does not matter which pod gets which volume.
+# They need Kubernetes 1.29 or newer.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

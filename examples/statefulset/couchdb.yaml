@@ -24,7 +24,7 @@ spec:
     - name: erlang
       port: 9100
 ---
-# This Service is for applications. Unlike the headless one, it only leads to Ready pods.
+# This Service is for applications. Unlike the headless Service, it only routes to Ready pods.
 apiVersion: v1
 kind: Service
 metadata:
@@ -38,7 +38,8 @@ spec:
     - name: couchdb
       port: 5984
 ---
-# Databases have three copies. They stay available if only one pod stops at a time.
+# By default, each shard has three copies, so databases stay available as long as only one pod stops at a
+# time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -54,7 +55,9 @@ kind: StatefulSet
 metadata:
   name: couchdb
   annotations:
-    # These pods are not Ready before they are members, so `couchdiscover scale` may reuse old PVCs.
+    # Declares that these pods only become Ready once they are members of the cluster. Clients therefore
+    # cannot reach a pod that returns with an outdated volume before it has joined, so `couchdiscover
+    # scale` may reuse old PVCs.
     couchdiscover/ready-only-as-member: "true"
   labels:
     app.kubernetes.io/name: couchdb
@@ -77,7 +80,7 @@ spec:
       automountServiceAccountToken: false
       # Gives CouchDB time to finish requests when the pod stops.
       terminationGracePeriodSeconds: 60
-      topologySpreadConstraints: # puts the copies on different Kubernetes nodes
+      topologySpreadConstraints: # spreads the pods, and so the shard copies, over Kubernetes nodes
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -115,14 +118,15 @@ spec:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_PASSWORD
-            # Signs the session cookies. Without it, each node creates its own secret at every start, and
-            # sessions fail on other nodes.
+            # CouchDB signs session cookies with this secret. Without it, each node creates its own secret
+            # at every start, so a session from one node fails on the others.
             - name: COUCHDB_SECRET
               valueFrom:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_SECRET
-            # Anyone who has the cookie controls the nodes. Nodes with different cookies do not connect.
+            # Nodes only connect if they have the same Erlang cookie. Keep it secret, because anyone who
+            # knows it and can reach the Erlang ports controls the nodes.
             - name: COUCHDB_ERLANG_COOKIE
               valueFrom:
                 secretKeyRef:
@@ -136,22 +140,28 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # Otherwise Erlang's memory at the start grows with the container runtime's limit of open files.
+            # +Q caps Erlang's table of ports. Without it, Erlang's memory at startup grows with the
+            # container runtime's limit of open files.
             - name: ERL_FLAGS
               value: +Q 65536
-            # The node name is couchdb@NODENAME. Databases contain this name, so it must never change,
-            # and all nodes must be able to resolve it. If your cluster domain is not cluster.local,
-            # replace it.
+            # The node name is couchdb@NODENAME. It must never change, because each database's shard map
+            # lists the nodes by name, and all nodes must be able to resolve it. If your cluster domain is
+            # not cluster.local, replace it here.
             - name: NODENAME
               value: $(POD_NAME).couchdb.$(POD_NAMESPACE).svc.cluster.local
-          # The pod becomes Ready when its node is in the cluster. Until then, clients would get 404, and
-          # databases that they create could prevent the node from joining. The probe reads `_users` as
-          # the administrator, because this database is only readable in a finished cluster. After the
-          # first success it only checks /_up, so that a new password does not make the pod unready. A pod
-          # that was drained and removed can return with its old volume. Its node then has the databases of
-          # that time, until `couchdiscover run` adds it again: so the probe also reads `decom`. If
-          # /_up requires credentials (401), the probe cannot detect maintenance mode. It uses bash, because
-          # the image has no HTTP client.
+          # This probe keeps the pod from becoming Ready until its node has joined the cluster. Before
+          # that, clients would get 404, and databases that they create could prevent the node from
+          # joining.
+          #
+          # The probe reads `_users` as the administrator, because this database is only readable in a
+          # finished cluster. That is not enough for a pod that was drained and removed, and returns with
+          # its old volume: its node still has the databases of that time, until `couchdiscover run` adds
+          # it again. So the probe also checks that the node's document in `_nodes` does not have `decom`,
+          # the mark of a drained node.
+          #
+          # After its first success, the probe only checks /_up, so that a new password does not make the
+          # pod unready. If /_up requires credentials (401), the probe cannot detect maintenance mode. It
+          # is written in bash, because the image has no HTTP client.
           readinessProbe:
             exec:
               command:
@@ -197,8 +207,8 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /opt/couchdb/data
-            # All nodes need the same UUID at every start. With another UUID, replications start from the
-            # beginning.
+            # All nodes need the same UUID at every start. Replications find their checkpoints by an ID
+            # that depends on the UUID, so with another UUID they start from the beginning.
             - name: uuid
               mountPath: /opt/couchdb/etc/default.d/20-uuid.ini
               subPath: uuid.ini

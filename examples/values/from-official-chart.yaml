@@ -1,5 +1,5 @@
-# The release `db` of the official chart becomes a release of couchdb-cluster, with its volumes, password and UUID.
-# Follow "Existing volumes" in ../../charts/couchdb-cluster/README.md.
+# Values that turn the release `db` of the official chart into a release of couchdb-cluster, keeping its volumes,
+# password and UUID. Follow "Existing volumes" in ../../charts/couchdb-cluster/README.md.
 replicas: 3 # as many as `clusterSize`
 
 existingSecret: couchdb-admin # the copy of step 1

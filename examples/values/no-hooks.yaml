@@ -1,7 +1,8 @@
 # Three nodes for a tool that runs no Helm hooks, such as Pulumi, Tanka with `noHooks`, or `helm template --no-hooks`.
 # Nothing drains a pod there: read "What runs no hooks" in ../../docs/how-to/gitops.md before you change `replicas`.
 
-# It must have COUCHDB_USER, COUCHDB_PASSWORD, COUCHDB_SECRET and COUCHDB_ERLANG_COOKIE.
+# No hook will generate credentials, so this Secret must contain COUCHDB_USER, COUCHDB_PASSWORD, COUCHDB_SECRET and
+# COUCHDB_ERLANG_COOKIE.
 existingSecret: couchdb-admin
 
 config:

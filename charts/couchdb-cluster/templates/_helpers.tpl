@@ -7,8 +7,11 @@
 {{- end }}
 
 {{/*
-The Secret and the key of each of CouchDB's variables, as JSON. Templates must not rely on new defaults in values.yaml:
-`helm upgrade --reuse-values` leaves them out.
+Returns JSON that maps each of CouchDB's secret variables to the `name` of its Secret and its `key`. An entry has
+`isGenerated` if a hook has to generate the value, because the user's own Secret does not supply it.
+
+The keys' defaults are repeated here because `helm upgrade --reuse-values` ignores defaults that a newer chart has added
+to values.yaml. For the same reason, no other template may rely on such a default.
 */}}
 {{- define "couchdb-cluster.secretKeys" -}}
 {{- $own := include "couchdb-cluster.name" . }}
@@ -29,7 +32,7 @@ The Secret and the key of each of CouchDB's variables, as JSON. Templates must n
 {{- toJson $sources }}
 {{- end }}
 
-{{/* The UUID in `config`. Without one, a hook creates a ConfigMap with a random one. */}}
+{{/* The UUID that the user has set in `config`, or "". If it is empty, a hook creates a ConfigMap with a random UUID. */}}
 {{- define "couchdb-cluster.uuid" -}}
 {{ (default dict (default dict .Values.config).couchdb).uuid | default "" }}
 {{- end }}
@@ -40,15 +43,19 @@ The Secret and the key of each of CouchDB's variables, as JSON. Templates must n
 {{- end }}
 
 {{/*
-Kubernetes copies these labels to the PVCs. So they lack app.kubernetes.io/instance, by which Argo CD can take an object
-for its own, and prune it.
+The labels that select CouchDB's pods.
+
+Kubernetes copies a StatefulSet's selector labels to its PVCs. We therefore leave out app.kubernetes.io/instance: Argo
+CD can treat an object with that label as its own, and could then prune the PVCs.
 */}}
 {{- define "couchdb-cluster.selector" -}}
 app.kubernetes.io/name: couchdb
 couchdiscover/statefulset: {{ include "couchdb-cluster.name" . }}
 {{- end }}
 
-{{/* The labels of the chart, and the user's. Takes a list of the context and these labels. */}}
+{{/*
+The chart's labels merged with the user's, which cannot override them. Takes a list: the context, and the user's labels.
+*/}}
 {{- define "couchdb-cluster.labels" -}}
 {{- $own := include "couchdb-cluster.selector" (first .) | fromYaml }}
 {{- merge $own (dict "app.kubernetes.io/instance" (first .).Release.Name) (last . | default dict) | toYaml }}
@@ -67,7 +74,10 @@ metadata:
   {{- end }}
 {{- end }}
 
-{{/* Some of CouchDB's variables, from their Secrets. Takes a list of the context and their names. */}}
+{{/*
+Entries for a container's `env` that read variables from their Secrets. Takes a list: the context, and then the names of
+the variables.
+*/}}
 {{- define "couchdb-cluster.fromSecret" -}}
 {{- $sources := include "couchdb-cluster.secretKeys" (first .) | fromJson }}
 {{- range rest . }}
@@ -80,8 +90,10 @@ metadata:
 {{- end }}
 
 {{/*
-The variables of couchdiscover, in the pods and in the Jobs. The former credentials are only for a change of the password,
-and are in the Secret with the password.
+The environment variables that couchdiscover needs both in CouchDB's pods and in the Jobs.
+
+COUCHDB_FORMER_USER and COUCHDB_FORMER_PASSWORD are the previous credentials, which are only needed during a password
+rotation. They are therefore optional keys of the Secret that holds the current password.
 */}}
 {{- define "couchdb-cluster.couchdiscoverEnv" -}}
 {{- $secret := (include "couchdb-cluster.secretKeys" . | fromJson).COUCHDB_PASSWORD.name }}
@@ -92,7 +104,12 @@ and are in the Secret with the password.
 {{- concat $env (.Values.couchdiscover.env | default list) | toYaml }}
 {{- end }}
 
-{{/* The context for the templates of the chart couchdiscover, as JSON: its values, and those that follow from ours. */}}
+{{/*
+Builds the context (Values, Release and Capabilities) for the templates of the subchart couchdiscover, as JSON.
+
+Helm can only pass fixed values to a subchart, but some of the values, such as the names of the StatefulSet and of the
+Secret, have to be computed from ours. So we merge them in here, and include the subchart's templates ourselves.
+*/}}
 {{- define "couchdb-cluster.hooks" -}}
 {{- $name := include "couchdb-cluster.name" . }}
 {{- $env := include "couchdb-cluster.couchdiscoverEnv" . | fromYamlArray }}
@@ -121,8 +138,10 @@ and are in the Secret with the password.
 {{- end }}
 
 {{/*
-The ini file. With require_valid_user, CouchDB would refuse the readiness probe, so /_up stays open. A probe with the
-administrator's password could lock the account.
+CouchDB's ini file: the user's `config`, plus the settings that the chart needs.
+
+With require_valid_user, CouchDB would reject the readiness probe's anonymous request, so we exempt /_up. The probe does
+not log in instead, because failed logins with the administrator's password could lock the account.
 */}}
 {{- define "couchdb-cluster.ini" -}}
 {{- $config := deepCopy (.Values.config | default dict) }}
@@ -134,7 +153,10 @@ administrator's password could lock the account.
 {{- $_ := set $config "prometheus" (merge (dict "additional_port" true "bind_address" "any" "port" 17986) ($config.prometheus | default dict)) }}
 {{- end }}
 {{- if include "couchdb-cluster.uuid" . }}
-{{- /* As in the hook's ConfigMap: if `_users` does not exist by then, CouchDB disables databases for each user. */}}
+{{- /*
+couch_peruser disables per-user databases if `_users` does not exist when its start period ends, so we extend that
+period. The ConfigMap that the hook creates contains this setting too, but is not used if the user sets a UUID.
+*/}}
 {{- $_ := set $config "couch_peruser" (merge ($config.couch_peruser | default dict) (dict "cluster_start_period" 60)) }}
 {{- end }}
 {{- range $section, $settings := $config }}
@@ -147,7 +169,10 @@ administrator's password could lock the account.
 {{- end }}
 {{- end }}
 
-{{/* Takes a list of defaults and the user's values. Each key of the user replaces the default, and null removes it. */}}
+{{/*
+Merges the user's values into defaults: each top-level key replaces the default, and null removes it. Takes a list: the
+defaults, and the user's values.
+*/}}
 {{- define "couchdb-cluster.override" -}}
 {{- $result := deepCopy (first .) }}
 {{- range $key, $value := last . }}

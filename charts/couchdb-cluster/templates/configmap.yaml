@@ -1,4 +1,7 @@
-{{- /* Argo CD syncs only if an object other than a hook differs. So new values of the hooks change this one. */}}
+{{- /*
+Argo CD only syncs if an object other than a hook differs, so it would ignore new values that affect only the hooks. We
+put a checksum of those values on this ConfigMap, so that changing them makes an ordinary object differ.
+*/}}
 {{- $checksum := (include "couchdb-cluster.hooks" . | fromJson).Values | toJson | sha256sum -}}
 apiVersion: v1
 kind: ConfigMap

@@ -1,4 +1,4 @@
-# Databases have three copies. They stay available if only one pod stops at a time.
+# By default, each shard has three copies, so databases stay available as long as only one pod stops at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 {{ include "couchdb-cluster.metadata" (dict "chart" .) }}

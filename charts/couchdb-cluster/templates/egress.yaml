@@ -1,6 +1,9 @@
 {{- /*
-Helm creates ordinary objects only after the first hooks, so their Jobs get the same rules from a hook. That one cannot
-serve the nodes, too: Helm deletes it during each upgrade.
+Allows the outgoing traffic that CouchDB and couchdiscover need, for a namespace that denies it by default.
+
+We render the same rules twice. Helm creates ordinary objects only after the pre-install and pre-upgrade hooks have run,
+so the Jobs of those hooks need a policy that is itself a hook. That policy cannot also cover CouchDB's pods, because
+Helm deletes it during each upgrade.
 */}}
 {{- $egress := .Values.networkPolicy.egress | default dict }}
 {{- $hook := dict

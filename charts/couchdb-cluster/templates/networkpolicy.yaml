@@ -8,7 +8,8 @@ spec:
       {{- include "couchdb-cluster.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Anyone who can reach the Erlang ports and has the cookie controls the node.
+    # Only CouchDB's pods may reach the Erlang ports, because anyone who can reach them and knows the Erlang cookie
+    # controls the node.
     - ports:
         - port: 4369
         - port: 5984

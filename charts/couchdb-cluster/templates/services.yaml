@@ -1,4 +1,4 @@
-# For applications. It only leads to Ready pods.
+# The Service for applications, which only routes to Ready pods.
 apiVersion: v1
 kind: Service
 {{- $service := .Values.service | default dict }}
@@ -16,7 +16,8 @@ spec:
       protocol: {{ .protocol | default "TCP" }}
     {{- end }}
 ---
-# Gives each pod a DNS name, also before it is Ready. The nodes reach each other by these names.
+# The headless Service gives each pod the DNS name by which the other nodes reach it. It also publishes pods that are
+# not Ready, because nodes must find each other while they are still starting.
 apiVersion: v1
 kind: Service
 {{ include "couchdb-cluster.metadata" (dict "chart" . "suffix" "-nodes") }}

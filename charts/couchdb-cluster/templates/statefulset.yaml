@@ -1,4 +1,7 @@
-{{- /* Nothing in the pod template may depend on the replicas: scaling must not restart the pods that stay. */}}
+{{- /*
+Nothing in the pod template may depend on `replicas`. Kubernetes restarts all pods when the template changes, so scaling
+would otherwise also restart the pods that stay.
+*/}}
 {{- $name := include "couchdb-cluster.name" . }}
 {{- $couchdiscover := (include "couchdb-cluster.hooks" . | fromJson).Values }}
 {{- $selector := dict "matchLabels" (include "couchdb-cluster.selector" . | fromYaml) }}
@@ -46,7 +49,10 @@ spec:
       {{- end }}
       {{- end }}
       {{- end }}
-      {{- /* Not two constraints: the scheduler would ignore both on Kubernetes nodes without a zone. */}}
+      {{- /*
+      We spread the pods over zones with a topology constraint, but over Kubernetes nodes with an anti-affinity. With
+      two constraints, the scheduler would ignore both on Kubernetes nodes that have no zone label.
+      */}}
       {{- $zones := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector }}
       {{- $apart := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
       {{- $affinity := deepCopy (.Values.affinity | default dict) }}
@@ -67,12 +73,14 @@ spec:
           "fsGroupChangePolicy" "OnRootMismatch"
           "seccompProfile" (dict "type" "RuntimeDefault")
         ) .Values.podSecurityContext) | nindent 8 }}
-      # CouchDB keeps running. Then couchdiscover decides when the pod may become Ready.
+      # CouchDB is a native sidecar: an initContainer that keeps running. couchdiscover starts after it, and because a
+      # pod cannot become Ready before its initContainers have finished, couchdiscover decides when clients may reach
+      # the node.
       initContainers:
         {{- with .Values.extraInitContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        - name: copy-config # the volume local-config would hide the ini files of a derived image
+        - name: copy-config # checks the data volume, and copies the image's ini files, which the volume local-config would hide
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command:
@@ -123,7 +131,10 @@ spec:
             {{- with .Values.extraPorts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          {{- /* Erlang adds the pod's host name to -name. Without +Q, its memory grows with the limit of open files. */}}
+          {{- /*
+          Erlang completes `-name couchdb` with the pod's host name. +Q caps Erlang's table of ports, whose memory would
+          otherwise grow with the container's limit of open files.
+          */}}
           {{- $flags := "-name couchdb +Q 65536" }}
           env:
             {{- include "couchdb-cluster.fromSecret" (list . "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE") | trim | nindent 12 }}
@@ -155,11 +166,11 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 5
             failureThreshold: 6
-          lifecycle: # until no Kubernetes node sends new connections to a pod that is being deleted
+          lifecycle: # delays the stop, so that Kubernetes nodes can first stop sending new connections to this pod
             preStop:
               exec:
                 command: [sleep, "3"]
-          securityContext: # the official image writes below /opt/couchdb when it starts
+          securityContext: # not read-only, because the official image writes below /opt/couchdb when it starts
             {{- include "couchdb-cluster.override" (list $restricted .Values.containerSecurityContext) | nindent 12 }}
           resources:
             {{- toYaml (.Values.resources | default dict) | nindent 12 }}
@@ -169,7 +180,8 @@ spec:
               {{- with .Values.storage.subPath }}
               subPath: {{ quote . }}
               {{- end }}
-            # A restarted container keeps the administrator's hash, which sessions need to be the same on all nodes.
+            # CouchDB stores the administrator's password hash here, and sessions only work across nodes if all have the
+            # same hash. The volume preserves the hash when the container restarts.
             - name: local-config
               mountPath: /opt/couchdb/etc/local.d
             {{- if not (include "couchdb-cluster.uuid" .) }}
@@ -201,7 +213,8 @@ spec:
               mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               readOnly: true
       containers:
-        # A pod needs an ordinary container. CouchDB stops after it, so its delay lets the Service drop the pod first.
+        # A pod needs at least one ordinary container. Kubernetes stops sidecars such as CouchDB only after this
+        # container, so its delay on SIGTERM gives the Service time to stop routing to the pod.
         - name: idle
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
@@ -214,7 +227,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       volumes:
-        - name: local-config # a new pod starts with the Secret's present password
+        - name: local-config # lasts only as long as the pod, so that a new pod uses the Secret's current password
           emptyDir: {}
         {{- if not (include "couchdb-cluster.uuid" .) }}
         - name: uuid

@@ -1,9 +1,10 @@
 {{/*
-The hook that creates CouchDB's Secret and its UUID once. Takes `chart`, and the `variables` of
-couchdiscover/credentials/job.py.
+The hook that creates CouchDB's Secret and the ConfigMap with its UUID, unless they exist. Takes `chart`, and
+`variables`, the environment variables that couchdiscover/credentials/job.py describes.
 
-No release contains these two objects, so neither an uninstallation nor pruning deletes them. Kubernetes cannot limit
-`create` to certain names, so the permissions go when the hooks have succeeded.
+Because a Job creates these two objects, they belong to no release, and neither an uninstallation nor pruning deletes
+them. Kubernetes cannot limit the verb `create` to certain names, so we have Helm delete the Job's permissions as soon
+as the hooks have succeeded.
 */}}
 {{- define "couchdiscover.credentials" -}}
 {{- $name := printf "%s-secrets" (include "couchdiscover.name" .chart) }}

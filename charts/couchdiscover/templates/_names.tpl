@@ -1,4 +1,7 @@
-{{/* The name of all objects. It leaves room for a suffix, and for the one that a CronJob adds. */}}
+{{/*
+The base name of this chart's objects. The release name is truncated to leave room for our own suffixes, and for the
+suffix that a CronJob adds to the names of its Jobs.
+*/}}
 {{- define "couchdiscover.name" -}}
 {{ .Release.Name | trunc 38 | trimSuffix "-" }}-couchdiscover
 {{- end }}

@@ -1,4 +1,7 @@
-{{/* Helm does not show the notes of a dependency, so a parent chart includes them. Takes this chart's context. */}}
+{{/*
+The text that Helm prints after an installation or upgrade. It is a named template so that a parent chart can include
+it, because Helm does not show the notes of a dependency. Takes this chart's context.
+*/}}
 {{- define "couchdiscover.notes" -}}
 {{- if . }}{{/* the subchart can be switched off */}}
 {{- $kubectl := printf "kubectl --namespace %s" .Release.Namespace -}}

@@ -1,4 +1,4 @@
-{{/* Everything that needs no value of a parent chart. Takes this chart's context. */}}
+{{/* All objects that this chart can render without values from a parent chart. Takes this chart's context. */}}
 {{- define "couchdiscover.objects" -}}
 {{ include "couchdiscover.reader" (dict "chart" . "name" (include "couchdiscover.name" .)) }}
 ---
@@ -10,8 +10,11 @@
 {{- end }}
 
 {{/*
-Forms the cluster, adds new nodes, and removes drained ones. The cluster's state does not follow from .Release.IsUpgrade:
-after a failed installation, the next try is an upgrade.
+The join hook, which runs after Helm has applied the StatefulSet. It forms the cluster, adds new nodes, and removes
+drained nodes from the cluster.
+
+We cannot derive --cluster-state from .Release.IsUpgrade: after a failed installation, the next attempt is an upgrade,
+although the cluster may not exist yet.
 */}}
 {{- define "couchdiscover.after" -}}
 {{- $name := include "couchdiscover.name" . }}
@@ -23,7 +26,7 @@ after a failed installation, the next try is an upgrade.
 {{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $name "events" $events "args" $args "movesData" true) }}
 {{- end }}
 
-{{/* For `helm test`. It is a pod, because `helm test --logs` fails for a Job. */}}
+{{/* The check that `helm test` runs. It is a bare pod, because `helm test --logs` fails for a Job. */}}
 {{- define "couchdiscover.test" -}}
 {{- $name := include "couchdiscover.name" . }}
 {{- $pod := include "couchdiscover.pod" (dict "chart" . "account" $name "args" (list "check" "--write-test")) | fromYaml }}
@@ -32,7 +35,10 @@ after a failed installation, the next try is an upgrade.
 {{- merge (dict "apiVersion" "v1" "kind" "Pod" "metadata" $metadata) $pod | toYaml }}
 {{- end }}
 
-{{/* `run` in a Job that is not a hook. Kubernetes cannot change a Job, so its name changes with its pods. */}}
+{{/*
+An ordinary Job with `couchdiscover run`, for tools that run no hooks. Kubernetes does not allow changes to a Job's pod
+template, so the name includes a checksum of it, and a change creates a new Job.
+*/}}
 {{- define "couchdiscover.job" -}}
 {{- $name := include "couchdiscover.name" . }}
 {{- $args := list "run" (printf "--cluster-state=%s" .Values.clusterState) }}
@@ -45,7 +51,10 @@ spec:
   {{- $pods | nindent 2 }}
 {{- end }}
 
-{{/* It exists also if it is not enabled, so that `kubectl create job --from` can start `run` at any time. */}}
+{{/*
+The CronJob that repeats `couchdiscover run`. If it is not enabled, it still exists but is suspended, so that `kubectl
+create job --from` can start a run at any time.
+*/}}
 {{- define "couchdiscover.cronJob" -}}
 {{- $name := include "couchdiscover.name" . }}
 {{- $args := list "run" "--cluster-state=existing" -}}

@@ -1,4 +1,6 @@
-{{- /* Renders nothing. It fails for values that would otherwise be ignored, or that would hurt. */}}
+{{- /*
+This template renders nothing. It stops Helm with an explanation if a value would be silently ignored, or would do harm.
+*/}}
 {{- with omit .Values "couchdb" "couchdiscover" "global" }}
 {{- fail (printf "These values would be ignored: %s. Move the values of the official chart under `couchdb:`." (keys . | sortAlpha | join ", ")) }}
 {{- end }}

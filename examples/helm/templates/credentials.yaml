@@ -1,4 +1,7 @@
-{{- /* Creates the Secret once, under the name and the keys that the official chart expects, unless you have your own. */}}
+{{- /*
+Unless you name your own Secret in extraSecretName, a hook creates one once, with the name and the keys that the
+official chart expects.
+*/}}
 {{- $couchdb := .Values.couchdb }}
 {{- if and .Subcharts.couchdiscover (not $couchdb.extraSecretName) }}
 {{- $name := include "couchdb.fullname" .Subcharts.couchdb }}

@@ -21,7 +21,7 @@ rules:
     resourceNames: [couchdb]
     verbs: [get]
   - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices] # their names are not known in advance
+    resources: [endpointslices] # cannot be limited by name, because Kubernetes generates the names
     verbs: [list]
   - apiGroups: [""]
     resources: [services] # to report a missing or wrong Service
@@ -60,8 +60,8 @@ metadata:
   #   argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
 spec:
   backoffLimit: 3
-  # A day. If a pod lost its volume, couchdiscover waits until its copies are filled again. This can take
-  # longer than --timeout.
+  # One day. If a pod has lost its volume, couchdiscover waits until CouchDB has replicated the data back
+  # to it, which can take longer than --timeout.
   activeDeadlineSeconds: 86400
   ttlSecondsAfterFinished: 86400 # keeps the log for a day
   podFailurePolicy:
@@ -104,7 +104,8 @@ spec:
                 secretKeyRef:
                   name: couchdb-admin
                   key: COUCHDB_PASSWORD
-            # Only for a change of the credentials: see docs/how-to/rotation.md.
+            # The previous credentials, which are only needed during a rotation: see
+            # docs/how-to/rotation.md.
             - name: COUCHDB_FORMER_USER
               valueFrom:
                 secretKeyRef: {name: couchdb-admin, key: COUCHDB_FORMER_USER, optional: true}
