@@ -1,4 +1,8 @@
-"""The parts of the bad days that need no nodes: the generator, the ledger and the excuses."""
+"""Guards against mistakes in the bad-days test itself, which could hide a loss of data.
+
+That test (``slow/test_bad_days.py``) disturbs real nodes at random. Its generator of events, its
+ledger of writes and its excuses (documented exceptions) need no nodes, and are tested here.
+"""
 
 import math
 

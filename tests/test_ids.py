@@ -1,4 +1,8 @@
-"""The ids that ``support/ids.py`` gives to parametrized tests."""
+"""Guards against unreadable ids of parametrized tests.
+
+``support/ids.py`` derives an id from a parameter's value where it can. Other values need an
+explicit id.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""The download of packages, from a channel on loopback: nothing may leave a damaged cache."""
+"""Guards against a download of conda packages that leaves a damaged cache.
+
+The packages come from a channel on the loopback interface. Connections break, processes are killed,
+and two installations run at once.
+"""
 
 import hashlib
 import io

@@ -1,4 +1,8 @@
-"""Concurrency and delays of the simulated CouchDB, which recordings do not show."""
+"""Guards the simulated CouchDB's concurrency and delays, which recordings do not show.
+
+If the simulator ignored simultaneous joins, partitions, frozen members or replication delays, other
+tests would pass with code that fails on real nodes.
+"""
 
 from functools import partial
 from typing import Any

@@ -1,4 +1,7 @@
-"""The simulated Kubernetes API compared with recordings of a real one."""
+"""Guards against a simulated Kubernetes API that responds differently from a real one.
+
+Its errors and objects are compared with recordings of a real API server.
+"""
 
 import json
 from typing import Any
@@ -49,7 +52,9 @@ def ask(api: KubernetesApi, path: str, token: str | None = "admin's", method: st
         (f"{CORE}/secrets/couchdb", "stale", "status-401-badtoken"),
     ],
 )
-def test_errors(api: KubernetesApi, path: str, token: str | None, name: str) -> None:
+def test_errors_equal_the_recorded_ones(
+    api: KubernetesApi, path: str, token: str | None, name: str
+) -> None:
     assert ask(api, path, token) == (recorded(name)["code"], recorded(name))
 
 
@@ -67,7 +72,7 @@ def test_errors(api: KubernetesApi, path: str, token: str | None, name: str) -> 
         ),
     ],
 )
-def test_objects(api: KubernetesApi, path: str, name: str) -> None:
+def test_objects_equal_the_recorded_ones(api: KubernetesApi, path: str, name: str) -> None:
     status, simulated = ask(api, path)
     real = recorded(name)
     for obj in (simulated, real, *simulated.get("items", ()), *real.get("items", ())):

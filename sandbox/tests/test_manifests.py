@@ -1,4 +1,8 @@
-"""What a rehearsal reads in manifests: a container's environment, and how CouchDB starts in it."""
+"""Guards against a rehearsal (``demo --manifest``) that misreads the user's manifests.
+
+The rehearsal must work out a container's variables and mounted files, and how CouchDB would start
+with them: its node name, version, zone, Erlang cookie and order of ini files.
+"""
 
 from typing import Any
 
@@ -102,7 +106,9 @@ def reference(kind: str, key: str, **fields: Any) -> dict[str, Any]:
         pytest.param({}, "", id="no value"),
     ],
 )
-def test_a_variable(entry: dict[str, Any], value: str | None) -> None:
+def test_a_variable_is_resolved_from_its_value_or_reference(
+    entry: dict[str, Any], value: str | None
+) -> None:
     context = PodContext(manifests(), "db", {"metadata.name": "couchdb-0"})
     pod = {"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
     env = [pod, {"name": "X", **entry}, {"name": "LATER", "value": "1"}]
@@ -192,7 +198,7 @@ def test_the_version_of_an_image(image: str, version: str) -> None:
 
 @pytest.mark.parametrize(("version", "zone"), [("3.4.3", None), ("3.5.0", None), ("3.5.1", "")])
 def test_the_zone(version: str, zone: str | None) -> None:
-    """An empty zone counts, too."""
+    """A version that reads COUCHDB_ZONE treats even an empty value as a zone."""
     assert start({"COUCHDB_ZONE": ""}, image=f"couchdb:{version}").zone == zone
 
 

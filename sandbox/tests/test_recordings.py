@@ -1,7 +1,7 @@
-"""The simulated CouchDB compared with recordings of real nodes: equal requests, equal answers.
+"""Guards against a simulated CouchDB that responds differently from recorded real nodes.
 
-A ``Recording`` starts with new nodes. Its ``events`` repeat what happened to the real nodes between
-requests. Time is simulated.
+Each ``Recording`` starts with new nodes and replays the recorded requests. Its ``events`` repeat
+what happened to the real nodes between requests. Time is simulated.
 """
 
 import functools

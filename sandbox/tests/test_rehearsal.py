@@ -1,4 +1,8 @@
-"""A rehearsal does not end with 0 if Kubernetes would not start some container of the pod."""
+"""Guards against a rehearsal that approves a pod which Kubernetes would not start.
+
+``demo --manifest`` must not exit with 0 if any container of the pod could not start, and it must
+list all the reasons.
+"""
 
 import json
 from pathlib import Path

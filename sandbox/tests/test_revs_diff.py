@@ -1,6 +1,6 @@
-"""Simulated and real nodes give the same answers to ``_revs_diff``, also for odd lists.
+"""Checks that simulated and real nodes respond alike to ``_revs_diff``, even for odd lists.
 
-A kinder simulator has once hidden that ``adopt`` refused good backups.
+The simulator was once more lenient than CouchDB, which hid that ``adopt`` refused good backups.
 """
 
 import pytest

@@ -1,4 +1,8 @@
-"""The sandbox's Kubernetes objects compared with recorded ones, and the processes of real nodes."""
+"""Guards against unrealistic Kubernetes objects and leftover node processes in the sandbox.
+
+The sandbox's objects are compared with recorded ones. Real nodes that share an address must use
+different ports, and their processes must end when the sandbox is killed.
+"""
 
 import os
 import signal

@@ -1,4 +1,7 @@
-"""Whether the benchmarks run, and whether the numbers of requests meet their goals."""
+"""Guards against benchmarks that no longer run, and against a growing number of requests.
+
+The number of requests must grow only linearly, and must meet the benchmarks' goals.
+"""
 
 import json
 from pathlib import Path
@@ -63,7 +66,7 @@ def test_two_versions_are_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(0.2 < (row.ratio or 0) < 5 for row in rows), "the versions are equal"
 
 
-def test_an_unknown_part(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_part_is_rejected_by_name(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["--only", "nonsense"])
     assert "nonsense" in capsys.readouterr().err

@@ -1,4 +1,8 @@
-"""Whether the reader of the result also has the log."""
+"""Guards the detection of whether stdout and stderr reach the same reader.
+
+A reader who sees only the result (stdout) has not seen the log (stderr), so the result must be
+complete by itself.
+"""
 
 import io
 import os

@@ -1,4 +1,8 @@
-"""``-h`` fits one screen, and ``--help`` has everything."""
+"""Guards against help texts that are too long or garbled.
+
+``-h`` must fit on one screen and show the command's usual options, while ``--help`` must show
+everything without truncating a name.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""The parsing of options. ``test_process.py`` has more invalid ones."""
+"""Guards against misread options, and against errors that do not identify the invalid option.
+
+The tests cover the command line and environment variables, including variables that are meant for
+another program. ``test_process.py`` has more invalid options.
+"""
 
 import os
 import re
@@ -47,7 +51,7 @@ def parse(monkeypatch: pytest.MonkeyPatch) -> Parse:
         ).items(),
     ],
 )
-def test_durations(text: str, seconds: float | None) -> None:
+def test_a_duration_is_converted_to_seconds_or_rejected(text: str, seconds: float | None) -> None:
     if seconds is not None:
         assert parsers.duration(text) == seconds
     else:
@@ -55,8 +59,8 @@ def test_durations(text: str, seconds: float | None) -> None:
             parsers.duration(text)
 
 
-def test_defaults(parse: Parse) -> None:
-    """They also apply if a value is empty, or comes from a Service called couchdiscover."""
+def test_missing_and_empty_options_use_the_defaults(parse: Parse) -> None:
+    """So does COUCHDISCOVER_PORT if Kubernetes has set it for a Service called couchdiscover."""
     empty = {f"COUCHDISCOVER_{name}": "" for name in ("STATEFULSET", "TIMEOUT", "CA_FILE", "SCOPE")}
     assert parse("run", "--size=", **empty, COUCHDISCOVER_PORT="tcp://10.96.0.7:80") == Settings()
     assert "secret" not in repr(Settings(environment={"A": "secret"}))

@@ -1,4 +1,8 @@
-"""The process: invalid options, signals, closed streams and the final message."""
+"""Guards the behaviour of couchdiscover as a process: exit codes, signals and output streams.
+
+For example, a signal must end a run even as PID 1, a closed stream must not change the exit code,
+and the last line must become the container's termination message.
+"""
 
 import json
 import os

@@ -1,4 +1,8 @@
-"""After a signal no step begins, whatever is raised. A second signal ends the process at once."""
+"""Guards against a command that continues to change the cluster after a signal.
+
+After the first signal no further step may begin, whichever exception is raised. A second signal
+must end the process at once, even if the cleanup hangs.
+"""
 
 import signal
 import threading
@@ -32,7 +36,10 @@ def signal_handlers() -> Iterator[None]:
 def test_ctrl_c_stops_a_scale_down(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, clean_up_fails: bool
 ) -> None:
-    """The signal comes while shard maps name placeholders, which a ``finally`` takes out."""
+    """The signal arrives during a move, while shard maps list placeholders (made-up nodes).
+
+    A ``finally`` block removes them.
+    """
     monkeypatch.setattr(observe, "FEW", -1)
     sandbox, failures = with_data(make_sandbox, 4), [Wire(reset=True)] * clean_up_fails
 

@@ -1,4 +1,8 @@
-"""What a person reads on a terminal, in the log of a pod, and in the message of Helm."""
+"""Guards against output that repeats itself, omits facts or does not suit its reader.
+
+The same run is presented differently on a terminal, in a pod's log and in Helm's message. The
+README's sample output and its links to the code are checked here, too.
+"""
 
 import os
 import pty
@@ -88,7 +92,7 @@ def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox: Make) -> Non
 
 
 def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
-    """The chart's CronJob has the variable of the hooks, too."""
+    """COUCHDISCOVER_RELEASE alone does not indicate a hook: the chart's CronJob sets it too."""
     ended = run(form_cluster(make_sandbox(3)), pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
     assert all(map(TIME.match, ended.err.splitlines()))
     assert "couchdb-1 at " in ended.err
@@ -103,7 +107,7 @@ def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox: Ma
 @pytest.mark.slow
 @pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
 def test_the_log_of_a_job_says_everything_once(make_sandbox: Make, level: str) -> None:
-    """A container has a pipe for each stream. The size causes a warning."""
+    """As in a container, stdout and stderr are separate pipes. ``--size=2`` causes a warning."""
     command = [sys.executable, "-m", "couchdiscover", "--size=2", f"--log-level={level}"]
     sandbox = make_sandbox(3)
     sandbox.network.follow_real_time()

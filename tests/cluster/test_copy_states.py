@@ -1,4 +1,8 @@
-"""What CouchDB's checkpoints prove about two copies."""
+"""Guards against wrong conclusions from the checkpoints of CouchDB's internal replication.
+
+The checkpoints show how far one shard copy has been replicated to another, and whether a copy is
+older than its peer remembers. Misreading them could make an incomplete copy look complete.
+"""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,8 @@
-"""The compact sets and shard maps behave like Python's sets and dictionaries."""
+"""Guards against differences between our compact containers and Python's own.
+
+The sets of files and of copies, and the shard maps, are stored compactly to save memory. They must
+still behave like ordinary sets and dictionaries.
+"""
 
 from hypothesis import given
 from hypothesis import strategies as st

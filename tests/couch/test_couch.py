@@ -1,4 +1,8 @@
-"""CouchDB's client over real HTTP: invalid answers, secrets and sessions."""
+"""Guards our CouchDB client against invalid responses, leaked secrets and account lockouts.
+
+The tests use real HTTP. They also cover the renewal of sessions, paging, unusual names and the
+reuse of connections.
+"""
 
 import json
 import time
@@ -137,7 +141,7 @@ def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) ->
     assert session["info"]["authenticated"] == "cookie"
 
 
-def test_sessions(api: Api) -> None:
+def test_a_session_replaces_the_password_until_it_expires(api: Api) -> None:
     """After an expired session, the request is sent again with user and password."""
     opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=c00kie; Path=/"})
     ended = Response(401, {"error": "unauthorized", "reason": "c00kie"})
@@ -180,7 +184,9 @@ def test_documents_are_read_in_pages(api: Api, monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize(
     ("status", "rollout", "tries"), [(401, False, 3), (403, False, 1), (401, True, 9)]
 )
-def test_refused_logins(status: int, rollout: bool, tries: int) -> None:
+def test_failed_logins_are_too_rare_to_lock_the_account(
+    status: int, rollout: bool, tries: int
+) -> None:
     """The login is tried each second for 15 minutes. CouchDB locks an account after five refused
     logins within five minutes."""
     clock: Any = SimpleNamespace(moment=0.0, monotonic=lambda: clock.moment)

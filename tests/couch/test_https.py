@@ -1,4 +1,8 @@
-"""HTTPS: connections to addresses, with certificates for the pods' host names."""
+"""Guards against sending the password over HTTPS to a node with an invalid certificate.
+
+We connect to a pod's IP address, but its certificate is issued for its host name, so it must be
+verified against that name.
+"""
 
 import ssl
 from pathlib import Path

@@ -1,4 +1,8 @@
-"""Which local documents are equal, and which are those of clients."""
+"""Guards against overlooking a ``_local`` document, or a difference between two of them.
+
+CouchDB does not replicate local documents, so we copy those of clients when a shard copy is
+refilled. They must be distinguished from CouchDB's own checkpoints.
+"""
 
 import msgspec
 import pytest

@@ -1,4 +1,7 @@
-"""The session that stops a paused run must last for some seconds, whatever the timeout is."""
+"""Guards the lifetime of the short session that stops a paused run from writing.
+
+The session must last for some seconds, whichever session timeout is configured in CouchDB.
+"""
 
 import base64
 import time
@@ -15,7 +18,7 @@ from tests.support.nodes import Make, ask, put
     [("", "", 600), ("", "86400", 86400), ("300", "86400", 300), ("1h", "60", 60)],
 )
 def test_the_timeout_is_the_one_that_couchdb_uses(new: str, old: str, timeout: int) -> None:
-    """``new`` and ``old`` are the timeouts in the present and in the former section."""
+    """``new`` is the timeout in ``[chttpd_auth]``, and ``old`` in ``[couch_httpd_auth]``."""
     config = {
         "admins": {"ann": "-pbkdf2-00,salt,10"},
         "chttpd_auth": {"secret": "s", "timeout": new},

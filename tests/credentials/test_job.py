@@ -1,4 +1,8 @@
-"""The Job that creates the Secret and the UUID. It could replace a password, or print one."""
+"""Guards against the credentials Job replacing a password or printing one.
+
+The Job creates the Secret and the UUID. It must create them only once, even if responses are lost,
+and must neither change a user's own Secret nor replace a lost one.
+"""
 
 import re
 from base64 import b64decode

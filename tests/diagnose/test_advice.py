@@ -1,5 +1,8 @@
-"""Advice in the documentation and in messages that a single problem does not cover, followed step
-by step."""
+"""Guards against advice that does not work when it is followed step by step.
+
+The advice comes from the documentation, and from messages that are not covered by the test of a
+single problem.
+"""
 
 from dataclasses import replace
 

@@ -1,5 +1,7 @@
-"""Ordinary states that look like problems. ``test_situations.py`` asserts all problems of the other
-states."""
+"""Guards against reporting a problem for an ordinary state that only looks like one.
+
+For the other states, ``test_situations.py`` asserts the complete list of problems.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""Which node's shared settings (password hashes, UUID, session secret) the other nodes get."""
+"""Guards against copying shared settings from the wrong node.
+
+All nodes need the same password hashes, UUID and session secret. The tests show which differences
+are repaired, from which node, and which are only reported.
+"""
 
 from typing import Any
 
@@ -166,7 +170,9 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
         ),
     ],
 )
-def test_repairs(nodes: list[Node], more: dict[str, Any], repairs: list[Repair]) -> None:
+def test_differing_settings_lead_to_the_expected_repairs(
+    nodes: list[Node], more: dict[str, Any], repairs: list[Repair]
+) -> None:
     assert list(compare_settings(observation(*nodes, size=len(nodes), **more)).repairs) == repairs
 
 

@@ -1,4 +1,7 @@
-"""The Jobs of the charts say how to start ``run`` if a problem advises it."""
+"""Guards against ``FIXED_BY_RUN`` drifting from the problems whose messages advise ``run``.
+
+The charts' Jobs depend on that set, because for these problems they explain how to start ``run``.
+"""
 
 from couchdiscover.diagnose.keys import FIXED_BY_RUN, ProblemKey
 from couchdiscover.diagnose.problems import PROBLEMS

@@ -1,4 +1,8 @@
-"""A rollback to CouchDB 3.3 hides what 3.5 wrote, so no command may end with 0 after it."""
+"""Guards against a rollback from CouchDB 3.5 to 3.3 that goes unnoticed.
+
+CouchDB 3.3 cannot verify the checksums that 3.5 writes by default, so that data seems to vanish. No
+command may exit with 0 after such a rollback.
+"""
 
 from pathlib import Path
 
@@ -208,7 +212,7 @@ def test_commands_that_only_read_mark_nothing(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize("pod", [None, LAST])
 def test_a_run_that_fails_has_marked_the_volume(make_sandbox: Make, pod: str | None) -> None:
-    """It is the failure that makes Helm roll back."""
+    """The marker is needed most after a failed run, because that failure makes Helm roll back."""
     sandbox = form_cluster(make_sandbox(3, version=OLD))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.pause_replication(LAST)
@@ -282,8 +286,10 @@ def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox: Make)
     indirect=True,
 )
 def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) -> None:
-    """Needs only CouchDB 3.3, because the marker is only a name. Newer releases can read the files
-    of 3.5."""
+    """The marker is only a name, so the test creates it by hand and needs only CouchDB 3.3.
+
+    Releases after 3.3 can read the files of 3.5.
+    """
     sandbox = form_cluster(real_sandbox(1))
     put(sandbox, "couchdb-0", MARKER)
     assert_refused(run(sandbox, pod="couchdb-0"))

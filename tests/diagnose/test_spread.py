@@ -1,4 +1,7 @@
-"""When a database's copies are reported as badly spread: only if a move can improve them."""
+"""Guards against warnings about badly spread copies that the user could not act on.
+
+A database may be reported only if moving copies can improve its distribution.
+"""
 
 from typing import Any
 
@@ -52,7 +55,7 @@ A, B, C, D = map(Place, "abcd")
         ),
     ],
 )
-def test_concentrated(
+def test_concentrated_copies_are_reported_only_if_a_move_helps(
     places: list[Place], shard_map: ShardMap, version: str, expected: dict[str, str]
 ) -> None:
     ordinals = range(len(places))
@@ -77,7 +80,9 @@ ZONES = {name(0): "a", name(1): "a", name(2): "b"}
         pytest.param(database("orders", 0, 1), 4, {}, id="a node does not answer"),
     ],
 )
-def test_misplaced(shard_map: ShardMap, size: int, expected: dict[str, str]) -> None:
+def test_misplaced_copies_are_reported_only_if_a_move_helps(
+    shard_map: ShardMap, size: int, expected: dict[str, str]
+) -> None:
     nodes = [node(n, 0, 1, 2, maps=[shard_map], zones=ZONES, **PLACEMENT) for n in range(3)]
     assert misplaced_databases(observation(*nodes, size=size)) == expected
 

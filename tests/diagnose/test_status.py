@@ -1,4 +1,8 @@
-"""The status and the numbers of copies in the table of nodes claim only what was read."""
+"""Guards against a table of nodes that claims more than was actually read.
+
+For example, an unknown number of copies must never be shown as zero. Each status must also have a
+test case and be documented.
+"""
 
 import re
 from typing import Any

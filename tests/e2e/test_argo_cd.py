@@ -1,6 +1,7 @@
-"""The Application of the page on Argo CD, under the real controller, in a strict namespace.
+"""Guards against an Application on our Argo CD page that fails under the real controller.
 
-Each remedy is a command of the page. A client writes all the time.
+The tests run in a strict namespace while a client writes continuously. They recover from each
+failure with a command from that page.
 """
 
 import json

@@ -1,4 +1,8 @@
-"""The life of a cluster with ``charts/couchdb-cluster``, and the steps for one that exists."""
+"""Guards against failures of ``charts/couchdb-cluster`` that only real Kubernetes reveals.
+
+The tests cover a release's whole life, a lost Secret, a Helm timeout, and the documented steps for
+an existing cluster.
+"""
 
 import base64
 import json

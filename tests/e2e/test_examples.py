@@ -1,4 +1,7 @@
-"""Each example on a real cluster: first installation, scaling, replaced and restarted pods."""
+"""Guards against examples that do not work on a real Kubernetes cluster.
+
+The examples go through a first installation, scaling, and the replacement and restart of pods.
+"""
 
 import json
 import re

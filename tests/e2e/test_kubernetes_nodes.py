@@ -1,4 +1,7 @@
-"""Follows docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes."""
+"""Guards against losing data when a Kubernetes node is drained or dies.
+
+The tests follow docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes.
+"""
 
 import os
 import subprocess

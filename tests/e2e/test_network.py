@@ -1,4 +1,8 @@
-"""Clusters with enforced NetworkPolicies and DNS caches."""
+"""Guards against failures that only real NetworkPolicies and DNS caches reveal.
+
+A policy can block Erlang's ports while HTTP still works, and a DNS cache can return the old address
+of a pod that was replaced.
+"""
 
 import json
 import re

@@ -1,4 +1,7 @@
-"""One unnamed node with data becomes a cluster, by the commands of its page and of the messages."""
+"""Guards against losing data when a single node without a node name grows into a cluster.
+
+The tests run only the commands that the page on this subject and our messages recommend.
+"""
 
 import base64
 import re

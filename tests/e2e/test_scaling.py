@@ -1,4 +1,8 @@
-"""Scaling with data, while a client writes: with Helm, and with ``couchdiscover scale``."""
+"""Guards against losing data when a StatefulSet is scaled on real Kubernetes.
+
+The tests scale with Helm and with ``couchdiscover scale`` while a client writes. They include
+upgrades that fail and are rolled back.
+"""
 
 from tests.support.clients import writing_client
 from tests.support.helm import TIMED_OUT, Release, assert_failed

@@ -1,6 +1,7 @@
-"""Each way to run couchdiscover, with scaling. ``.ci/run`` runs those of the README.
+"""Checks that each way to run couchdiscover works on real Kubernetes, including scaling.
 
-``test_examples.py`` has the long tests.
+``.ci/run`` runs the tests for the ways that the README shows. The long tests are in
+``test_examples.py``.
 """
 
 import pytest

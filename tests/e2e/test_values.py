@@ -1,4 +1,7 @@
-"""Installs each file in ``examples/values``."""
+"""Guards against files in ``examples/values`` that render but do not work.
+
+Each file is installed on a real Kubernetes cluster.
+"""
 
 import json
 import time

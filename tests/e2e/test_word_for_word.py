@@ -1,4 +1,8 @@
-"""The Job and the smoke test with the commands of their pages, and then a second time."""
+"""Guards against documented commands that fail, or that work only the first time.
+
+The Job and the smoke test are run with the exact commands of their pages, and then once more after
+the cluster has changed.
+"""
 
 from pathlib import Path
 

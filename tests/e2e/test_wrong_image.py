@@ -1,6 +1,7 @@
-"""The way out of an image that does not exist, with the commands of the pages.
+"""Checks that the documented recovery from a nonexistent image works and does no harm.
 
-On a cluster with data, these commands could replace the Secret, or stop all pods at once.
+On a cluster with data, a mistake in these commands could replace the Secret, or stop all pods at
+once.
 """
 
 import re

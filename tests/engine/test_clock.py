@@ -1,5 +1,7 @@
-"""No result depends on the machine: neither on its load, nor on the value at which its clock
-starts. On Linux, this value is the uptime."""
+"""Guards against results that depend on the machine's load or on its clock's starting value.
+
+On Linux, the monotonic clock starts at the machine's uptime, so it differs in every test run.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""Only progress extends the deadline, and a person can see it."""
+"""Guards against a command that waits forever, or that works without showing it.
+
+Only real progress may extend the deadline, and that progress must be visible: as a bar on a
+terminal, and as lines in a log.
+"""
 
 import io
 import re

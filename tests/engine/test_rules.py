@@ -1,4 +1,8 @@
-"""The rules of the design: who may write, who owns the deadline, and what a name means."""
+"""Guards against code that breaks the rules of the design.
+
+Only certain modules may change the deadline, use a connection or set the replicas. Read-only
+commands must not write, and a public name must mean the same in all modules.
+"""
 
 import ast
 from collections.abc import Callable, Iterator

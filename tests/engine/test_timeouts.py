@@ -1,4 +1,8 @@
-"""Exit code 4: nothing is known, or the last line names the last real failure."""
+"""Guards against a timeout (exit code 4) whose message hides the real cause.
+
+The last line must report the last real failure, rather than a request that the deadline cut short
+or a failure that is over, unless nothing at all is known.
+"""
 
 import re
 

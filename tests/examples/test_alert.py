@@ -1,4 +1,7 @@
-"""The alert in the README of couchdb-cluster, with the real ``promtool``."""
+"""Guards against an alert rule that fires at the wrong time, or never.
+
+The rule is taken from the README of couchdb-cluster and evaluated with the real ``promtool``.
+"""
 
 import re
 import shutil

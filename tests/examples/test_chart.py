@@ -1,4 +1,7 @@
-"""Renders the chart and ``examples/helm``, because ``helm lint`` misses much."""
+"""Guards against mistakes in the chart and in ``examples/helm`` that ``helm lint`` misses.
+
+The tests render both, and check the objects, the hooks' events and the rejection of invalid values.
+"""
 
 import json
 import re

@@ -1,4 +1,8 @@
-"""What the scripts in ``.ci`` leave out, and whether they say so."""
+"""Guards against a CI run that passes although it has silently skipped necessary tests.
+
+The scripts in ``.ci`` may leave out long tests, but they must say so, and must notice a change to a
+page that a long test reads.
+"""
 
 import os
 import shutil

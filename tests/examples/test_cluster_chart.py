@@ -1,4 +1,8 @@
-"""Renders ``charts/couchdb-cluster``. ``tests/e2e`` installs it."""
+"""Guards against mistakes in ``charts/couchdb-cluster`` that show in the rendered objects.
+
+For example, the output must be the same each time, only a changed configuration may restart the
+pods, and nothing may delete a PVC. ``tests/e2e`` installs the chart.
+"""
 
 import functools
 import json

@@ -1,4 +1,7 @@
-"""The contents of the images, installed as in the Containerfile, but without a container engine."""
+"""Guards against an image that lacks files, or has unpinned or unlicensed dependencies.
+
+The program is installed with the Containerfile's commands, but without a container engine.
+"""
 
 import re
 import shutil

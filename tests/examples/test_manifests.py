@@ -1,4 +1,8 @@
-"""Whether the manifests in ``examples/`` are valid, secure, and name the same releases."""
+"""Guards against manifests in ``examples/`` that are invalid, insecure or inconsistent.
+
+They must be valid for all supported Kubernetes versions, meet the restricted Pod Security Standard,
+and refer to the same releases.
+"""
 
 import re
 import shutil

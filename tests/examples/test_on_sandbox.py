@@ -1,4 +1,7 @@
-"""Runs the containers and scripts of ``examples/`` in the sandbox."""
+"""Guards against examples that are valid YAML, but whose commands do not work.
+
+The containers and scripts of ``examples/`` run in the sandbox, so no Kubernetes cluster is needed.
+"""
 
 import subprocess
 from pathlib import Path
@@ -126,7 +129,7 @@ def test_pods_become_ready_when_they_have_joined(newest_or_real: Make, tmp_path:
 def test_a_pod_is_not_ready_before_its_membership_is_known(
     make_sandbox: Make, tmp_path: Path, status: int
 ) -> None:
-    """An answer without ``decom`` proves nothing if the request has failed."""
+    """An error response also lacks ``decom``, so its absence alone does not prove membership."""
     sandbox = form_cluster(make_sandbox(2))
     intercept(sandbox, fail_requests("couchdb-1", path="/_node/_local/_nodes/", status=status))
     assert [is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods] == [True, False]

@@ -1,4 +1,8 @@
-"""``.ci/set-owner``, in a copy of the repository. These tests also pass after it was used."""
+"""Guards against ``.ci/set-owner`` missing a file when it sets the project's account.
+
+The script runs in a copy of the repository. These tests must also pass after it has been used on
+the repository itself.
+"""
 
 import re
 import shutil

@@ -1,4 +1,8 @@
-"""The script with which a pod of the chart checks its volume before CouchDB starts."""
+"""Guards against CouchDB starting on a volume whose data it would not find or cannot use.
+
+A pod of the chart runs a script that checks its volume first. The script must accept a new volume
+and its own data, and the advice in its refusals must work.
+"""
 
 import os
 import re

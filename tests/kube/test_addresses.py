@@ -1,4 +1,8 @@
-"""Addresses that belong to other pods: requests only go to this StatefulSet's nodes."""
+"""Guards against sending requests to nodes that do not belong to this StatefulSet.
+
+EndpointSlices can be outdated or written by other tools, so an address in them can belong to
+another CouchDB cluster, which must not be joined.
+"""
 
 import copy
 from random import Random

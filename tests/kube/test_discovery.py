@@ -1,4 +1,8 @@
-"""Discovery with recorded objects of a real API server."""
+"""Guards against misreading the StatefulSet, its pods and its Service.
+
+Discovery derives the pods' addresses, the port, the credentials and the location of the data from
+Kubernetes objects. The tests use objects that were recorded from a real API server.
+"""
 
 import re
 import socket
@@ -439,7 +443,7 @@ def test_dns_names_are_the_last_resort(kubernetes: Environment, is_forbidden: bo
         ({"couchdb": 1}, {"port": 7000}, 7000),
     ],
 )
-def test_the_port(
+def test_the_port_comes_from_the_options_or_the_endpoint_slice(
     kubernetes: Environment, ports: Mapping[str, int], options: Object, expected: int
 ) -> None:
     slices = recorded("endpointslices-5-all-ready")
@@ -520,7 +524,7 @@ ADMIN = from_secret("COUCHDB_USER", "adminUsername")
         ),
     ],
 )
-def test_the_administrator(
+def test_credentials_come_from_our_variables_or_the_statefulset(
     kubernetes: Environment,
     own: Mapping[str, str],
     env: list[Object] | None,
@@ -807,7 +811,7 @@ IN_POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
         ),
     ],
 )
-def test_the_target(
+def test_the_statefulset_namespace_and_cluster_domain_are_inferred(
     kubernetes: Environment,
     monkeypatch: pytest.MonkeyPatch,
     host: str,

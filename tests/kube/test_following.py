@@ -1,4 +1,7 @@
-"""Each test fails to reach Kubernetes or CouchDB, and does literally what the message says."""
+"""Guards against useless advice when Kubernetes or CouchDB cannot be reached.
+
+Each test causes such a failure, and then does literally what the message says.
+"""
 
 import json
 import ssl

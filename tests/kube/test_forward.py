@@ -1,6 +1,7 @@
-"""From outside the cluster: the choice of the route, and the processes of ``kubectl port-forward``.
+"""Guards against choosing the wrong route from outside the cluster, and against stray processes.
 
-``tests/e2e`` has the same with the real kubectl.
+The tests check when ``kubectl port-forward`` is used, that a broken forward is replaced, and that
+none outlives the command. ``tests/e2e`` does the same with the real kubectl.
 """
 
 import os

@@ -1,4 +1,8 @@
-"""Missing objects and permissions in Kubernetes."""
+"""Guards against commands that mishandle a missing Kubernetes object or permission.
+
+Either can be temporary, because a Job may be created together with its Role and its StatefulSet. If
+it stays missing and is needed, the message must say so.
+"""
 
 import pytest
 
@@ -10,7 +14,9 @@ from tests.support.runs import call_after_requests, run
     ("kind", "path"),
     [("StatefulSet", "statefulsets/couchdb"), ("Secret", "secrets/couchdb-admin")],
 )
-def test_an_object_that_does_not_exist_yet(make_sandbox: Make, kind: str, path: str) -> None:
+def test_a_missing_object_is_reported_and_run_waits_for_it(
+    make_sandbox: Make, kind: str, path: str
+) -> None:
     sandbox = make_sandbox(2)
     name = path.partition("/")[2]
     late = sandbox.api.get(kind, "default", name)

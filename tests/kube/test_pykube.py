@@ -1,7 +1,7 @@
-"""What pykube gets wrong, and ``couchdiscover/kube/`` therefore does by hand.
+"""Documents the flaws of pykube that ``couchdiscover/kube/`` works around.
 
-If a test fails with a new release of pykube, the code by hand may no longer be needed.
-``test_kube.py`` shows what couchdiscover does in these cases.
+If a test fails with a new release of pykube, our workaround may no longer be needed.
+``test_kube.py`` shows what couchdiscover does in the same cases.
 """
 
 import base64

@@ -1,4 +1,7 @@
-"""Why a pod does not exist."""
+"""Guards against wrong advice about a pod that does not exist.
+
+The advice must match the reason why Kubernetes has not created the pod.
+"""
 
 import pytest
 
@@ -15,6 +18,8 @@ from tests.support.observations import observation
         pytest.param(True, 2, 1, "podManagementPolicy: Parallel", id="an earlier pod is not"),
     ],
 )
-def test_the_advice(starts_in_order: bool, created: int, ready: int, advice: str) -> None:
+def test_the_advice_says_why_a_pod_does_not_exist(
+    starts_in_order: bool, created: int, ready: int, advice: str
+) -> None:
     seen = observation(starts_in_order=starts_in_order, created_pods=created, ready_pods=ready)
     assert advice in seen.topology.absent_because("couchdb-2")

@@ -1,4 +1,7 @@
-"""Requests and threads end in time, whatever the server does."""
+"""Guards against requests and threads that outlast their deadline.
+
+They must end in time whatever the server does, and a signal must be able to interrupt the wait.
+"""
 
 import gzip
 import signal
@@ -69,7 +72,9 @@ def dripping(head: bytes, drip: bytes) -> Wire:
         ),
     ],
 )
-def test_answers(api: Api, monkeypatch: pytest.MonkeyPatch, answer: Answer, expected: str) -> None:
+def test_a_response_yields_its_body_or_the_reason_for_the_failure(
+    api: Api, monkeypatch: pytest.MonkeyPatch, answer: Answer, expected: str
+) -> None:
     monkeypatch.setattr(http, "MAX_ANSWER", 1 << 20)
     api.answers = [answer]
     assert get(api.url, 0.25 if expected == LATE else 10.0).decode() == expected

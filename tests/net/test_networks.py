@@ -1,4 +1,8 @@
-"""Networks with only IPv6 addresses, or with a service mesh that rejects requests."""
+"""Guards against failures and misleading messages in unusual networks.
+
+The tests cover a network with only IPv6 addresses, a firewall that drops packets, and a service
+mesh that rejects requests.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""What a node's configuration means."""
+"""Guards against misreading a node's configuration.
+
+The tests show when ``/_up`` needs a login, and that node-specific settings are not compared between
+nodes.
+"""
 
 import pytest
 

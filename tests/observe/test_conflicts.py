@@ -1,4 +1,8 @@
-"""Which nodes would hide databases if they were joined, or if their volumes were adopted."""
+"""Guards against hiding databases by joining nodes, or adopting volumes, that conflict.
+
+If two nodes have different shard maps for one database name, CouchDB keeps only one of them in use.
+Such nodes must be detected beforehand.
+"""
 
 import pytest
 from msgspec.structs import replace

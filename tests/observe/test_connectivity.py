@@ -1,4 +1,7 @@
-"""Why a node cannot connect to a member: the advice must name the real cause."""
+"""Guards against blaming the wrong cause when a node cannot connect to a member.
+
+The advice depends on the cause, so the likeliest one must be reported.
+"""
 
 import socket
 from typing import Any

@@ -1,4 +1,8 @@
-"""Two commands with a wrong password never lock the account, and a starting node is not blamed."""
+"""Guards against locking the administrator's account, and against blaming a starting node.
+
+CouchDB locks an account after several failed logins, which two commands with a wrong password must
+never cause. A starting node rejects even the right password until it has hashed it.
+"""
 
 from collections import Counter
 

@@ -1,4 +1,8 @@
-"""When the goal of shard maps is read again, and how many maps a node lacks."""
+"""Guards against misjudging how many shard maps a node still lacks.
+
+A node is compared with a goal: the shard maps that it must receive. The tests also show when that
+goal is read again, and when the replication of the maps is treated as stalled.
+"""
 
 import pytest
 

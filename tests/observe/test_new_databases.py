@@ -1,4 +1,7 @@
-"""Whether a database counts as one that a client has just created."""
+"""Guards against confusing a database that a client has just created with an older one.
+
+For example, a database is not new merely because the node that knows it has returned.
+"""
 
 from typing import Any
 

@@ -1,4 +1,8 @@
-"""What an observation makes of the nodes' answers."""
+"""Guards against an observation that misinterprets the nodes' responses.
+
+An observation is our snapshot of the cluster. The tests cover requests that fail halfway, responses
+from the wrong node, failed logins, and data that should be read only when needed.
+"""
 
 from hashlib import pbkdf2_hmac
 from typing import Any

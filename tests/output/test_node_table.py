@@ -1,4 +1,7 @@
-"""The table of nodes fits its width, and keeps its alignment in colour."""
+"""Guards against a table of nodes that is too wide, misaligned or misleading.
+
+Colour must not change the alignment, and a sample must not look like a complete check.
+"""
 
 import pytest
 from msgspec.structs import replace

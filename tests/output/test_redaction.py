@@ -1,4 +1,8 @@
-"""Secrets are masked in every encoding, and other texts are not."""
+"""Guards against secrets in the output, and against masking too much.
+
+A secret must be masked in every encoding, while a known name that merely contains it, such as a
+pod's name, stays readable.
+"""
 
 import base64
 import json

@@ -1,4 +1,7 @@
-"""Broken answers of all kinds: couchdiscover must do no harm, and report no false success."""
+"""Guards against harm or a false success when servers send broken responses.
+
+The tests corrupt the responses of CouchDB and Kubernetes in many ways, in random situations.
+"""
 
 import json
 import random

@@ -1,4 +1,8 @@
-"""The command is killed after any of its writes. The next run must complete the work."""
+"""Guards against a killed command leaving a state from which the next run cannot continue.
+
+The command is killed after each of its writes in turn, and the next run must complete the work.
+Moves write so often that only a sample of their writes is tried, unless ``DRAWS`` is above 1.
+"""
 
 from collections.abc import Callable
 from itertools import product

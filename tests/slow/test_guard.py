@@ -1,4 +1,7 @@
-"""The guard must report wrong writes. Otherwise, the slow tests would prove nothing."""
+"""Checks that the guard, which watches couchdiscover's writes in tests, reports harmful ones.
+
+If it accepted everything, the slow tests that rely on it would prove nothing.
+"""
 
 from typing import Any
 

@@ -1,4 +1,8 @@
-"""Histories of operators, Kubernetes and clients: see tests/support/histories/generator.py."""
+"""Guards against bugs that only an unforeseen sequence of events reveals.
+
+A history is a random sequence of actions by operators, Kubernetes and clients. See
+tests/support/histories/generator.py.
+"""
 
 import pytest
 

@@ -1,5 +1,8 @@
-"""Each answer is lost once, and a command must still end with the same result: what it could not
-read is unknown, and neither empty nor dangerous."""
+"""Guards against treating a failed read as if it had returned something empty or dangerous.
+
+Each attempt loses one response, and ``DRAWS`` determines how many of the responses are tried. The
+command must treat what it could not read as unknown, and must still end with the same result.
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,8 @@
-"""No command exhausts a node that has many databases: CouchDB can open only 500 at once."""
+"""Guards against a command that exhausts a node with many databases.
+
+By default, CouchDB can keep only 500 database files open at once, and clients must still be able to
+read while the command runs.
+"""
 
 import threading
 from collections import Counter

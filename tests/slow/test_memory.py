@@ -1,6 +1,6 @@
-"""The peak memory of the commands grows little with the number of databases and checkpoints.
+"""Guards against peak memory that grows steeply with the number of databases or checkpoints.
 
-The limits are generous. ``tests/benchmarks`` has the exact numbers, also for whole moves.
+The limits here are generous. ``tests/benchmarks`` measures the exact numbers, also for whole moves.
 """
 
 import sys

@@ -1,4 +1,8 @@
-"""The check behind all tests can fail, and commands end while clients keep working."""
+"""Checks that the check of our promises, which runs behind all tests, is able to fail.
+
+The tests disable parts of couchdiscover and expect that check to notice. The file also guards
+against commands that never end because clients keep working.
+"""
 
 import itertools
 from collections.abc import Callable, Sequence
@@ -91,7 +95,7 @@ def test_the_check_objects_without_a_stage(
     objection: str,
     is_in_pod: bool,
 ) -> None:
-    """Without the table of problems, too: a reported problem is an excuse."""
+    """The table of problems is emptied too, because the check accepts a reported problem."""
     sandbox = with_data(make_sandbox(3))
     pod = event(sandbox)
     if stage == "end_refill_maintenance":

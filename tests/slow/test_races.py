@@ -1,4 +1,8 @@
-"""Clusters and commands that compete. ``commands/run/test_schedules.py`` has starting pods."""
+"""Guards against harm from clusters or commands that compete with each other.
+
+Two separate clusters must not be joined, and two commands must not move data at the same time.
+``commands/run/test_schedules.py`` covers races between starting pods.
+"""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""Races, kills, disconnected pods, restores and upgrades on real CouchDB nodes."""
+"""Guards against failures that the simulator could hide, by using real CouchDB nodes.
+
+The tests cover simultaneous runs, killed commands, disconnected pods, restores and upgrades.
+"""
 
 import signal
 import time

@@ -1,4 +1,7 @@
-"""No output contains a secret, even if servers repeat everything that they receive."""
+"""Guards against a secret reaching the output by way of a server's response.
+
+The servers in this test echo everything that they receive.
+"""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""A server that gives prepared answers, and kubeconfigs for it."""
+"""A stub of the Kubernetes API server that returns prepared responses, and kubeconfigs for it."""
 
 from typing import Any
 
@@ -16,7 +16,8 @@ SECRET = Response(200, {"kind": "Secret", "metadata": {"name": "s"}})
 
 
 class Api:
-    """A server that gives the answers in ``answers`` in turn, and repeats the last one."""
+    """A server that returns the responses in ``answers`` in order, and then repeats the last
+    one."""
 
     def __init__(self, loop: Loop, **options: Any) -> None:
         self.answers: list[Answer] = [SECRET]

@@ -1,4 +1,10 @@
-"""An application on real nodes, which uses more of CouchDB than documents."""
+"""A test application for real CouchDB nodes, which uses more features than plain documents.
+
+After shards have moved, all documents can be intact while something that depends on them has
+stopped working, such as a continuous replication or the invalidation of a cached password. So this
+application uses views, Mango indexes, partitions, attachments, validation functions, per-user
+databases, password changes and replications, through every node.
+"""
 
 import itertools
 import time
@@ -20,18 +26,25 @@ INI = {
     "couch_peruser": {"enable": "true", **PERIODS},
     "replicator": {"interval": "2000", **PERIODS},
 }
-"""With CouchDB's own periods, a cluster would need two minutes to become quiet."""
+"""The nodes' settings. With CouchDB's default periods, a cluster would need two minutes before it
+is considered stable."""
 
 QUIET_SECONDS = 10
 
 USERS, JOBS, ORDERS = 4, 6, 20
-"""CouchDB chooses the node for a user or a replication by its name, so one proves little."""
+"""How many users sign up through each pod, and how many replications and orders exist at first.
+
+CouchDB assigns a user or a replication to a node by its name, so a single one would test only one
+node.
+"""
 
 CACHE_SECONDS = 40
-"""Less than the minutes after which entries leave CouchDB's caches anyway."""
+"""How long a changed password or validation function may take to apply. This is shorter than the
+minutes after which cache entries expire anyway, so that a missed invalidation fails the test."""
 
 PATIENCE = 150
-"""Seconds. A replication whose node has restarted tries again after 30 s, and then after 60 s."""
+"""How many seconds to wait for replications. A replication whose node has restarted retries after
+30 s, and then after 60 s."""
 
 VIEW = {"views": {"all": {"map": "function (doc) { if (doc.n) emit(doc.n) }"}}}
 RULE = "function (doc) {{ if (doc.rule && doc.rule != {}) throw({{forbidden: 'outdated'}}) }}"
@@ -39,8 +52,11 @@ ATTACHMENT = {"bill": {"content_type": "text/plain", "data": "cGFpZA=="}}
 
 
 class Application:
-    """Creates its databases. ``remote`` has the two ends of its replications, and keeps its address
-    whatever happens to the cluster."""
+    """Creates the application's databases in ``sandbox``, and checks that everything works.
+
+    The source and target of its replications are in a second cluster, ``remote``, whose address
+    stays the same whatever happens to the cluster under test.
+    """
 
     def __init__(self, sandbox: Sandbox, remote: Sandbox) -> None:
         self._sandbox, self._remote, self._numbers = sandbox, remote, itertools.count(1)
@@ -64,11 +80,15 @@ class Application:
         self.assert_works()
 
     def wait_until_quiet(self) -> None:
-        """After a node has come or gone, CouchDB finds its copies again, which hides faults."""
+        """Sleeps long enough for CouchDB to react to a node that joined or left.
+
+        That reaction includes finding its shard copies again. If it happened after the command
+        under test, it would repair, and so hide, a fault of that command.
+        """
         time.sleep(QUIET_SECONDS)
 
     def assert_works(self) -> None:
-        """Uses everything through each node."""
+        """Asserts that every feature works through every node."""
         pods = self._sandbox.pods
         self._assert_replications_carry()  # first: a new replication makes a node find the old ones
         users = [(pod, self._sign_up(pod)) for pod in pods for _ in range(USERS)]
@@ -91,7 +111,7 @@ class Application:
     def _wait_for_status(
         self, pod: str, user: str, password: str, status: int, seconds: float
     ) -> None:
-        """Asks for the user's own database."""
+        """Waits until a user's request for their own database returns this HTTP status."""
         url = "http://{}:{}/userdb-{}".format(*self._sandbox.address(pod), user.encode().hex())
         wait_until(
             lambda: requests.get(url, auth=(user, password), timeout=60).status_code == status,
@@ -114,7 +134,8 @@ class Application:
         self._update(pod, "/guarded/_design/rules", validate_doc_update=RULE.format(rule))
 
         def statuses(value: int) -> set[int]:
-            """With w=3, a single copy that disagrees shows."""
+            """Returns the statuses of several writes. Each waits for all copies, so that a single
+            copy with an outdated validation function is noticed."""
             paths = (
                 f"/guarded/{next(self._numbers)}?w={min(3, len(self._sandbox.pods))}"
                 for _ in range(6)
@@ -135,7 +156,7 @@ class Application:
         assert send_request(sandbox, pod, "/shop/ann:1/bill").text == "paid"
 
     def _start_replication(self, pod: str) -> None:
-        """Each replication carries the documents that have its name."""
+        """Starts a continuous replication of the documents whose ``job`` is its own name."""
         name, deployment = f"job{next(self._numbers)}", self._remote.deployment
         url = "http://{}:{}".format(*self._remote.address(self._remote.pods[0]))
         auth = {"basic": {"username": deployment.user, "password": deployment.password}}
@@ -145,6 +166,7 @@ class Application:
         self._jobs.append(name)
 
     def _assert_replications_carry(self) -> None:
+        """Writes one document for each replication, and waits until all have been replicated."""
         remote, pod = self._remote, self._remote.pods[0]
         ask(
             remote, pod, "/inbox/_bulk_docs", "POST", {"docs": [{"job": job} for job in self._jobs]}

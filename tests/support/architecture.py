@@ -15,7 +15,7 @@ EXCLUDED = {"__init__", "__main__"}
 
 
 def read_imports() -> dict[str, frozenset[str]]:
-    """Returns by folder, or top-level module, which others it imports."""
+    """Maps each top-level package or module of the program to the others that it imports."""
     graph = grimp.build_graph(PROGRAM, cache_dir=None)
     names = {name.split(".")[1] for name in graph.modules if "." in name} - EXCLUDED
     imports: dict[str, set[str]] = {name: set() for name in names}
@@ -28,7 +28,7 @@ def read_imports() -> dict[str, frozenset[str]]:
 
 
 def reduce(imports: dict[str, frozenset[str]]) -> set[tuple[str, str]]:
-    """Returns the imports without those that are also indirect (the transitive reduction)."""
+    """Returns the imports that no chain of other imports implies (the transitive reduction)."""
 
     def reachable(name: str) -> frozenset[str]:
         return imports[name].union(*(reachable(target) for target in imports[name]))

@@ -1,4 +1,9 @@
-"""Simulated clusters in which many devices have left the checkpoints of their replications."""
+"""Measures commands on simulated databases that contain many replication checkpoints.
+
+Each device that syncs with a database leaves a checkpoint there, as a local document. CouchDB's
+internal replication skips local documents, so couchdiscover copies them itself, and its cost grows
+with the number of devices. This module generates checkpoints of realistic size.
+"""
 
 import hashlib
 from collections.abc import Callable, Iterator
@@ -11,11 +16,11 @@ from tests.support.sandbox import Sandbox
 from tests.support.usage import Usage
 
 Checkpoint = Callable[[int], Json]
-"""Returns the checkpoint of the device with this number."""
+"""A function that returns the checkpoint of the device with a given number."""
 
 
 def of_pouchdb(device: int) -> Json:
-    """PouchDB remembers five sessions: about 1.3 kB."""
+    """Returns a checkpoint like PouchDB's, which keeps five sessions (about 1.3 kB)."""
     history = [
         {"last_seq": _sequence(device, session), "session_id": _text((session, device), 36)}
         for session in range(5)
@@ -24,7 +29,7 @@ def of_pouchdb(device: int) -> Json:
 
 
 def of_couchdb(device: int) -> Json:
-    """CouchDB's replicator remembers 50 sessions: about 37 kB."""
+    """Returns a checkpoint like that of CouchDB's replicator, with 50 sessions (about 37 kB)."""
     times = dict.fromkeys(("start_time", "end_time"), "Fri, 01 Jan 2027 04:00:00 GMT")
     counted = "missing_checked", "missing_found", "docs_read", "docs_written", "doc_write_failures"
     counts = dict.fromkeys((*counted, "bulk_get_docs", "bulk_get_attempts"), 1)
@@ -48,8 +53,11 @@ def _text(seed: object, length: int) -> str:
 def measure_with_checkpoints(
     work: Work, checkpoint: Checkpoint, devices: int, databases: int = 1, folder: Path = HERE
 ) -> Usage:
-    """Measures a command on databases that have so many devices together. ``Work.POD`` refills a
-    lost volume. Raises AssertionError if a copy lacks a checkpoint afterwards."""
+    """Measures a command on a cluster with ``devices`` checkpoints, spread over its databases.
+
+    With ``Work.POD``, the command refills a lost volume. Raises AssertionError if a copy lacks a
+    checkpoint afterwards.
+    """
     documents = [
         {"_id": f"_local/{_text(device, 24)}", "_rev": "0-7", **checkpoint(device)}
         for device in range(devices)

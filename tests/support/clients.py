@@ -1,4 +1,8 @@
-"""A client in a pod that keeps writing through a Service, to show that nothing is lost."""
+"""A client pod for the end-to-end tests, which shows that no acknowledged write is lost.
+
+The pod keeps writing through a Service while the test changes the cluster, and logs the status of
+each write. Afterwards, we compare that log with the documents in the databases.
+"""
 
 import json
 import os
@@ -12,7 +16,7 @@ from tests.support.kubectl import Namespace
 DATABASES = ("orders", "users", "events")
 
 USER = {"name": "shop", "password": "password-of-the-shop", "roles": [], "type": "user"}
-"""Not the administrator, whose password a test may change."""
+"""The client's own user. It does not use the admin, because a test may change that password."""
 
 MEMBERS = {"members": {"names": ["shop"]}}
 
@@ -42,9 +46,12 @@ def writing_client(
     databases: Sequence[str] = DATABASES,
     least_share: float = 0.8,
 ) -> Iterator[Counter[str]]:
-    """Writes and counts during the block. Then asserts that ``pod`` can read each acknowledged
-    document, and that this share of the writes was acknowledged. Yields the writes by their HTTP
-    status, or "refused" for a refused connection."""
+    """Runs the client during the block, then asserts that ``pod`` lists each acknowledged document.
+
+    More than ``least_share`` of the writes must have been acknowledged. The yielded counter is
+    filled when the block ends, with the number of writes per HTTP status ("refused" for a refused
+    connection, and "0" for any other missing response).
+    """
     statuses = Counter[str]()
     for database in databases:
         assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
@@ -96,7 +103,10 @@ def writing_client(
 
 
 def _describe_counts(writes: Sequence[Sequence[str]]) -> str:
-    """A low count is not a failure: CouchDB reads the copies of a pod that catches up."""
+    """Summarizes how often the client saw fewer documents than it had written.
+
+    That is not a failure, because CouchDB also reads from the copies of a pod that is catching up.
+    """
     acknowledged, lacking = Counter[str](), list[int]()
     for status, database, _, count in writes:
         acknowledged[database] += status[0] == "2"

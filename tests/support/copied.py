@@ -1,4 +1,4 @@
-"""Copies of the examples that have only what their own instructions say to copy."""
+"""Copies an example exactly as its instructions say, so that tests notice a file that they omit."""
 
 import re
 import shutil
@@ -22,7 +22,8 @@ def copy_for_workflow(folder: Path) -> Path:
 
 
 def copy_example(name: str, folder: Path) -> None:
-    """Copies an example to ``examples`` in a folder, with what examples/README.md adds to it."""
+    """Copies an example to ``folder/examples``, with the folders that examples/README.md
+    requires."""
     (others,) = re.findall(r"Copy it together with (.*)", (EXAMPLES / "README.md").read_text())
     for copied in {name, *code(others)}:
         shutil.copytree(EXAMPLES / copied, folder / "examples" / copied)

@@ -1,4 +1,4 @@
-"""Reads and writes the single shard copies of a database."""
+"""Writes test documents, and reads each shard copy of a database directly from its node."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -18,7 +18,7 @@ def write(sandbox: Sandbox, database: str, numbers: Iterable[int]) -> None:
 
 
 def paths_by_pod(sandbox: Sandbox, database: str) -> list[tuple[str, str]]:
-    """Returns the pod and the path of each copy that the shard map names."""
+    """Returns the pod and the node-local URL path of each copy that the shard map lists."""
     shard_map = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{quote(database, safe='')}")
     suffix = "".join(map(chr, shard_map["shard_suffix"]))
     pods = {node.name: pod for pod, node in sandbox.nodes.items()}
@@ -30,5 +30,5 @@ def paths_by_pod(sandbox: Sandbox, database: str) -> list[tuple[str, str]]:
 
 
 def of_copies(sandbox: Sandbox, database: str, part: str) -> list[Any]:
-    """Returns what each copy of a database answers for a part, such as ``_security``."""
+    """Returns each copy's response for an endpoint, such as ``_security``."""
     return [ask(sandbox, pod, f"{path}/{part}") for pod, path in paths_by_pod(sandbox, database)]

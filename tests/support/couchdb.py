@@ -1,4 +1,4 @@
-"""Simulated CouchDB nodes without sockets, with simulated time."""
+"""Helpers for tests that call simulated CouchDB nodes directly, without sockets or real waiting."""
 
 import base64
 import json
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Clock(Network):
-    """A network with simulated time."""
+    """A network whose time is simulated, so that ``wait`` returns at once."""
 
     def __init__(self, *, pace: float = 1.0) -> None:
         super().__init__(pace=pace)

@@ -15,7 +15,7 @@ EXAMPLES = ROOT / "examples"
 FOLDERS = sorted(
     str(path.parent.relative_to(EXAMPLES)) for path in EXAMPLES.rglob("kustomization.yaml")
 )
-"""The folders for kustomize. ``helm`` is a chart: ``test_chart.py`` renders it."""
+"""The folders for kustomize. ``helm`` is not among them: it is a chart, see ``test_chart.py``."""
 STATEFULSETS = ["job", "initcontainer", "poststart", "restore"]
 """The folders that contain a CouchDB StatefulSet."""
 
@@ -28,7 +28,7 @@ FOR_HELM = {"helm", "values"}
 NO_MANIFESTS = {"kustomization.yaml", "workflow.yaml"}
 
 YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""The fast loader, if there is one, since each test process reads the examples."""
+"""The C loader if it is available, because every test process parses the examples."""
 
 Object = Mapping[str, Any]
 
@@ -71,7 +71,7 @@ def _parse(path: Path) -> list[Object]:
 
 
 def find(folder: str, kind: str, name: str = "") -> Object:
-    """Returns the only object of a kind in a folder, or that with a name."""
+    """Returns the only object in a folder that has this kind and, if given, this name."""
     (content,) = (
         document.content
         for document in documents(folder)

@@ -1,7 +1,11 @@
-"""Behaves like ``kubectl port-forward``, as measured with kubectl 1.34 on a real cluster.
+"""A stand-in for ``kubectl port-forward``, modelled on kubectl 1.34 against a real cluster.
 
-FAKE_KUBECTL is a folder. It reads the pods' addresses from ``pods.json`` there, fails with the text
-of ``error`` if this file exists, and appends its process ID and its arguments to ``calls``.
+Like the real command, it exits when a connection to the pod fails. A test controls it through the
+files in the folder that the environment variable FAKE_KUBECTL points to:
+
+* ``pods.json`` contains each pod's host and port.
+* If ``error`` exists, the command fails with that file's text.
+* Each call appends its process ID and its arguments to ``calls``.
 """
 
 import json

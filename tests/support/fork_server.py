@@ -1,13 +1,20 @@
-"""The script of ``processes.ForkServer``: it starts the command in separate processes, quickly.
+"""The server process behind ``processes.ForkServer``, which starts couchdiscover quickly.
 
-It imports the program once, and then forks for each start. This saves the third of a second that an
-interpreter and its imports take.
+Starting an interpreter and importing the program takes a third of a second, which every test that
+needs a separate process would pay. So this script imports the program once, and forks for each
+start. In the forked process, it also patches the clocks (see ``PAUSES`` and ``WORK``).
 
-It reads orders from standard input, one JSON object per line: ``{"id", "arguments", "environment",
-"outputs", "folder", "real"}``, and optionally ``"stdin"``, the path of a file. ``real`` says
-whether the nodes are real. It writes ``{"id", "pid"}`` for each start, and ``{"id", "status"}`` for
-each end, negative for a signal. The process runs in ``folder``. Its stdout and stderr are the files
-``out`` and ``err`` in ``outputs``.
+Each line on standard input is an *order*, a JSON object with these keys:
+
+* ``id`` identifies the order in the replies.
+* ``arguments``, ``environment`` and ``folder`` are the process's arguments, environment and working
+  directory.
+* ``outputs`` is the folder in which stdout and stderr become the files ``out`` and ``err``.
+* ``real`` says whether the CouchDB nodes are real, in which case pauses are not shortened.
+* ``stdin``, which is optional, is the path of a file to read from.
+
+The script replies with ``{"id", "pid"}`` when a process starts, and with ``{"id", "status"}`` when
+it ends. A negative status is the number of the signal that killed it.
 """
 
 import gc
@@ -44,10 +51,10 @@ PAUSES = 0.3
 """The factor for the command's pauses with simulated nodes. Real nodes need the full time."""
 
 WORK = 0.1
-"""The part of the command's working time that counts towards its ``--timeout``.
+"""The fraction of the command's time outside pauses that counts towards its ``--timeout``.
 
-On a busy machine, the command works many times as long as usual. Without this factor, tests would
-need very long timeouts.
+On a busy machine, the same work takes many times as long as usual, so without this factor tests
+would need very long timeouts.
 """
 
 REQUEST_TIMEOUT = "30s"
@@ -86,7 +93,7 @@ def execute(order: dict[str, Any]) -> NoReturn:
 
 
 def accelerate(pauses: float) -> None:
-    """Multiplies the pauses of this process, and adjusts its clocks so that it does not notice."""
+    """Scales this process's sleeps by ``pauses``, while its clocks advance by the full duration."""
     sleep, monotonic = time.sleep, time.monotonic
     paused = 0.0
 
@@ -163,9 +170,9 @@ class ForkedProcess:
 
 
 def accelerate_demo(pauses: float) -> None:
-    """Makes the demo fork the command instead of starting it, and shortens CouchDB's delays.
+    """Makes the demo fork each command instead of starting it, and shortens CouchDB's delays.
 
-    A second process does the forking, because it must not have threads.
+    Forking is unsafe in a process with threads, so a helper process without any does it.
     """
     from couchdiscover_sandbox import command as demo_command
     from couchdiscover_sandbox import demo, rehearsal

@@ -1,4 +1,8 @@
-"""The Application of the page on Argo CD, and the page's commands for it."""
+"""Runs the Argo CD instructions of docs/how-to/gitops.md against a real Argo CD.
+
+The Application and the troubleshooting commands are read from the page itself, so that the tests
+fail if the page is wrong.
+"""
 
 import json
 import re
@@ -22,7 +26,7 @@ FINAL_PHASES = ("Succeeded", "Failed", "Error")
 
 
 def commands_for(symptom: str) -> list[str]:
-    """Returns the commands below the heading that has these words."""
+    """Returns the shell commands in the page's Argo CD subsection whose heading has these words."""
     remedies = section(PAGE.read_text(), "Argo CD").split("\n#### ")[1:]
     (remedy,) = (text for text in remedies if symptom in text.splitlines()[0])
     commands = "".join(shell_blocks(remedy)).splitlines()
@@ -31,8 +35,11 @@ def commands_for(symptom: str) -> list[str]:
 
 
 def read_application(repository: Path, namespace: Namespace) -> Json:
-    """Returns the page's Application for a local copy of the charts, with the images to test, and
-    with the values for a strict namespace."""
+    """Returns the page's Application, adapted to the test.
+
+    It installs from a new Git repository with a copy of our charts, and uses the images under test
+    and the values in examples/values/strict.yaml.
+    """
     blocks = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
     (text,) = (block for block in blocks if "kind: Application" in block)
     application: Json = yaml.safe_load(text)
@@ -65,11 +72,12 @@ def _commit_charts(repository: Path, tag: str) -> None:
 
 @dataclass
 class Application:
-    """An Application of a running Argo CD. ``environment`` is that of the command ``argocd``."""
+    """An Application in a running Argo CD."""
 
     namespace: Namespace
     manifest: Json
     environment: Mapping[str, str]
+    """The environment for shell commands such as ``argocd``."""
 
     @property
     def values(self) -> Json:
@@ -90,7 +98,7 @@ class Application:
         self.shell("kubectl apply --filename=-", json.dumps(self.manifest))
 
     def shell(self, command: str, text: str | None = None) -> str:
-        """Runs a command, and returns its output. Raises AssertionError."""
+        """Runs a command, and returns its output. Raises AssertionError if it fails."""
         ended = subprocess.run(
             ["bash", "-c", command],
             input=text,
@@ -108,13 +116,15 @@ class Application:
         return "".join(self.shell(command) for command in commands_for(symptom))
 
     def sync_to(self, phase: str, **values: object) -> str:
-        """Changes values, and waits until the automated sync has ended in this phase. Returns what
-        the operator sees then."""
+        """Changes values, waits for the automated sync, and asserts that it ends in this phase.
+
+        Returns the output of ``argocd app get``, which is what the operator sees.
+        """
         self.apply(**values)
         return self.wait_for_sync(phase)
 
     def wait_for_sync(self, phase: str) -> str:
-        """The same without a change."""
+        """Like ``sync_to``, but without changing any values."""
         self.wait_until(lambda operation: operation["phase"] in FINAL_PHASES)
         operation = self.operation
         assert operation["phase"] == phase, operation.get("message")

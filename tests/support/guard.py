@@ -1,4 +1,13 @@
-"""Shared code of the slow tests: random numbers, and a guard that checks every write."""
+"""Checks each write that couchdiscover sends to the simulated nodes, before it takes effect.
+
+A test that only inspects the final state can miss a dangerous write, because a later write or
+CouchDB's replication may repair the damage. For example, listing an empty copy in a shard map hides
+documents only until the copy is filled. So ``Guard`` intercepts the writes, and judges each one
+against the real contents of all volumes. A kind of write that it does not know counts as harmful.
+
+The ``_check…`` methods return the reason why a write is wrong, or "" if it is acceptable. This
+module also provides the seeded random numbers of the slow tests.
+"""
 
 import os
 import random
@@ -16,10 +25,11 @@ from tests.support.runs import run
 from tests.support.sandbox import Sandbox
 
 DRAWS = max(1, int(os.environ.get("COUCHDISCOVER_DRAWS", "1")))
-"""The factor for the number of random cases."""
+"""The factor by which the slow tests multiply their number of random cases."""
 SEED = os.environ.get("COUCHDISCOVER_SEED", "5")
 
 UNNECESSARY = "it changes nothing"
+"""The reason that a check returns for a write that is harmless but has no effect."""
 
 Answer = Response | Wire
 Hook = Callable[[str, Request, Proceed], Answer]
@@ -31,20 +41,23 @@ def random_for(*case: object) -> random.Random:
 
 
 class Guard:
-    """Checks the writes that couchdiscover sends to simulated nodes, and changes of the replicas.
+    """Intercepts a sandbox's requests, and records couchdiscover's wrong writes without blocking
+    them.
 
-    ``harmful`` collects writes that could hide or delete documents, or that couchdiscover must
-    never send. ``unnecessary`` collects writes that change nothing. ``hook`` can answer instead of
-    a node. Requests of the tests are not checked.
+    It checks writes to the nodes and changes of the replica count, but not the test's own requests.
     """
 
     def __init__(self, sandbox: Sandbox, hook: Hook | None = None) -> None:
         self.sandbox = sandbox
         self.hook = hook
+        """If set, receives each request of couchdiscover first, and can respond in the server's
+        place."""
         self.harmful: list[str] = []
+        """The writes that could hide or delete documents, or that couchdiscover must never send."""
         self.unnecessary: list[str] = []
+        """The writes that change nothing."""
         self.ended = False
-        """Whether the run ended before it could be killed."""
+        """Whether the command finished before ``run_and_kill`` could kill it."""
         sandbox.intercept = self
 
     def __call__(self, pod: str, request: Request, proceed: Proceed) -> Answer:
@@ -68,7 +81,11 @@ class Guard:
         return {self.sandbox.nodes[pod].name: self.sandbox.node(pod) for pod in self.sandbox.nodes}
 
     def check_replicas(self, replicas: int) -> None:
-        """Judges a change of the replicas that is about to be made, also by Helm after a hook."""
+        """Records in ``harmful`` why changing to this replica count now would be unsafe, if it is.
+
+        Call this directly for a change that couchdiscover does not send, such as Helm's after a
+        hook.
+        """
         sandbox = self.sandbox
         with sandbox.network.lock:
             sandbox.network.settle()
@@ -85,7 +102,8 @@ class Guard:
         self.harmful += [f"{replicas} replicas: {pod}: {why}" for pod, why in errors.items() if why]
 
     def _check_removal(self, node: Node, staying: list[Node]) -> str:
-        """A node may go if it gets nothing new, and the copies that stay have all it has."""
+        """Checks that a node can be removed: it receives no new data, and the remaining copies
+        contain all of its documents."""
         for other in staying:
             if node.name in other.members and not _is_cordoned(node, by=other):
                 return "it is not cordoned"
@@ -160,7 +178,10 @@ class Guard:
         return "couchdiscover must not send this"
 
     def _lists_all_pods(self, node: Node) -> bool:
-        """With ``OrderedReady``, a member's pod need not exist at the moment."""
+        """Whether a node lists every existing pod, and has as many members as there are replicas.
+
+        We cannot compare all names, because with ``OrderedReady`` a member's pod may not exist yet.
+        """
         pods, nodes = self.sandbox.pods, self.sandbox.nodes
         existing = {nodes[pod].name for pod in pods if pod in nodes}
         return existing <= node.members and len(node.members) == len(pods)
@@ -179,7 +200,11 @@ class Guard:
         return f"it would hide {databases}" if databases else ""
 
     def _check_maintenance(self, node: Node, request: Request) -> str:
-        """Only couchdiscover's own mode may change, in memory. It ends after the refill."""
+        """Checks a change of the maintenance mode.
+
+        couchdiscover may only change a mode that is marked as its own, and only in memory. Except
+        in a drain, the mode may end only after the volume has been refilled.
+        """
         owner = node.config.get("couchdiscover", "maintenance")
         is_leaving = owner == "drain"
         if owner == "refilled" and node.maintenance == request.json() == "false":
@@ -214,8 +239,13 @@ class Guard:
         ]
 
     def _check_refill(self, node: Node, path: str, part: str, request: Request) -> str:
-        """A copy that clients use may get only local documents, the late writes of a drained node,
-        and settings of other copies."""
+        """Checks a direct write to a shard copy that the shard map lists, and that clients thus
+        use.
+
+        Such a copy may only receive local documents, documents from a drained node's file, and our
+        own design documents in ``_replicator``. Local documents may be deleted only during a
+        refill. A setting must have the value of another copy, or be ``ADMINS_ONLY``.
+        """
         if part == "_bulk_docs":
             drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
             old_files = [other.volume.file(path) for other in drained]
@@ -233,11 +263,14 @@ class Guard:
         return "" if request.json() in [*known, ADMINS_ONLY] else "no other copy has this value"
 
     def _check_marker(self, node: Node) -> str:
+        """Checks that none of a node's mapped copies is empty while another node's file has
+        documents."""
         missing = [path for path in self._mapped(node) if self._lacks(node, path)]
         return f"the volume lacks {missing}" if missing else ""
 
     def _check_deletion(self, node: Node, path: str) -> str:
-        """A file may be deleted if no shard map contains it, and the other copies are complete."""
+        """Checks the deletion of a shard file: no shard map may list it, and if it contains user
+        documents, the mapped copies must have all of its documents."""
         if path in self._mapped(node):
             return "a shard map contains the file"
         if not node_has(node)(path):
@@ -250,10 +283,11 @@ class Guard:
         return "" if copies else "it is the last copy"
 
     def _check_map(self, node: Node, document: dict[str, object]) -> str:
-        """A shard map may contain only nodes that have the documents.
+        """Checks a new shard map, which must not list an empty copy while another one has
+        documents.
 
-        While data is moved, it may add or remove only one node at a time, so that the majorities of
-        the old and the new map overlap.
+        During a move, a write may add or remove only one real node per range, so that the
+        majorities of the old and the new map overlap.
         """
         known = node.dbs.get(str(document["_id"]))
         if known is not None and document.get("_deleted"):
@@ -281,8 +315,11 @@ class Guard:
         return ""
 
     def _check_copied_maps(self, node: Node, documents: list[dict[str, Any]]) -> str:
-        """A node may get what replication would bring: revisions that another member has, with
-        their content and their history. Without the history, a revision would be a conflict."""
+        """Checks that copied shard maps are exactly what CouchDB's replication would deliver.
+
+        Each revision must exist on a member, with the same content and the same revision history,
+        because without the history it would become a conflict.
+        """
         members = [other for other in self._nodes.values() if other.name in node.members]
         for document in documents:
             name, revision = document["_id"], document["_rev"]
@@ -296,7 +333,7 @@ class Guard:
         return ""
 
     def _lacks(self, node: Node, path: str) -> bool:
-        """Whether a node has no documents of a file, while another node has some."""
+        """Whether a node has no user documents in a shard file, while another node has some."""
         files = {name: holder.volume.file(path) for name, holder in self._nodes.items()}
         filled = {
             name
@@ -319,15 +356,15 @@ def _has_any_document(node: Node, path: str) -> bool:
 
 
 def _keeps_marker(node: Node, request: Request) -> bool:
-    """Whether a volume marker says, before and after a write, that a run has verified this volume
-    for this node."""
+    """Whether a write keeps the node name and UUID of a volume marker that a run has already
+    verified for this node."""
     old, new = node.dbs.local.get("couchdiscover", {}), request.json()
     is_verified = bool(old.get("at")) and old["node"] == node.name
     return is_verified and (old["node"], old["uuid"]) == (new["node"], new["uuid"])
 
 
 def _is_cordoned(node: Node, by: Node) -> bool:
-    """Whether one node keeps new databases off another one."""
+    """Whether ``by`` lists ``node`` with ``decom``, and so places no new databases on it."""
     return node.name in by.members and bool(by.membership.docs[node.name].winner.body.get("decom"))
 
 
@@ -342,9 +379,10 @@ def node_has(node: Node) -> Callable[[str], bool]:
 
 
 def run_and_kill(sandbox: Sandbox, at: int, *words: str, pod: str | None = None) -> Guard:
-    """Runs the command, and loses all answers from write number ``at`` on.
+    """Runs a command as if it were killed right after write number ``at``, and returns its guard.
 
-    For the servers, this is the same as if the process were killed.
+    That write takes effect, but its response is lost and no later request arrives, which the
+    servers cannot distinguish from a killed process. Writes of the lease are not counted.
     """
     writes = 0
 
@@ -364,7 +402,7 @@ def run_and_kill(sandbox: Sandbox, at: int, *words: str, pod: str | None = None)
 
 
 def _check_deleted_duplicate(shard_map: Document, revision: object) -> str:
-    """A revision of a shard map may be deleted if it loses to a revision with the same content."""
+    """Checks that a deleted shard map revision loses to a revision with the same content."""
     for leaf in shard_map.leaves:
         if leaf.name == revision:
             is_duplicate = leaf is not shard_map.winner and leaf.body == shard_map.winner.body

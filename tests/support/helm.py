@@ -1,4 +1,4 @@
-"""Runs Helm on the charts and on ``examples/helm``."""
+"""Renders and installs the project's charts and ``examples/helm`` with a pinned Helm release."""
 
 import functools
 import os
@@ -22,7 +22,7 @@ CLUSTER_CHART = ROOT / "charts" / "couchdb-cluster"
 
 
 def to_install(chart: Path) -> Path:
-    """Returns the packaged chart if E2E_DIST names the folder of a release, and else the chart."""
+    """Returns the packaged chart if E2E_DIST is set to a release's folder, otherwise ``chart``."""
     if dist := os.getenv("E2E_DIST"):
         (archive,) = Path(dist, "charts").glob(f"{chart.name}-[0-9]*.tgz")
         return archive
@@ -30,10 +30,10 @@ def to_install(chart: Path) -> Path:
 
 
 OFFICIAL_CHART = Path(os.getenv("E2E_COUCHDB_CHART") or ROOT / "tests" / "e2e" / "couchdb")
-"""A stand-in, unless the variable names the folder of the official chart."""
+"""The official CouchDB chart if E2E_COUCHDB_CHART is set to its folder, otherwise our stand-in."""
 
 TIMED_OUT = "context deadline exceeded|timed out waiting"
-"""What Helm 4 and Helm 3 say when they stop waiting."""
+"""Matches the errors with which Helm 4 and Helm 3 report a timeout."""
 
 UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
 """The only value that ``examples/helm`` requires."""
@@ -41,8 +41,11 @@ UUID = "couchdb.couchdbConfig.couchdb.uuid=0123456789abcdef0123456789abcdef"
 
 @functools.cache
 def program(version: PackageSet = HELM) -> str:
-    """Returns the path of a pinned Helm release. On platforms without a pinned build, it uses the
-    Helm in PATH, and skips the test if Helm is not installed."""
+    """Returns the path of a pinned Helm release, which it installs if necessary.
+
+    On platforms without a pinned build, it uses the Helm in PATH, or skips the test if there is
+    none.
+    """
     if has_builds():
         return str(install(version, print) / "bin" / "helm")
     reason = "the pinned Helm runs only on Linux on x86-64, and helm is not in PATH"
@@ -50,7 +53,7 @@ def program(version: PackageSet = HELM) -> str:
 
 
 def helm(*arguments: str, version: PackageSet = HELM) -> subprocess.CompletedProcess[str]:
-    """Runs Helm. Its stdout includes its stderr if it has failed."""
+    """Runs Helm. After a failure, stderr is appended to ``stdout``, so one string explains it."""
     command = [program(version), *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=2400, check=False)
     ended.stdout += ended.stderr if ended.returncode else ""
@@ -75,7 +78,7 @@ def example_chart(folder: Path) -> Path:
 
 
 def options_for(values: Iterable[str]) -> list[str]:
-    """Returns Helm's options. Each value is as for --set, or is an option already."""
+    """Turns each ``KEY=VALUE`` into a ``--set`` option, and passes options through unchanged."""
     return [value if value.startswith("--") else f"--set={value}" for value in values]
 
 
@@ -85,7 +88,10 @@ def example_values(name: str) -> str:
 
 
 def render(chart: Path, *values: str, namespace: str = "default") -> dict[str, Any]:
-    """Returns the objects of the release ``db`` by ``KIND/NAME``, with ``options_for`` values."""
+    """Renders a chart as the release ``db``, and returns its objects by ``KIND/NAME``.
+
+    ``values`` are as for ``options_for``. Raises AssertionError if Helm fails.
+    """
     options = [f"--namespace={namespace}", *options_for(values)]
     ended = helm("template", "db", str(chart), *options)
     assert ended.returncode == 0, ended.stdout
@@ -108,7 +114,7 @@ class Release:
         return helm(f"--namespace={self.namespace}", *arguments)
 
     def install(self, *options: str) -> subprocess.CompletedProcess[str]:
-        """Installs or upgrades it, without the values of the last revision."""
+        """Installs or upgrades the release, without reusing the values of the last revision."""
         repository, _, tag = self.couchdb_image.rpartition(":")
         values = [UUID, f"couchdiscover.image={self.image}", "couchdb.resources.requests.cpu=50m"]
         for image in ("couchdb.image", "couchdb.initImage"):
@@ -117,7 +123,7 @@ class Release:
         return self.helm("upgrade", "--install", "db", str(self.chart), *values_and_options)
 
     def upgrade(self, *options: str) -> subprocess.CompletedProcess[str]:
-        """Upgrades it as the README says."""
+        """Upgrades the release with the command from the README."""
         chart = str(self.chart)
         return self.helm("upgrade", "db", chart, "--reuse-values", "--timeout=30m", *options)
 
@@ -138,7 +144,7 @@ class ClusterRelease:
 
     @property
     def values(self) -> list[str]:
-        """The images, and a request for which many pods fit on two processors."""
+        """Values for the images, and CPU requests so small that many pods fit on two processors."""
         images = [f"couchdiscover.image={self.image}", f"image={self.couchdb_image}"]
         return [*images, "resources.requests.cpu=20m", "couchdiscover.resources.requests.cpu=10m"]
 

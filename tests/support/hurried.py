@@ -1,8 +1,11 @@
-"""Runs the command for a measurement: ``python hurried.py WORD...``.
+"""Runs the command for a measurement, optionally without its waits: ``python hurried.py WORD...``.
 
-It works with any version of couchdiscover, and imports little, since it measures memory. If
-``HURRIED_WAITS`` names a file, it skips the waits. The file holds the sum of the skipped seconds as
-a double, so that simulated nodes can skip them, too.
+This script works with any version of couchdiscover, and imports little, because its imports would
+add to the measured memory.
+
+If ``HURRIED_WAITS`` is the path of a file, the main thread's sleeps are shortened, and the clocks
+jump ahead instead. The file holds the total of the skipped seconds as a double, so that ``many.py``
+can advance the clock of the simulated nodes by the same amount.
 """
 
 import gc

@@ -1,6 +1,7 @@
-"""Makes the ids of parametrized tests from their values, so that a failure names its case.
+"""Derives the ids of parametrized tests from their values, so that a failure identifies its case.
 
-An id must be the same in each process: xdist compares the ids, and they seed the sandbox.
+pytest only numbers complex values, as in ``answer3``. Our ids must be the same in every process,
+because xdist compares the ids that its workers collect, and because they seed the sandbox.
 """
 
 import re

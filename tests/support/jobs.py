@@ -1,4 +1,9 @@
-"""Runs the containers of rendered Jobs in the sandbox, with their variables and permissions."""
+"""Runs the container of a rendered Job in the sandbox, to test a manifest without Kubernetes.
+
+The command gets the container's arguments and literal variables, and only the permissions of the
+Roles that are bound to its service account. So a wrong option or a missing permission fails the
+test.
+"""
 
 import subprocess
 import sys
@@ -40,7 +45,7 @@ def _prepare(sandbox: Sandbox, objects: Objects, name: str) -> tuple[Any, dict[s
 
 
 def play(sandbox: Sandbox, objects: Objects, name: str) -> Result:
-    """Runs the command of a Job, a CronJob or a pod. It must not lack a permission."""
+    """Runs the command of a Job, a CronJob or a pod, and asserts that the API denied no request."""
     container, variables = _prepare(sandbox, objects, name)
     ended = run(sandbox, *container["args"], COUCHDISCOVER_STATEFULSET="", **variables)
     assert not [request for request in sandbox.api.requests if request.status in (401, 403)]

@@ -1,4 +1,9 @@
-"""Applies the examples to a real cluster with kubectl, with patches, and reads the results."""
+"""Drives a real Kubernetes cluster with kubectl, for the end-to-end tests.
+
+The tests apply the manifests in ``examples/``, so that they cover what users copy. A temporary
+kustomization substitutes the images under test and adds the test's patches. Requests to CouchDB are
+sent from inside its container with ``kubectl exec``. Start reading at ``Namespace``.
+"""
 
 import json
 import os
@@ -23,7 +28,7 @@ IMAGES = {
     "docker.io/library/couchdb": "E2E_COUCHDB_IMAGE",
     f"{OUR_IMAGE}/couchdb": "E2E_POSTSTART_IMAGE",
 }
-"""The images in the examples, and the variables with the images to test instead."""
+"""For each image in the examples, the environment variable that holds the image to test."""
 
 REQUEST = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
@@ -33,8 +38,11 @@ printf 'Content-Type: application/json\r\nContent-Length: %s\r\n' "${#3}" >&3
 printf 'Authorization: Basic %s\r\nConnection: close\r\n\r\n%s' "$encoded" "$3" >&3
 cat <&3
 """
-"""An HTTP request for bash, since CouchDB's container has no HTTP client. No command line contains
-the password."""
+"""A bash script that sends an HTTP request as the administrator. Takes a path, a method and a body.
+
+It uses ``/dev/tcp`` because CouchDB's container has no HTTP client. It reads the password from the
+container's environment, so that no command line contains it.
+"""
 
 LOG_IN = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
@@ -44,14 +52,15 @@ printf 'POST /_session HTTP/1.0\r\nContent-Type: application/x-www-form-urlencod
 printf 'Authorization: Basic %s\r\nContent-Length: %s\r\n\r\n%s' "$encoded" "${#body}" "$body" >&3
 cat <&3
 """
-"""Prints the answer to the administrator's login, with its cookie."""
+"""A bash script that logs in as the administrator, and prints the response with its cookie."""
 
 GET = r"""
 exec 3<>"/dev/tcp/127.0.0.1/$1"
 printf 'GET %s HTTP/1.0\r\nHost: localhost\r\n%s\r\n\r\n' "$2" "${3:-Accept: */*}" >&3
 cat <&3
 """
-"""Prints the answer to a request without a password. Takes a port, a path, and perhaps a header."""
+"""A bash script that sends a GET without a password. Takes a port, a path and an optional
+header."""
 
 Json = dict[str, Any]
 
@@ -78,7 +87,7 @@ def overlay(folder: Path, example: str, patches: list[Json], images: dict[str, s
 
 
 def patch(kind: str, *operations: tuple[str, str, object], name: str | None = None) -> Json:
-    """Returns a JSON patch for the objects of a kind. Operations are operation, path and value."""
+    """Returns a JSON patch for the objects of a kind. Each operation is ``(op, path, value)``."""
     return {
         "target": {"kind": kind, **({"name": name} if name else {})},
         "operations": [{"op": op, "path": path, "value": value} for op, path, value in operations],
@@ -109,10 +118,10 @@ def statefulset_patch(policy: str, replicas: int = 3, *operations: tuple[str, st
 
 
 def job_statefulset_patch(policy: str, replicas: int = 3) -> Json:
-    """Returns the same patch for the StatefulSet of the example ``job``.
+    """Like ``statefulset_patch``, but for the StatefulSet of the example ``job``.
 
     Its readinessProbe waits for the Job. With OrderedReady, the second pod would therefore never be
-    created, so the patch also replaces the probe.
+    created, so in that case the patch also replaces the probe.
     """
     probe = "/spec/template/spec/containers/0/readinessProbe"
     if policy != "OrderedReady":
@@ -138,8 +147,10 @@ class JobResult:
         return [step for step in steps if not step.startswith("sync_shards")]  # copies can lag
 
     def expect(self, code: int) -> None:
-        """Asserts that the Job has ended after one pod with this exit code. A failure prints the
-        pod's last line."""
+        """Asserts that the Job ran exactly one pod, which exited with this code.
+
+        A failure shows the pod's termination message.
+        """
         __tracebackhide__ = True
         assert self.codes == [code], f"exit codes {self.codes} instead of {code}: {self.message}"
         assert self.succeeded is (code == 0), (
@@ -149,11 +160,13 @@ class JobResult:
 
 @dataclass
 class Namespace:
-    """A namespace of the cluster."""
+    """A test's namespace in the real cluster, with helpers for its pods, Jobs and CouchDB nodes."""
 
     name: str
     folder: Path
+    """A local folder for the temporary kustomizations."""
     images: dict[str, str]
+    """For each image in the examples, the image to use instead."""
 
     def kubectl(self, *arguments: str, text: str | None = None) -> str:
         """Runs kubectl in the namespace, and returns its output. Raises AssertionError."""
@@ -169,8 +182,11 @@ class Namespace:
         return ended.stdout
 
     def couchdiscover(self, *words: str) -> Json:
-        """Runs the installed command, and returns its result as JSON. Where the pods'
-        addresses can be reached from here, only the option makes it forward the ports."""
+        """Runs the installed command on this machine, and returns its JSON result.
+
+        It forces port forwarding, which the command would not choose if this machine can reach the
+        pods' addresses.
+        """
         options = [f"--namespace={self.name}", "--via=port-forward", "--output=json"]
         ended = subprocess.run(
             [sys.executable, "-P", "-m", "couchdiscover", *words, *options],
@@ -262,7 +278,7 @@ class Namespace:
         )
 
     def run_job_again(self) -> JobResult:
-        """Runs the Job of the example ``job`` again, with the command that its comment has."""
+        """Reruns the Job of the example ``job``, with the command from that example's comment."""
         top = overlay(self.folder, "job/again", [json_output("couchdiscover-again")], self.images)
         self.kubectl("replace", "--force", "--kustomize", str(top))
         return self.wait_for_job("couchdiscover-again")
@@ -280,7 +296,8 @@ class Namespace:
         return json.loads(answer.replace("\r\n", "\n").partition("\n\n")[2])
 
     def create_secret(self, name: str, *keys: str) -> None:
-        """Creates a Secret. The value of the first key is the administrator's name."""
+        """Creates a Secret whose first key holds the administrator's name. Other values are
+        random."""
         values = ["admin", *(secrets.token_hex(12) for _ in keys[1:])]
         literals = [
             f"--from-literal={key}={value}" for key, value in zip(keys, values, strict=True)
@@ -307,7 +324,8 @@ class Namespace:
             assert '"_admin"' in self.bash(pod, GET, "5984", "/_session", f"Cookie: {cookie}"), pod
 
     def assert_data_on(self, first: str, size: int) -> None:
-        """Asserts that exactly so many pods are connected members, and that each has copies."""
+        """Asserts that the pod ``first`` sees ``size`` connected members, each with shard
+        copies."""
         membership = self.ask(first, "/_membership")
         assert (len(membership["all_nodes"]), len(membership["cluster_nodes"])) == (size, size)
         rows = self.ask(first, "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
@@ -315,7 +333,7 @@ class Namespace:
         assert owners == set(membership["all_nodes"])
 
     def uids(self, *pods: str) -> list[str]:
-        """Returns what changes if one of these pods is replaced."""
+        """Returns the UIDs of these pods, which change if a pod is replaced."""
         return [self.get("pod", pod)["metadata"]["uid"] for pod in pods]
 
     def wait_for_no_pods(self, selector: str = "app.kubernetes.io/name=couchdb") -> None:
@@ -334,8 +352,10 @@ class Namespace:
         assert self.ask("couchdb-0", f"{document}?rev={revision}", "DELETE")["ok"]
 
     def assert_ready(self, size: int, seconds: float = 60) -> None:
-        """Waits until all nodes are connected members of one finished cluster. Raises
-        AssertionError after so many seconds."""
+        """Waits until all nodes are connected members of one finished cluster.
+
+        Raises AssertionError if that takes longer than ``seconds``.
+        """
         names = {
             f"couchdb@couchdb-{index}.couchdb.{self.name}.svc.cluster.local"
             for index in range(size)
@@ -354,7 +374,7 @@ class Namespace:
             time.sleep(1)  # a restarted node needs a moment to reconnect
 
     def shared_settings(self) -> set[str]:
-        """Returns the different password hashes and UUIDs of the nodes."""
+        """Returns the distinct pairs of password hash and UUID: exactly one if all nodes agree."""
         return {
             json.dumps([self.ask(pod, "/_node/_local/_config/admins/admin"), welcome["uuid"]])
             for pod in self.pods()
@@ -362,7 +382,8 @@ class Namespace:
         }
 
     def restarts(self) -> dict[str, int]:
-        """Returns the numbers of restarts by pod and container, without zeros."""
+        """Returns the restart counts by ``POD/CONTAINER``, for the containers that have
+        restarted."""
         restarts = {}
         for pod in self.get("pods", "--selector=app.kubernetes.io/name=couchdb")["items"]:
             status = pod["status"]

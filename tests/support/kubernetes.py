@@ -1,4 +1,7 @@
-"""The sandbox's Kubernetes API with authentication, authorization, ``create`` and scaling."""
+"""Extends the sandbox's Kubernetes API with authentication, authorization, ``create`` and scaling.
+
+This lets tests check that a Role grants enough, and how a command reacts to a denied request.
+"""
 
 import re
 from base64 import b64encode
@@ -20,11 +23,11 @@ _SCALE = re.compile(r"/apis/apps/v1/namespaces/([^/]+)/statefulsets/([^/]+)/scal
 
 
 class KubernetesApi(kubernetes.KubernetesApi):
-    """An API server with users.
+    """A simulated API server that checks each user's permissions.
 
-    ``tokens`` maps bearer tokens to users. While it is empty, all requests are SETUP_USER's and
-    need no token, as behind ``kubectl proxy``. ``allow`` and ``forbid`` add rules. The last
-    matching rule counts.
+    ``tokens`` maps bearer tokens to users. While it is empty, all requests belong to SETUP_USER and
+    need no token, as behind ``kubectl proxy``. ``allow`` and ``forbid`` add rules, and the last
+    rule that matches a request decides.
     """
 
     def __init__(self, clock: Clock | None = None) -> None:
@@ -33,7 +36,7 @@ class KubernetesApi(kubernetes.KubernetesApi):
         self._rules: list[tuple[str, bool, Target]] = []
         self.allow("*", "*")
         self.controllers: dict[tuple[str, str], Callable[[int], None]] = {}
-        """What scales a StatefulSet, by its namespace and name."""
+        """The function that scales each StatefulSet, by namespace and name."""
 
     def allow(
         self,
@@ -114,7 +117,10 @@ class KubernetesApi(kubernetes.KubernetesApi):
         return Response(201, self.get(obj["kind"], namespace, name))
 
     def _scale(self, request: Request, namespace: str, name: str) -> Response:
-        """Applies a merge patch. ``tests/e2e`` shows the same answers of a real API server."""
+        """Applies a merge patch to the ``scale`` subresource.
+
+        ``tests/e2e`` shows that a real API server responds in the same way.
+        """
         target = Target("patch", "apps", namespace, "statefulsets/scale", name)
         self.check(request, target)
         patch, metadata = request.json(), self.get("StatefulSet", namespace, name)["metadata"]

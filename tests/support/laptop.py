@@ -1,4 +1,8 @@
-"""A machine outside the cluster, which reaches the pods only through kubectl."""
+"""Simulates a machine outside the cluster, which reaches the pods only through kubectl.
+
+``Laptop`` puts ``fake_kubectl.py`` into the command's PATH, and ``hide_pods`` makes the pods'
+published addresses unreachable, so that the command has to forward ports.
+"""
 
 import json
 import os
@@ -41,18 +45,22 @@ class Laptop:
 
     @property
     def calls(self) -> list[list[Any]]:
-        """The process ID and the arguments of each kubectl."""
+        """The process ID and the arguments of each call of kubectl."""
         path = self.folder / "calls"
         return [*map(json.loads, path.read_text().splitlines())] if path.exists() else []
 
     @property
     def children(self) -> list[int]:
-        """The process IDs of those that still run."""
+        """The IDs of the kubectl processes that are still running."""
         return [pid for pid, *_ in self.calls if is_running(pid)]
 
 
 def is_running(pid: int) -> bool:
-    """A process that has ended stays a zombie if the container has no init process."""
+    """Whether a process is alive.
+
+    Where ``/proc`` exists, a zombie is treated as dead, because an ended process stays a zombie in
+    a container without an init process.
+    """
     with suppress(OSError):
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
     try:

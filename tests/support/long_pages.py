@@ -1,4 +1,8 @@
-"""Keeps ``.ci/long-pages`` complete. A change to any other page gets only the short checks."""
+"""Ensures that ``.ci/long-pages`` lists every documentation page that a slow or e2e test reads.
+
+For a change to an unlisted page, CI runs only the short checks. If a long test read such a page,
+for example to run its commands, an edit could break that test unnoticed.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -24,7 +28,8 @@ def is_listed(page: Path) -> bool:
 def only_listed_pages() -> Iterator[None]:
     """Fails the test if it calls ``read_text`` on a page of the project that is not listed.
 
-    It cannot see what a module reads at its import. So long tests read their pages in functions.
+    This cannot detect what a module reads during its import, so long tests must read their pages
+    inside functions.
     """
     read_text = Path.read_text
 

@@ -1,4 +1,7 @@
-"""Simulated clusters with very many databases, and what the real command needs on them.
+"""Measures the memory and time that the real command needs on a cluster with many databases.
+
+Creating that many databases through HTTP would be slow, so we put them directly on the volumes of
+simulated nodes. The command runs in its own process, where ``hurried.py`` skips its waits.
 
 ``python -m tests.support.many COMMAND DATABASES`` measures one command. See ``--help``.
 """
@@ -65,9 +68,10 @@ class Work(StrEnum):
 def cluster_for(
     work: Work, databases: int, documents: int = 0, folder: Path = HERE, nodes: int = 3
 ) -> Iterator[Sandbox]:
-    """Creates a simulated cluster that is ready for the work. Each database has ``documents``.
+    """Creates a simulated cluster on which ``work`` can be measured.
 
-    The version in ``folder`` forms it: an older one does not know the files that this one leaves.
+    Each database contains this number of ``documents``. The version of couchdiscover in ``folder``
+    forms the cluster, because an older version does not know the files that the current one leaves.
     """
     with Sandbox(4 if work in (Work.DRAIN, Work.REBALANCE) else nodes) as sandbox:
         if folder == HERE:
@@ -125,8 +129,11 @@ def database_name(number: int) -> str:
 
 
 def map_document(number: int, names: Sequence[str]) -> Json:
-    """Returns a shard map without ``_id``, as CouchDB writes it: each database has its own suffix,
-    and its first copy on the next node."""
+    """Returns a shard map without ``_id``, as CouchDB would write it.
+
+    Each database has its own suffix, and its first copy is one node further than that of the
+    previous database.
+    """
     by_range = {
         range_: [names[(number + index * COPIES + copy) % len(names)] for copy in range(COPIES)]
         for index, range_ in enumerate(RANGES)
@@ -149,8 +156,11 @@ def measure(
     log: IO[str] | None = None,
     code: int = 0,
 ) -> Usage:
-    """Runs the version in ``folder``, and skips its waits if the nodes are simulated. Its stderr
-    goes to ``log``. Raises RuntimeError if it does not exit with ``code``."""
+    """Runs the version of couchdiscover in ``folder``, and returns its use of time and memory.
+
+    Its waits are skipped if the nodes are simulated, and its stderr goes to ``log``. Raises
+    RuntimeError if it does not exit with ``code``.
+    """
     script = Path(__file__).with_name("hurried.py")
     command = [sys.executable, "-P", str(script), *words, "--timeout=60m"]
     variables = sandbox.environment(pod) | {"PYTHONPATH": str(folder)}

@@ -1,7 +1,9 @@
-"""The part of ``promises.py`` for moves: has a database that has moved lost anything?
+"""Checks that a command which moves shard copies has lost nothing. Part of ``promises.py``.
 
-A client must read each acknowledged document, local document, deletion, purge and setting, unless
-it could not before the command. No range may lose more copies than a warning has announced.
+The simulator records each write that it has acknowledged to a client. For every database whose
+shard map has changed, a client must still read each acknowledged document, local document,
+deletion, purge and setting, unless that value was already wrong before the command. In addition, no
+range may lose more copies than a warning has announced.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,14 +15,14 @@ from couchdiscover_sandbox.couchdb.listings import SETTINGS, local_answers
 from couchdiscover_sandbox.couchdb.volume import File, ShardMap
 
 DROPPED = "Surplus copies are dropped"
-"""This announces one copy for each node that stays."""
+"""Part of a warning that allows a range to shrink to one copy for each remaining node."""
 
 UNREAD = "lose their copies"
-"""This announces the loss of the copies on the removed nodes."""
+"""Part of a warning that allows a range to lose its copies on the removed nodes."""
 
 
 class BeforeMove:
-    """What a node knew before a command that could move data."""
+    """A snapshot of one node's shard maps, taken before a command that could move data."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -29,7 +31,8 @@ class BeforeMove:
         self._excused = {key: value for key, value, _ in self._find_wrong(self._maps)}
 
     def find_broken(self, text: str) -> Iterator[str]:
-        """Yields a line for each loss. ``text`` is what the command has said."""
+        """Yields a description of each loss. ``text`` is the command's output, with its
+        warnings."""
         moved = {
             now.name: now
             for now in self._node.volume.maps()
@@ -60,7 +63,10 @@ class BeforeMove:
         return min(limits)
 
     def _count_copies(self, shard_map: ShardMap) -> int:
-        """A copy that is being moved counts once. One on a node that does not run is none."""
+        """Returns the smallest number of copies that a range has on running nodes.
+
+        During a move, the shard map lists both the source and the target, which count as one copy.
+        """
         running = {name for name, node in self._node.network.nodes.items() if node.running}
         is_moving = "couchdiscover" in self._node.dbs.docs[shard_map.name].winner.body
         return min(len(running & {*names}) for names in shard_map.by_range.values()) - is_moving
@@ -68,6 +74,7 @@ class BeforeMove:
     def _find_wrong(
         self, maps: Mapping[str, ShardMap]
     ) -> Iterator[tuple[tuple[str, str, str], object, object]]:
+        """Yields the key, the acknowledged value and the value read, wherever the two differ."""
         for key, value in self._node.network.acknowledged.items():
             database, suffix, name = key
             if database in maps and maps[database].suffix == suffix:
@@ -76,7 +83,10 @@ class BeforeMove:
                         yield key, value, found
 
     def _read(self, shard_map: ShardMap, name: str) -> list[object]:
-        """Returns what a client can get. For a setting, CouchDB asks any one copy."""
+        """Returns all values that a client could read for a document or a setting.
+
+        CouchDB reads a setting from any one copy, so each copy's value is a possible answer.
+        """
         nodes = self._node.network.nodes
         files = [
             nodes[holder].volume.shards.get(shard_map.path(range_), File())

@@ -1,4 +1,4 @@
-"""What can happen while data moves."""
+"""Simulates trouble during a move of shard copies: an outage, a full volume and a slow client."""
 
 import base64
 import socket
@@ -14,7 +14,10 @@ NO_SPACE = Response(500, {"error": "{{badmatch,{error,enospc}},\n [{couch_bt_eng
 
 
 def dies_when_copies_are_named(sandbox: Sandbox) -> None:
-    """Nobody answers any more once the maps name new copies beside the old ones."""
+    """Interrupts a move once a shard map lists a new copy beside the old one.
+
+    After that write, every request to a node or to Kubernetes fails with a connection reset.
+    """
     dead = False
 
     def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
@@ -28,7 +31,12 @@ def dies_when_copies_are_named(sandbox: Sandbox) -> None:
 
 
 def fill_volume(sandbox: Sandbox, pod: str, is_full: Callable[[], bool]) -> Guard:
-    """As measured with CouchDB 3.5.2: only writes of settings are answered."""
+    """Makes a pod behave as if its volume were full whenever ``is_full`` returns True.
+
+    As measured with CouchDB 3.5.2, most writes then get no response, while a write of
+    ``_revs_limit`` gets an ``enospc`` error. Configuration changes, DELETE and ``_sync_shards`` are
+    let through.
+    """
 
     def refuse(asked: str, request: Request, proceed: Proceed) -> Response | Wire:
         needs_room = (
@@ -42,7 +50,7 @@ def fill_volume(sandbox: Sandbox, pod: str, is_full: Callable[[], bool]) -> Guar
 
 
 def send_slowly(sandbox: Sandbox, pod: str, path: str, seconds: float) -> int:
-    """Sends an attachment in ten pieces. Returns the status of the answer."""
+    """Uploads an attachment in ten pieces over ``seconds``, and returns the response's status."""
     credentials = f"{sandbox.deployment.user}:{sandbox.deployment.password}"
     encoded = base64.b64encode(credentials.encode()).decode()
     head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic {encoded}\r\n"

@@ -1,4 +1,8 @@
-"""Runs tests in a Linux network namespace, which contains only loopback.
+"""Runs a test in its own Linux network namespace, which contains only loopback.
+
+Some tests need a network that the machine does not have, such as many IPv6 addresses. For a test
+that is marked ``own_network``, ``plugin.py`` calls ``run_there``, which starts pytest again inside
+the namespace.
 
 This needs no privileges if the system allows ``unshare --user --net``. Otherwise the test is
 skipped.

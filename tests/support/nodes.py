@@ -1,4 +1,4 @@
-"""Requests to the nodes of a sandbox, events that tests cause there, and checks of the result."""
+"""Helpers that send requests to a sandbox's nodes, cause events there, and check the outcome."""
 
 import re
 from collections.abc import Callable, Iterable
@@ -23,7 +23,7 @@ DEAD = "couchdb@couchdb-9.couchdb.default.svc.cluster.local"
 
 USER = {"name": "ann", "password": "x", "roles": [], "type": "user"}
 ANN = "/_users/org.couchdb.user:ann"
-"""The path of a user's document, and ``USER`` its content."""
+"""The path of a user's document, whose content is ``USER``."""
 
 QUICK = ("--timeout", "6s")
 
@@ -51,10 +51,10 @@ def send_request(
     body: object = None,
     seconds: float = MAX_SECONDS,
 ) -> requests.Response:
-    """Sends a request as an administrator, and returns the answer, also if it is an error.
+    """Sends a request as an administrator, and returns the response, even if it is an error.
 
-    Repeats a GET that is answered with 409, which happens when CouchDB 3.3 and a newer release run
-    in one cluster.
+    Retries a GET that fails with 409, which happens when CouchDB 3.3 and a newer release run in one
+    cluster.
     """
     host, port = sandbox.address(pod)
     credentials: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
@@ -90,7 +90,8 @@ def create_documents(sandbox: Sandbox, pod: str, database: str) -> None:
 
 
 def create_large_database(sandbox: Sandbox, database: str) -> None:
-    """Creates a database whose simulated files say that they have 50 MB each."""
+    """Creates a database whose simulated files report 50 MB each. Replaces
+    ``sandbox.intercept``."""
     put(sandbox, "couchdb-0", f"/{database}")
 
     def enlarge(_: str, request: Request, proceed: Proceed) -> Response | Wire:
@@ -118,7 +119,8 @@ def create_database_on(sandbox: Sandbox, names: set[str]) -> str:
 
 
 def count_documents(sandbox: Sandbox, database: str) -> dict[str, dict[str, int]]:
-    """Returns by range and pod the number of documents in each copy of a database."""
+    """Returns the number of documents in each shard file of a database, by range and then by
+    pod."""
     shard_map = ask(sandbox, sandbox.pods[0], f"/_node/_local/_dbs/{database}")
     suffix = "".join(map(chr, shard_map["shard_suffix"]))
     counts: dict[str, dict[str, int]] = {}
@@ -213,7 +215,7 @@ def publish_address(sandbox: Sandbox, pod: str, host: str) -> None:
 
 
 def intercept(sandbox: Sandbox, answer: Intercept) -> None:
-    """Answers requests with ``answer``, and normally where it returns None."""
+    """Lets ``answer`` respond to each request. If it returns None, the node or the API does."""
 
     def intercept_request(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
         return answer(pod, request) or proceed()

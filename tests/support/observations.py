@@ -1,4 +1,10 @@
-"""Looks for the decision, so short that a case is a line: pods are told by their ordinals."""
+"""Builds observations by hand, for testing decisions without any nodes.
+
+An *observation* is what the program has read from Kubernetes and CouchDB in one pass, and it has
+many fields. These helpers supply defaults and identify pods by their ordinals, so that a test case
+fits on one line. For example, ``observation(*cluster(0, 1), node(2))`` describes a finished cluster
+of couchdb-0 and couchdb-1, beside a fresh couchdb-2.
+"""
 
 import random
 from collections.abc import Iterable
@@ -22,7 +28,7 @@ DEAD = "couchdb@gone.example"
 
 RANGE = "00000000-ffffffff"
 SAME = {"admins/admin": "-pbkdf2:sha256-600000 a", "couchdb/uuid": "u", SECRET: "s"}
-"""The identity that all nodes have unless told otherwise."""
+"""The shared settings that every node has by default: password hash, UUID and session secret."""
 
 
 def name(ordinal: int) -> str:
@@ -31,20 +37,22 @@ def name(ordinal: int) -> str:
 
 
 def names(*ordinals: int) -> frozenset[str]:
-    """The Erlang names of some."""
+    """The node names of the pods with these ordinals."""
     return frozenset(map(name, ordinals))
 
 
 def database(title: str, *holders: int | str, revision: str = "1-a") -> ShardMap:
-    """The map of a database of one range, whose copies these nodes have."""
+    """The shard map of a database with one range. ``holders`` are ordinals or node names."""
     holding = tuple(name(each) if isinstance(each, int) else each for each in holders)
     return ShardMap(title, {RANGE: holding}, suffix=".1700000000", revision=revision)
 
 
 def node(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **changes: Any) -> Node:
-    """A node that lists others and is connected to them. Without anything else it is fresh.
+    """A node that lists ``others`` as members, and is connected to all of them except ``DEAD``.
 
-    It has the files that the maps name for it. ``identity`` changes that of all; None is missing.
+    With only an ordinal, it is a fresh node. It stores the files that ``maps`` assign to it.
+    ``changes`` override fields of ``Node``. In addition, ``identity`` overrides entries of
+    ``SAME``, where None removes a setting, and ``zones`` becomes the node's ``member_settings``.
     """
     own = changes.get("name", name(ordinal))
     members = {own} | {name(each) if isinstance(each, int) else each for each in others}
@@ -93,9 +101,10 @@ def observation(
     absent: Iterable[int] = (),
     **changes: Any,
 ) -> Observation:
-    """What is seen of a set: pods without a node are silent, and the ``absent`` ones not published.
+    """An observation of a StatefulSet with ``size`` pods.
 
-    ``changes`` are fields of the topology, of the policy, of the memory, or of the observation.
+    A pod whose node is not among ``nodes`` is unavailable, and ``absent`` pods have no published
+    address. ``changes`` are fields of the topology, the policy, the memory, or the observation.
     """
 
     def of(kind: type[Topology | Policy | Memory]) -> dict[str, Any]:
@@ -131,12 +140,12 @@ def observation(
 
 
 def incomplete(ordinal: int, shard_map: ShardMap) -> Copies:
-    """A pod's copy of this database has to be refilled."""
+    """Copy states in which this pod's copy of a database is incomplete."""
     return Copies({Copy(name(ordinal), shard_map.file(RANGE)): CopyState.INCOMPLETE})
 
 
 def many(databases: int) -> tuple[list[ShardMap], dict[ShardFile, int]]:
-    """Databases on three nodes, of sizes as they are in use: few large ones and many small ones."""
+    """Shard maps and file sizes for databases on three nodes: a few large ones, many small ones."""
     chance = random.Random(1)
     maps = [ShardMap(f"d{at}", dict.fromkeys("ab", ("n0", "n1", "n2"))) for at in range(databases)]
     return maps, {each.file(r): int(chance.lognormvariate(17, 2)) for each in maps for r in "ab"}

@@ -23,7 +23,7 @@ def draw() -> str:
     program = typer.main.get_command(app)
     assert isinstance(program, TyperGroup)
     commands = {name: command for name, command in program.commands.items() if name != "demo"}
-    # By group, and then by the cells of a row: an option can mean something else in each command.
+    # Rows are keyed by all their cells, because an option's meaning can differ between commands.
     groups = defaultdict[str, dict[tuple[str, str, str], list[str]]](dict)
     for name, command in commands.items():
         for option in command.params:

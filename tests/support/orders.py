@@ -12,7 +12,8 @@ FIRST, SECOND, POD, NEW = (f"couchdb-{number}" for number in range(4))
 
 
 def with_orders(make: Make, nodes: int = 3) -> Sandbox:
-    """Forms the cluster. The local documents "cursor" and "lock" are at 1."""
+    """Forms a cluster with ``orders``, whose local documents "cursor" and "lock" have ``at`` =
+    1."""
     sandbox = form_cluster(make(nodes))
     put(sandbox, FIRST, "/orders?q=1")
     write(sandbox, "orders", range(5))
@@ -29,5 +30,6 @@ def file_on(sandbox: Sandbox, pod: str, database: str = "orders") -> File:
 
 
 def local_values(sandbox: Sandbox, pod: str) -> dict[str, Any]:
-    """Returns where the local documents in a pod's copy are at."""
+    """Returns the field ``at`` of each local document that has one, in a pod's copy of
+    ``orders``."""
     return {name: body["at"] for name, body in file_on(sandbox, pod).local.items() if "at" in body}

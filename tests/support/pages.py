@@ -1,4 +1,4 @@
-"""Runs the commands of a page of the documentation."""
+"""Runs the shell blocks of a documentation page, so that tests execute what readers would type."""
 
 import os
 import subprocess
@@ -11,7 +11,10 @@ from tests.support.markdown import shell_blocks
 
 
 def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
-    """Runs the shell block that begins so, and returns its output. Raises CalledProcessError."""
+    """Runs the page's only shell block that begins with ``start``, and returns its output.
+
+    kubectl, helm and couchdiscover use the test's namespace. Raises CalledProcessError.
+    """
     (block,) = (block for block in shell_blocks(page.read_text()) if block.startswith(start))
     # Aliases, because `kill $!` would not reach the child of a function.
     aliases = f"""

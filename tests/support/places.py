@@ -1,11 +1,14 @@
-"""Puts the pods of a sandbox into zones, and reads where the copies are."""
+"""Assigns a sandbox's pods to zones or Kubernetes nodes, and reads where the shard copies are.
+
+Each such *place* is one letter: "aab" puts couchdb-0 and couchdb-1 in a, and couchdb-2 in b.
+"""
 
 from tests.support.nodes import ask
 from tests.support.sandbox import Sandbox
 
 
 def place(sandbox: Sandbox, letters: str, field: str = "zone") -> None:
-    """Gives each pod, also those of a later scale-up, a ``zone`` or a ``nodeName``."""
+    """Sets the ``zone`` or ``nodeName`` of each pod, including pods that a later scale-up adds."""
     sandbox.places = {f"couchdb-{n}": {field: letter} for n, letter in enumerate(letters)}
     sandbox.publish()
 
@@ -17,7 +20,7 @@ def layout(sandbox: Sandbox, database: str) -> list[list[int]]:
 
 
 def places_of(sandbox: Sandbox, letters: str) -> set[str]:
-    """Returns the places of the copies of all ranges, for example {"abc", "aab"}."""
+    """Returns the distinct combinations of places that hold a range, such as {"abc", "aab"}."""
     databases = ask(sandbox, "couchdb-0", "/_all_dbs")
     ranges = (ordinals for database in databases for ordinals in layout(sandbox, database))
     return {"".join(sorted(letters[n] for n in ordinals)) for ordinals in ranges}

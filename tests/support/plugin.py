@@ -1,4 +1,9 @@
-"""Shared fixtures that create sandboxes, and the selection of tests. pyproject.toml loads it."""
+"""The project's pytest plugin, which pyproject.toml loads: shared fixtures and test selection.
+
+The full suite is too slow for every change, so markers divide it. Plain ``pytest`` skips the
+``slow`` and ``e2e`` tests. Of the slow tests, CI runs only a sample, and the rest are marked
+``release`` (see ``pytest_collection_modifyitems``).
+"""
 
 import functools
 import gc
@@ -38,11 +43,18 @@ BY_DEFAULT = "not slow and not e2e"
 """The selection of tests without `-m` (pyproject.toml)."""
 
 SAMPLE_STEP = 5
-"""A prime that divides few numbers of parameters, so that a sample varies all of them."""
+"""CI runs one in this many cases of a slow parametrized test.
+
+It is a prime, and so divides the length of few parameter lists. With a step that did divide it, the
+sample could contain the same value of that parameter every time.
+"""
 
 TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "slow": 900}
-"""Seconds by mark, after which a test fails with a stack trace. The first mark counts.
-pyproject.toml has the limit of the other tests."""
+"""For each marker, the seconds after which a test fails with a stack trace.
+
+If a test has several of these markers, the first entry applies. pyproject.toml sets the limit of
+the other tests.
+"""
 
 gc.set_threshold(50_000)  # simulations create many objects that live for one request
 
@@ -83,8 +95,12 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests in ``SLOW_FOLDERS`` as slow, and the slow cases that CI leaves out as
-    ``release``: those on real nodes, and most cases of a table, unless the test is ``in_ci``."""
+    """Adds the markers ``slow`` and ``release``.
+
+    All tests in ``SLOW_FOLDERS`` are slow. CI skips the slow cases that are marked ``release``:
+    those on real nodes, and most of the other cases, of which it keeps one in every
+    ``SAMPLE_STEP`` per test. Tests that are marked ``in_ci`` are exempt.
+    """
     cases = Counter[str]()
     for item in items:
         if item.path.parent in SLOW_FOLDERS:
@@ -108,7 +124,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Lets a long test and its fixtures read only pages for which CI runs the long tests."""
+    """Fails a slow or e2e test if it or a fixture reads an unlisted page. See ``long_pages.py``."""
     if not (item.get_closest_marker("slow") or item.get_closest_marker("e2e")):
         return (yield)
     with only_listed_pages():
@@ -142,7 +158,7 @@ def loop() -> Iterator[Loop]:
 
 @pytest.fixture
 def api(loop: Loop) -> Iterator[Api]:
-    """A server that answers what it is told."""
+    """An HTTP server whose responses the test specifies."""
     server = Api(loop)
     yield server
     loop.stop(server.server)
@@ -150,11 +166,11 @@ def api(loop: Loop) -> Iterator[Api]:
 
 @pytest.fixture
 def make_sandbox(request: pytest.FixtureRequest) -> Iterator[Make]:
-    """Creates sandboxes, and closes them after the test. Delays are a tenth of CouchDB's.
+    """A factory for sandboxes, which are closed after the test. Delays are a tenth of CouchDB's.
 
-    So that a failure can be repeated, time is simulated until the test starts a process. The
-    random places of shards and the program's random pauses are alike in each run of a test.
-    COUCHDISCOVER_SEED chooses other places and pauses.
+    To make failures repeatable, time is simulated until the test starts a process, and the test's
+    ID seeds both the placement of shards and the program's random pauses. Set COUCHDISCOVER_SEED to
+    try other placements and pauses.
     """
     seed = f"{request.node.nodeid} {os.getenv('COUCHDISCOVER_SEED')}"
     random.seed(seed)
@@ -182,7 +198,7 @@ NEWEST, *OLDER = SIMULATED
 
 
 def _cases(usual: Sequence[Release], slow: Sequence[Release] = ()) -> list[object]:
-    """Returns releases as parameters of a fixture. Slow ones belong to the slow tests."""
+    """Returns releases as parameters of a fixture, and marks those in ``slow`` as slow tests."""
     cases: list[object] = []
     for release in (*usual, *slow):
         marks = [pytest.mark.slow] if release in slow else []

@@ -1,4 +1,9 @@
-"""The command in separate processes, started quickly by ``fork_server.py``."""
+"""Runs the command in separate processes, and defines the ``Result`` on which tests assert.
+
+Some tests need a real process, for example to send it a signal or to talk to real nodes. Starting
+Python and importing the program for each run would be slow, so ``ForkServer`` lets a long-lived
+process (``fork_server.py``) fork instead.
+"""
 
 import json
 import os
@@ -31,9 +36,10 @@ LOG_LINES = 60
 
 @dataclass(frozen=True)
 class Result:
-    """The result of a run: its exit code, negative for a signal, and its output."""
+    """The exit code and the output of a finished command."""
 
     code: int
+    """The exit code, or the negated number of the signal that ended the process."""
     out: str
     err: str
     termination: str = ""
@@ -60,7 +66,8 @@ class Result:
 
     @property
     def connections(self) -> list[int | None]:
-        """To how many members each node is connected, None if it has not answered."""
+        """For each node, the number of members that it is connected to. None if it is
+        unavailable."""
         return [node["connected"] for node in self.json["nodes"]]
 
     @property
@@ -70,7 +77,8 @@ class Result:
 
     @property
     def changed(self) -> set[str]:
-        """The same without the lease and the creation lock, which are only in a node's memory."""
+        """Like ``written``, but ignores the lease and the creation lock, which are only in
+        memory."""
         writes = (request for request in self.requests if request.is_write)
         return {write.pod for write in writes if "/_config/couchdiscover/" not in write.path}
 
@@ -81,7 +89,8 @@ class Result:
 
     @property
     def steps_except_syncs(self) -> list[str]:
-        """The same without ``sync_shards``. On busy real nodes, a copy can lag at any time."""
+        """The steps without ``sync_shards``, because a copy on busy real nodes can lag at any
+        time."""
         return [step for step in self.steps if not step.startswith("sync_shards ")]
 
     @property
@@ -125,15 +134,16 @@ def check_output(ended: Result) -> Result:
 
 @dataclass
 class Running:
-    """A started process. Its outputs are files in the folder ``outputs``."""
+    """A process that ``ForkServer`` has been asked to start."""
 
     outputs: Path
+    """The folder with its output files: ``out``, ``err`` and ``termination``."""
     pid: int = 0
     returncode: int | None = None
     started: threading.Event = field(default_factory=threading.Event)
     over: threading.Event = field(default_factory=threading.Event)
     check: Callable[[Result], Result] | None = None
-    """Judges the result, in addition to ``check_output``."""
+    """A further check that ``wait`` applies to the result, after ``check_output``."""
 
     def poll(self) -> int | None:
         """Returns the exit code, None while the process runs."""
@@ -174,7 +184,10 @@ class Running:
 
 
 class ForkServer:
-    """Starts the command quickly. A context manager. You may call its methods from any thread."""
+    """A context manager that runs ``fork_server.py``, and starts commands through it.
+
+    You may call its methods from any thread.
+    """
 
     def __enter__(self) -> Self:
         self._folder = tempfile.TemporaryDirectory(prefix="couchdiscover-test-")

@@ -1,19 +1,24 @@
-"""The check behind all tests: what would a client get after exit code 0?
+"""Checks that CouchDB's clients really get correct answers after a command has exited with 0.
 
-``runs.py`` applies it to each command on simulated nodes. Through each node that the command has
-let become Ready or has called verified:
+A command can report success although clients would get wrong answers, for example if it lets a pod
+become Ready whose copy of ``orders`` still lacks documents. A test that only asserts the exit code
+would miss that, so ``runs.py`` applies this check to each command on simulated nodes.
 
-* each database from before the command can be opened, and no deleted one;
-* the node's copies have each document from before the command, and on a new volume also the local
-  documents and the settings of the other copies;
+Exit code 0 makes these *promises* about each node that the command has allowed to become Ready or
+has reported as verified:
+
+* each database from before the command can be opened, but no deleted database;
+* the node's copies contain each document from before the command, and on a new volume also the
+  local documents and the settings of the other copies;
 * a session from another verified node is accepted.
 
 ``moved.py`` adds the promises of a move. With any exit code, the command must not have removed a
 member whose name is still in a purge checkpoint (``purges.py``).
 
-It looks at the simulator's volumes, and trusts nothing that the program has read. The only excuses
-are those in the command's result: a warning, or something that it has not checked. Each covers
-only the pods, databases or files that it names.
+The check inspects the simulator's volumes, and trusts nothing that the program has read. A broken
+promise is a *breach*. It fails the test unless the command's result contains an *excuse*: a
+warning, or a statement that something was not checked. An excuse covers only the pods, databases or
+files that it lists.
 """
 
 import json
@@ -37,21 +42,23 @@ from tests.support.sandbox import Sandbox
 
 
 class Promise(Flag):
-    """The parts of the check."""
+    """The guarantees that exit code 0 implies for a node. Each can be excused separately."""
 
     MAPS = auto()
     """The node has the shard map of each database, and of no deleted one."""
     OPEN = auto()
-    """A copy of each range answers through the node."""
+    """The node can open each database, because it reaches a copy of each range."""
     DOCUMENTS = auto()
+    """The node's copies contain all revisions from before the command, except purged ones."""
     SECURITY = auto()
     PURGE_LIMIT = auto()
     OTHER_SETTINGS = auto()
     SETTINGS = SECURITY | PURGE_LIMIT | OTHER_SETTINGS
     """A new volume has the settings and local documents of the other copies."""
     IN_SERVICE = auto()
-    """The node is in no maintenance mode."""
+    """The node's ``maintenance_mode`` is neither ``true`` nor ``nolb``."""
     SESSIONS = auto()
+    """The node accepts the administrator's session cookie from other verified members."""
 
 
 ALL = ~Promise(0)
@@ -74,7 +81,7 @@ EXCUSED_BY_WARNING = {
     "versions_differ": Promise.SESSIONS,
     "two_clusters": Promise.SESSIONS,
 }
-"""What the warning about a problem tells the user not to rely on."""
+"""For each problem key, the promises that a warning about this problem withdraws."""
 
 EXCUSED_BY_PHRASE = {
     "whether it can serve clients": ALL,
@@ -82,14 +89,15 @@ EXCUSED_BY_PHRASE = {
     "whether it has all settings and connections": Promise.OPEN | Promise.SESSIONS,
     "to have all shard maps": Promise.MAPS,
 }
-"""The same for phrases in ``not_checked``, and in the warning about a timeout. They concern the
-pod of the run."""
+"""The promises that a phrase withdraws if it appears in ``not_checked`` or in the warning about a
+timeout. These excuses apply only to the pod in which the command ran."""
 
 SKIPPED_PURGE_LIMIT = "because a node was down or in maintenance mode: {}. When"
 
 PROMISE_OF_SETTING = {"_security": Promise.SECURITY, "_purged_infos_limit": Promise.PURGE_LIMIT}
 
 UNCHECKED_COPIES = re.compile(r"([\d,]+) shard cop\w+ (?:outside the sample|without another copy)")
+"""Matches the number of shard copies that a command admits it has not compared."""
 
 
 MOVING_COMMANDS = {"scale", "drain", "rebalance"}
@@ -102,24 +110,31 @@ Settings = Mapping[str, object]
 
 @dataclass(frozen=True)
 class Breach:
-    """What a client would not get through a pod, and the pods, node names, databases and files
-    that could be its cause."""
+    """A promise that a node does not keep."""
 
     promise: Promise
     text: str
+    """What is wrong, worded to follow the pod's name, such as "cannot open orders"."""
     causes: Collection[str] = ()
+    """The pods, node names, databases and files that could be the cause. An excuse that lists any
+    of them can cover the breach."""
 
 
 @dataclass(frozen=True)
 class Excuse:
-    """What a command does not promise of some ``subjects``. None stands for all subjects."""
+    """A statement in a command's output that withdraws some promises for some subjects."""
 
     promises: Promise
     subjects: Collection[str] | None
+    """The pods, node names, databases or files that the statement lists. None means all."""
 
     @classmethod
     def find(cls, message: str, promises: Promise, text: str) -> Iterator["Excuse"]:
-        """Yields one for each such message in a text. The message has its subjects at ``{}``."""
+        """Yields an excuse for each occurrence of the template ``message`` in ``text``.
+
+        The template's first ``{}`` marks the list of subjects. If the output abbreviates that list
+        ("and 3 more"), the excuse covers all subjects, because the omitted ones are unknown.
+        """
         before, _, after = message.partition("{}")
         pattern = f"{re.escape(before)}(.*?){re.escape(after.partition('{')[0][:12])}"
         for listed in re.findall(pattern, text):
@@ -127,21 +142,25 @@ class Excuse:
             yield cls(promises, None if re.search(r"\d more", listed) else names)
 
     def covers(self, breach: Breach, pod: str) -> bool:
-        """Whether the user was told of a breach on a pod."""
+        """Whether this excuse withdraws the broken promise for the pod or for one of the causes."""
         is_named = self.subjects is None or not {pod, *breach.causes}.isdisjoint(self.subjects)
         return breach.promise in self.promises and is_named
 
 
 @dataclass(frozen=True)
 class Claims:
-    """What a command says: the ``pods`` that clients may use, and the exceptions."""
+    """What a command's output promises, and the exceptions that it makes."""
 
     pods: Sequence[str]
+    """The pods that clients may use, according to the command."""
     are_verified: bool
     """False if a pod was only allowed to become Ready."""
     unavailable: Sequence[str]
+    """The pods whose nodes the command could not query."""
     excuses: Sequence[Excuse]
     unchecked_copies: int
+    """How many copies the command has not compared. The output does not list them, so up to this
+    many copies may lack documents."""
 
     def is_excused(self, breach: Breach, pod: str) -> bool:
         """Whether the user was told of a breach on a pod."""
@@ -149,7 +168,7 @@ class Claims:
 
     @classmethod
     def of(cls, result: Result, all_pods: Sequence[str], own_pod: str | None) -> "Claims":
-        """Reads the JSON, or else the text."""
+        """Extracts the claims from a command's JSON result or, failing that, from its text."""
         text = " ".join((result.out + result.err).split())
         verified = text.rpartition("Verified: ")[2] if "Verified: " in text else ""
         is_run = own_pod is not None and "Checking " in text
@@ -177,13 +196,15 @@ class Claims:
 
 @dataclass(frozen=True)
 class _Content:
-    """The documents that a volume had at some time, by file. They are immutable."""
+    """A snapshot of a volume. Documents are immutable, so it only needs to refer to them."""
 
     volume: Volume
+    """The live volume, which keeps changing after the snapshot."""
     maps: Mapping[str, Document]
     files: Mapping[str, Sequence[Document]]
     settings: Mapping[str, Settings]
     is_marked: bool
+    """Whether the volume had couchdiscover's volume marker. Otherwise it is treated as new."""
 
     @classmethod
     def of(cls, volume: Volume) -> "_Content":
@@ -206,7 +227,7 @@ def _identity(node: Node) -> object:
 
 
 class Promises:
-    """Remembers what the volumes have before a command, and checks the result against it."""
+    """Takes a snapshot of the volumes before a command, and checks the result against it."""
 
     def __init__(self, sandbox: Sandbox, words: Sequence[str], own_pod: str | None) -> None:
         self._sandbox, self._own_pod = sandbox, own_pod
@@ -266,8 +287,12 @@ class Promises:
         yield from self._find_refused_sessions(node, claims)
 
     def _sources(self, node: Node, claims: Claims) -> dict[str, _Content]:
-        """Returns by node name what the volumes had that the command has read, and that no test has
-        replaced since. Nodes of another cluster count only for an empty node."""
+        """Returns the snapshots whose data this node must have, by node name.
+
+        These are the snapshots of the node and of its members, except for nodes that the command
+        could not query and volumes that the test has replaced since. Nodes of another cluster are
+        included only if this node has no databases.
+        """
         unavailable = {self._nodes[pod].name for pod in claims.unavailable if pod in self._nodes}
         own_set = {other.name for other in self._nodes.values()}
         # A member in another StatefulSet can only be read through a connection.
@@ -310,7 +335,10 @@ def _merged_maps(sources: Mapping[str, _Content]) -> dict[str, Document]:
 
 
 def _find_wrong_maps(node: Node, maps: Mapping[str, Document]) -> Iterator[Breach]:
-    """A later revision is fine: clients and moves keep changing shard maps."""
+    """Yields a breach for each shard map, or deletion of one, that the node has not received.
+
+    A later revision is accepted, because clients and moves keep changing shard maps.
+    """
     for name, document in maps.items():
         if not node.dbs.lacks(Document(name, (document.winner,))):
             continue
@@ -346,8 +374,9 @@ def _find_incomplete(
                     for doc in wanted
                     if has_hash(range_, doc.id) and doc.id not in purged
                     if own is None or own.lacks(doc)
-                    # A node gives up its own empty `_users` to join. If it was created in the
-                    # same second as that of the cluster, only the shard map tells them apart.
+                    # A joining node discards its own empty `_users`, so its design document need
+                    # not survive. If that database was created in the same second as the
+                    # cluster's, the paths are equal, and only the shard map distinguishes them.
                     if doc.id != AUTH_DESIGN.id or holder in now.by_range[range_]
                 ]
                 if lacking:
@@ -357,7 +386,11 @@ def _find_incomplete(
 
 
 def _find_unequal(node: Node, sources: Mapping[str, _Content]) -> Iterator[Breach]:
-    """Yields the values that a new volume lacks, although all kept copies had and have them."""
+    """Yields a breach for each setting or local document that a new volume lacks.
+
+    A value is only required if all copies on marked volumes agree on it, both before and after the
+    command.
+    """
     kept = {name: content for name, content in sources.items() if content.is_marked}
     if node.name in kept:
         return

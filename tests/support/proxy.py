@@ -10,10 +10,10 @@ from contextlib import contextmanager, suppress
 
 
 class ConnectProxy(socketserver.ThreadingTCPServer):
-    """Connects each client to 127.0.0.1, whatever host it asks for.
+    """Tunnels each client to the requested port on 127.0.0.1, whatever host it asks for.
 
-    ``requests`` are the heads of all requests. ``answer`` is sent with ``pause`` seconds before
-    each byte.
+    ``requests`` collects the request line and headers of each request. Tests can replace
+    ``answer``, the raw response, and slow it down with ``pause``, the seconds before each byte.
     """
 
     daemon_threads = True

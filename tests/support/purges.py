@@ -1,7 +1,9 @@
-"""The check that no name leaves ``_nodes`` while a purge checkpoint still contains it.
+"""Checks that no member is removed from ``_nodes`` while a purge checkpoint still refers to it.
 
-After its next restart, CouchDB 3.5.2 could neither replicate nor compact such a file. The simulator
-writes these checkpoints but does not raise that error, so the tests forbid the state itself.
+A *purge checkpoint* is a local document (``_local/purge-mem3-…``) in a shard file, which records
+how far purges have been replicated to another node. If that node is no longer a member, CouchDB
+3.5.2 could neither replicate nor compact the file after its next restart. The simulator writes
+these checkpoints but does not raise that error, so the tests forbid the state itself.
 """
 
 from collections.abc import Iterable, Iterator
@@ -10,8 +12,10 @@ from couchdiscover_sandbox.couchdb import Node
 
 
 def find_checkpoints_of(name: str, node: Node) -> Iterator[str]:
-    """Describes each purge checkpoint with this target, on a node and on its members. It includes
-    members that are down, and files that no shard map lists."""
+    """Describes each purge checkpoint whose target is ``name``, on a node and on its members.
+
+    The search includes members that are down, and files that no shard map lists.
+    """
     nodes = node.network.nodes
     for member in sorted((node.members | {node.name}) & nodes.keys() - {name}):
         for path, file in nodes[member].volume.shards.items():

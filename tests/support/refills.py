@@ -1,4 +1,9 @@
-"""Real clusters with many databases, and clients that read and write while a pod starts."""
+"""Helpers for testing on real nodes what clients see while a starting pod catches up.
+
+A node that has lost its volume, or has missed writes, serves incomplete copies until internal
+replication has *refilled* them. These helpers create enough databases for that to take a while, and
+run clients that record failed requests and views that lack acknowledged documents.
+"""
 
 import math
 import random
@@ -19,7 +24,7 @@ from tests.support.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 VIEWED = ("app", "orders", "zones")
-"""Databases with a view. CouchDB refills in the order of the names, so at different times."""
+"""Databases with a view. CouchDB refills in name order, so it reaches them at different times."""
 
 COUNTING = {"views": {"all": {"map": "function (doc) { emit(doc._id) }", "reduce": "_count"}}}
 
@@ -28,8 +33,11 @@ CLIENT_PAUSE = 0.2
 
 
 def clone_databases(sandbox: Sandbox, number: int, *, ranges: int, documents: int) -> list[str]:
-    """Creates equal databases on three real nodes, and returns their names. It copies the files of
-    one database with their checkpoints, because creating each would take very long."""
+    """Creates ``number`` identical databases on three real nodes, and returns their names.
+
+    Creating each through HTTP would take very long, so this creates the database ``model``, and
+    duplicates its shard map and its files, including their replication checkpoints.
+    """
     first, names = sandbox.pods[0], [f"db{index:05}" for index in range(number)]
     put(sandbox, first, f"/model?q={ranges}")
     content = [{"_id": f"d{index}", "text": "x" * 300} for index in range(documents)]
@@ -51,7 +59,7 @@ def clone_databases(sandbox: Sandbox, number: int, *, ranges: int, documents: in
 
 
 def _has_checkpoints(local_documents: object) -> bool:
-    """Whether a copy has those from and to both other copies."""
+    """Whether a copy has all four checkpoints: from and to each of the two other copies."""
     return str(local_documents).count("'id': '_local/shard-sync-") >= 4
 
 
@@ -61,8 +69,10 @@ def count_maps(sandbox: Sandbox, pod: str) -> int:
 
 
 def miss_documents(sandbox: Sandbox, names: Sequence[str], backlog: int = 0) -> dict[str, int]:
-    """Writes a document to each database, and about ``backlog`` more to the first one. Returns how
-    many documents each has then."""
+    """Writes one document to each database, and about ``backlog`` more to the first database.
+
+    Returns the resulting number of documents in each database.
+    """
     first = sandbox.pods[0]
     for _ in range(0, backlog, 1000):
         ask(sandbox, first, f"/{names[0]}/_bulk_docs", "POST", {"docs": [{}] * 1000})
@@ -72,8 +82,10 @@ def miss_documents(sandbox: Sandbox, names: Sequence[str], backlog: int = 0) -> 
 
 
 def find_behind(sandbox: Sandbox, pod: str, counts: Mapping[str, int]) -> list[str]:
-    """Returns the databases from ``clone_databases`` of which a pod has fewer documents. It begins
-    with those that CouchDB completes last."""
+    """Returns the cloned databases of which a pod stores fewer documents than ``counts`` says.
+
+    It first checks the databases that CouchDB completes last.
+    """
     paths = [path for holder, path in paths_by_pod(sandbox, "model") if holder == pod]
 
     def count_documents(name: str) -> int:
@@ -109,8 +121,11 @@ def create_viewed(sandbox: Sandbox, documents: int) -> None:
 
 
 LAG_SECONDS = 6
-"""Also in a healthy cluster, one copy gets a write after the answer. A copy that has missed a
-write, as in maintenance mode, gets it by internal replication, which begins 5 s later."""
+"""How long an acknowledged write may be missing from a view before the view counts as wrong.
+
+Even in a healthy cluster, one copy receives a write after CouchDB has responded. A copy that has
+missed a write, as in maintenance mode, receives it by internal replication, which begins 5 s later.
+"""
 
 
 @dataclass
@@ -123,8 +138,9 @@ class Clients:
     """The acknowledged value of each database's local document."""
     reads: int = 0
     failed: list[float] = field(default_factory=list)
+    """The times of failed reads, and of other requests that raised an exception."""
     wrong: list[tuple[float, str, int]] = field(default_factory=list)
-    """For each view that lacked acknowledged documents: the time, database and count."""
+    """For each view that lacked acknowledged documents: the time, the database, and how many."""
 
     def wrong_after(self, moment: float) -> list[tuple[float, str, int]]:
         """Returns the wrong answers after a moment, each with the seconds since then."""
@@ -133,8 +149,11 @@ class Clients:
 
 @contextmanager
 def using_views(sandbox: Sandbox, pods: Sequence[str], *, writes: bool) -> Iterator[Clients]:
-    """Reads views through these pods. With ``writes``, another client writes documents and local
-    documents. A view must have all that was acknowledged ``LAG_SECONDS`` before."""
+    """Keeps reading views through these pods, and yields a record of what the clients see.
+
+    A view must include every document that was acknowledged at least ``LAG_SECONDS`` earlier. With
+    ``writes``, another client writes documents and local documents.
+    """
     clients = Clients({name: ask(sandbox, pods[0], f"/{name}")["doc_count"] - 1 for name in VIEWED})
     history = [(-math.inf, {**clients.counts})]
 

@@ -29,8 +29,11 @@ class RealRelease:
     chosen_home: Path | None = None
 
     def find_home(self, config: pytest.Config) -> Path:
-        """Returns the release's folder, and downloads it if necessary. Otherwise it skips the test,
-        or fails it with ``REQUIRE_REAL``. A platform without packages always skips."""
+        """Returns the release's folder, after downloading the release if necessary.
+
+        If the download fails, the test is skipped, or fails with ``REQUIRE_REAL``. On a platform
+        without packages, it is always skipped.
+        """
         home = self.chosen_home or _download()
         if isinstance(home, Path):
             return home
@@ -48,7 +51,7 @@ def real_releases() -> list[RealRelease]:
 
 @functools.cache
 def _download() -> Path | UnavailableError:
-    """Tries only once, so that tests without a network do not wait one after the other."""
+    """Downloads CouchDB. A failure is cached too, so that offline tests do not each wait for it."""
     try:
         return download_couchdb(print)
     except UnavailableError as error:

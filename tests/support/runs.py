@@ -1,8 +1,9 @@
-"""Runs the real command on a sandbox: ``run(sandbox, "check", "--wait")``.
+"""Runs the real command on a sandbox, for example ``run(sandbox, "check", "--wait")``.
 
-The result is JSON, and the log level is DEBUG. A traceback or a password in any output raises
-AssertionError. So does an exit code 0 on simulated nodes that is not true for clients: see
-``promises.py``.
+The command writes its result as JSON and logs at DEBUG. Every run is also checked for faults that
+no test should have to look for by itself: a traceback, or a password in any output, raises
+AssertionError. On simulated nodes, so does an exit code 0 after which clients would get wrong
+answers (see ``promises.py``).
 """
 
 import functools
@@ -33,7 +34,10 @@ def run(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: st
 
 
 def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: str) -> Running:
-    """Starts the command in a separate process, and does not wait. Real time passes from now on."""
+    """Starts the command in a separate process, and returns without waiting for it.
+
+    Another process cannot share the simulated clock, so the sandbox follows real time from now on.
+    """
     sandbox.network.follow_real_time()
     variables = sandbox.environment(pod) | environment
     check = None if sandbox.is_real else Promises(sandbox, words, pod).check
@@ -52,9 +56,10 @@ def form_cluster(sandbox: Sandbox) -> Sandbox:
 def call_after_requests(
     sandbox: Sandbox, path: str, act: Callable[[], object], times: int = 1
 ) -> None:
-    """Calls ``act`` after this number of requests whose path contains ``path``.
+    """Calls ``act`` once, after ``times`` requests whose path contains ``path``.
 
-    This way, something happens during a run, always at the same moment.
+    The call happens just before the next such request is handled, so that an event occurs at the
+    same point in every run. This replaces any earlier ``sandbox.intercept``.
     """
     count = 0
 

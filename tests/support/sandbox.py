@@ -1,4 +1,4 @@
-"""The sandbox with more events, which only tests need."""
+"""Extends the sandbox with events that only tests need, such as lost volumes and rotations."""
 
 import threading
 import uuid
@@ -32,7 +32,11 @@ class Sandbox(sandbox.Sandbox):
         self.api.controllers[names.namespace, names.statefulset] = self._scale_through_api
 
     def _scale_through_api(self, replicas: int) -> None:
-        """Real nodes take longer to start than a client waits for the answer."""
+        """Acts as the StatefulSet's controller when a command patches the number of replicas.
+
+        Real nodes are scaled in a thread, because they take longer to start than the API's client
+        waits for the response.
+        """
         if self.is_real:
             threading.Thread(target=self.scale_with_claims, args=[replicas]).start()
         else:
@@ -90,7 +94,7 @@ class Sandbox(sandbox.Sandbox):
             self.edit_statefulset("status", updateRevision="newer", updatedReplicas=1)
 
     def slow_down_maps(self, seconds: float = 1.0) -> None:
-        """Has a node that lacks several shard maps get one after the other, with these pauses."""
+        """Makes shard maps replicate to a node one at a time, ``seconds`` apart."""
         self.network.replication.map_batch = 1
         self.network.replication.map_rate = self.network.pace / seconds
 

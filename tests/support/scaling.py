@@ -29,14 +29,14 @@ def with_data(make: Make, nodes: int, **options: object) -> Sandbox:
 
 
 def add_data(sandbox: Sandbox) -> None:
-    """Creates this database."""
+    """Creates the database ``orders``, with four ranges and ``DOCUMENTS`` documents."""
     put(sandbox, "couchdb-0", "/orders?q=4")
     for number in range(DOCUMENTS):
         put(sandbox, "couchdb-0", f"/orders/d{number}", {})
 
 
 def assert_data_on(sandbox: Sandbox, size: int, late_writes: int = 0) -> None:
-    """Asserts that there are so many members, that each has data, and that all is there thrice."""
+    """Asserts that ``size`` members all store data, and that ``orders`` has three full copies."""
     assert len(sandbox.existing) == size
     assert_ready(sandbox)
     pods = {node.name: pod for pod, node in sandbox.nodes.items()}
@@ -63,8 +63,11 @@ def put_claim(sandbox: Sandbox, pod: str, phase: str = "Bound", **spec: object) 
 
 
 def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:
-    """Writes documents to an old file of ``orders`` only, like requests that end right before the
-    restart of a drained pod. Returns the file's path."""
+    """Writes documents to only one old file of ``orders``, and returns the file's path.
+
+    An *old file* is one that the shard map no longer lists for its node. This imitates requests
+    that complete right before the restart of a drained pod.
+    """
     files = sandbox.node(pod).volume.shards
     path = next(path for path in files if "/orders." in path and files[path].docs)
     names = (f"late{number}" for number in itertools.count())
@@ -75,7 +78,7 @@ def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:
 
 
 def fail_a_split(sandbox: Sandbox, database: str) -> None:
-    """Lets the nodes report an unfinished split, so that the database cannot move."""
+    """Makes the nodes report a failed shard split, which prevents moving the database."""
     job = {"id": "1", "job_state": "failed", "source": f"shards/00000000-3fffffff/{database}.1"}
     jobs = Response(200, {"jobs": [job]})
     intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)

@@ -1,4 +1,4 @@
-"""Nodes that return given answers, for tests of one function that sends requests."""
+"""Fake nodes with predefined responses, for unit tests of one function that sends requests."""
 
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -24,9 +24,10 @@ is a ``Response``, the JSON of a successful one, or a function that returns eith
 
 
 class ScriptedNodes:
-    """The nodes of an observation. They accept each write for which no answer is given.
+    """Responds to requests for the nodes of an observation. Pass ``readers`` to the tested code.
 
-    ``bodies`` has the last body of each request except GET, by method and path.
+    A GET without a predefined response raises AssertionError, while any other request succeeds.
+    ``bodies`` records the last body of each request except GET, by method and path.
     """
 
     def __init__(self, observation: Observation, answers: Answers) -> None:
@@ -55,7 +56,7 @@ class ScriptedNodes:
 
 
 class SkippedTime:
-    """A time in which nobody has to wait."""
+    """A clock whose ``sleep`` advances the time and returns at once."""
 
     moment = 0.0
 
@@ -81,7 +82,7 @@ def rows(*documents: Mapping[str, object]) -> object:
 
 
 def knowing(*revisions: str) -> Callable[[dict[str, list[str]]], object]:
-    """Returns how a file answers ``_revs_diff`` if it has only these revisions."""
+    """Returns a function that responds to ``_revs_diff`` like a file with only these revisions."""
     return lambda asked: {
         name: {"missing": missing}
         for name in asked

@@ -1,4 +1,8 @@
-"""Clusters of simulated nodes whose shard maps do not fit the files on the volumes."""
+"""Builds simulated clusters whose shard maps do not match the files on the volumes.
+
+CouchDB stores the shard maps (``_dbs``) separately from the shard files, so the two can diverge,
+for example after a partial restore, a manual edit of a shard map, or a change of node names.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -55,7 +59,7 @@ def edit_map(
 
 
 def name_owners(sandbox: Sandbox, database: str, names: list[str]) -> None:
-    """Lets a shard map name these nodes only."""
+    """Edits a shard map so that it lists exactly these nodes for every range."""
     edit_map(sandbox, database, lambda by_range: dict.fromkeys(by_range, names))
 
 
@@ -65,8 +69,10 @@ def files_of(sandbox: Sandbox, pod: str, database: str) -> dict[str, File]:
 
 
 def split(sandbox: Sandbox, database: str, pod: str, *, keep: bool = False) -> None:
-    """Splits the only shard of a database on one node, as ``/_reshard`` does. It can ``keep`` the
-    whole file."""
+    """Splits the only shard of a database on one node, as ``/_reshard`` does.
+
+    With ``keep``, the original file stays on the volume beside the two halves.
+    """
     shards = sandbox.node(pod).volume.shards
     ((path, file),) = files_of(sandbox, pod, database).items()
     for half in (LOW, HIGH):
@@ -117,8 +123,10 @@ def restore_files_of_deleted(sandbox: Sandbox) -> None:
 
 
 def name_wrong_node(sandbox: Sandbox, wrong: str = DEAD) -> str:
-    """Creates a database with one copy, whose shard map then names another node. Returns its
-    name."""
+    """Creates a database with one copy, but makes its shard map list the node ``wrong`` instead.
+
+    Returns the database's name.
+    """
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-1"].name})
     for number in range(DOCUMENTS):
         put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
@@ -149,8 +157,10 @@ def users_lost(make: Make) -> Sandbox:
 def start_on_volumes(
     make: Make, volumes: Sequence[AnyVolume], order: Sequence[int | None], **options: object
 ) -> Sandbox:
-    """Starts new pods on existing volumes. ``order`` has the number of each pod's volume, or None
-    for a new volume."""
+    """Starts new pods on existing volumes, by default in the namespace ``restored``.
+
+    ``order`` gives each pod's index into ``volumes``, or None for a new volume.
+    """
     name = options.get("statefulset", "couchdb")
     mounted = {f"{name}-{pod}": volumes[n] for pod, n in enumerate(order) if n is not None}
     sandbox = make(len(order), volumes=mounted, **{"namespace": "restored", **options})
@@ -159,5 +169,5 @@ def start_on_volumes(
 
 
 def local_document_of(content: object) -> LocalDocument:
-    """Returns a local document as the program holds it."""
+    """Returns a local document in the program's representation, which is encoded JSON."""
     return LocalDocument(msgspec.json.encode(content))

@@ -1,4 +1,4 @@
-"""Runs the commands of a page on a real cluster."""
+"""Imitates a user's shell, in which tests run the documentation's commands on a real cluster."""
 
 import os
 import subprocess
@@ -43,8 +43,10 @@ class Terminal:
         return self.start(commands).wait() == 0
 
     def name_images(self, parent: str, ours: str = "") -> None:
-        """Writes the images to test into the copy of ``examples/image``. ``ours`` replaces that of
-        couchdiscover."""
+        """Writes the images to test into the copy of ``examples/image`` in the folder ``parent``.
+
+        If ``ours`` is given, it replaces couchdiscover's image.
+        """
         images = self._images | ({OUR_IMAGE: ours} if ours else {})
         entries = [
             {"name": name, "newName": image.rpartition(":")[0], "newTag": image.rpartition(":")[2]}

@@ -1,4 +1,4 @@
-"""Three nodes with one database, for tables about its copies."""
+"""Builds observations of three nodes, for table-driven tests about the copies of a database."""
 
 from collections.abc import Collection
 from typing import Any

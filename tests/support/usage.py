@@ -39,8 +39,10 @@ def watch(
     code: int = 0,
     log: IO[str] | None = None,
 ) -> Usage:
-    """Runs a command, and measures its memory and threads (Linux only). Its stderr goes to ``log``.
-    Raises RuntimeError if it does not exit with ``code``."""
+    """Runs a command, and measures its time, peak memory and threads (Linux only).
+
+    Its stderr goes to ``log``. Raises RuntimeError if it does not exit with ``code``.
+    """
     started = time.monotonic()
     process = subprocess.Popen(
         command,

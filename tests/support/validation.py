@@ -1,4 +1,4 @@
-"""Whether Kubernetes would accept an object."""
+"""Checks manifests without a cluster, against Kubernetes' schemas and its pod security standard."""
 
 import functools
 import importlib

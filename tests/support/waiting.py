@@ -13,9 +13,10 @@ def wait_until(
     pause: float = 0.05,
     clock: TimeSource = time,
 ) -> None:
-    """Waits until a function returns True. Raises AssertionError after so many seconds.
+    """Polls until ``holds`` returns True. Raises AssertionError after ``seconds``.
 
-    If you wait for nodes that could be simulated, pass ``sandbox.network`` as the clock.
+    If you wait for nodes that could be simulated, pass ``sandbox.network`` as the clock, because
+    simulated time does not pass during a real sleep.
     """
     deadline = clock.monotonic() + seconds
     while not holds():

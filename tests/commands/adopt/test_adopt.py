@@ -1,4 +1,9 @@
-"""``adopt`` makes the databases readable again after nodes got new names."""
+"""``adopt`` makes the databases readable again after the nodes got new names.
+
+Shard maps list nodes by name, so volumes that are restored under other names are unreadable. These
+tests guard against an adoption that loses documents, brings back deleted or purged ones, or merges
+a restored backup with the original cluster while that is still running.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -88,7 +93,7 @@ def test_restored_volumes(make_sandbox: Make, case: str) -> None:
 
 
 def test_one_node_is_asked_for_each_former_member(make_sandbox: Make) -> None:
-    """If a NetworkPolicy blocks the old nodes, each answer takes 7 s."""
+    """If a NetworkPolicy blocks the old nodes, each request about one of them takes 7 s."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     planned = run(
         start_on_volumes(make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]),
@@ -163,7 +168,10 @@ def test_snapshots_of_different_moments(make_sandbox: Make) -> None:
 
 
 def test_a_rollout_does_not_keep_copies_unequal(newest_or_real: Make) -> None:
-    """The settings must wait for the end of the rollout, but its pods need the documents first."""
+    """``adopt`` completes the shard copies during a rollout.
+
+    The settings must wait for the end of the rollout, but its pods need the documents first.
+    """
     sandbox = make_cluster(newest_or_real, 3, ["three"])
     wait_until(lambda: has_equal_copies(sandbox, "three"), clock=sandbox.network)
     older = sandbox.volume("couchdb-0")
@@ -261,7 +269,7 @@ def test_an_unreadable_database_that_users_deleted(make_sandbox: Make, method: s
 def test_a_database_that_was_deleted_while_a_node_was_away(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It stays deleted, although the node through which ``adopt`` writes learns it last."""
+    """It stays deleted, although ``adopt`` writes through the last node to learn of that."""
     sandbox = make_cluster(make_sandbox, 3)
     sandbox.stop("couchdb-0")
     ask(sandbox, "couchdb-1", "/three", "DELETE")
@@ -290,7 +298,7 @@ def test_a_database_that_was_deleted_while_a_node_was_away(
 
 
 def test_swapped_volumes_of_a_cluster_that_had_lost_one(make_sandbox: Make) -> None:
-    """Copies without documents stay, too."""
+    """All databases are readable, and copies without documents stay in the shard maps."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     names = [create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})]
     sandbox.network.skip(60)
@@ -377,7 +385,7 @@ def test_invalid_former_names(make_sandbox: Make, words: str) -> None:
 
 
 def test_one_older_volume_with_many_databases(make_sandbox: Make) -> None:
-    """Purged documents stay away from all of them. ``check`` reads only some."""
+    """No purged document returns in any database, although ``check`` reads only a sample."""
     sandbox = form_cluster(make_sandbox(3))
     names = [f"db{number}" for number in range(SAMPLE)]
     revisions = {}
@@ -437,7 +445,10 @@ def test_more_unequal_copies_than_fit_in_memory(
 
 
 def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> None:
-    """The node could have missed a write, although the details of its copies are forgotten."""
+    """A node that restarts could miss a write, so ``adopt`` must verify its copies again.
+
+    That holds although the run has already discarded the details of those copies.
+    """
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     sandbox = start_on_volumes(make_sandbox, [*map(sandbox.volume, sandbox.pods)], [0, 1, 2])
 

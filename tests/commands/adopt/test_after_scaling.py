@@ -1,7 +1,8 @@
-"""Backups of clusters that were scaled: tests/support/histories/scaling/ explains the notation.
+"""Restores backups of clusters that were scaled. tests/support/histories/scaling/ has the notation.
 
-What could go wrong: a good backup is called two clusters, a late volume serves clients outside the
-cluster, a move never ends, or a volume that is there is called missing.
+What could go wrong: a good backup is mistaken for two clusters, a volume that is restored late
+serves clients outside the cluster, an interrupted move never ends, or a volume that is present is
+reported as missing.
 """
 
 import pytest

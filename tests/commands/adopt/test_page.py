@@ -1,5 +1,8 @@
-"""Follows docs/how-to/restore.md. The commands are those of the page, and the sandbox does what
-Kubernetes and a CSI driver would do for each ``kubectl``."""
+"""Follows docs/how-to/restore.md, so that the page cannot describe a restore that does not work.
+
+The commands are those of the page. For each ``kubectl`` command, the sandbox does what Kubernetes
+and a CSI driver would do.
+"""
 
 import subprocess
 from typing import Any

@@ -1,4 +1,8 @@
-"""Shard maps and files that do not fit together, on real nodes."""
+"""Shard maps that disagree with the shard files on the volumes, on real CouchDB nodes.
+
+Splits, moves, manual edits and incomplete backups cause such differences. The repair must neither
+hide documents nor bring back deleted ones. test_shard_files.py has more cases, on simulated nodes.
+"""
 
 import itertools
 import re
@@ -241,7 +245,7 @@ def test_a_shard_map_that_names_a_dead_node(real_sandbox: Make) -> None:
 
 @pytest.mark.in_ci
 def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
-    """Documents that were purged or deleted after the move stay away, also without shard maps."""
+    """Documents purged or deleted after the move do not return, even without shard maps."""
     sandbox = form_cluster(real_sandbox(3))
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
     database = create_database_on(sandbox, {old})
@@ -272,7 +276,7 @@ def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
 
 @pytest.mark.release
 def test_whole_files_that_a_split_has_left(real_sandbox: Make) -> None:
-    """They are not used again, also if the shard maps are lost. Purged documents stay away."""
+    """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
     sandbox = form_cluster(real_sandbox(3))
     for pod in sandbox.pods:
         put(sandbox, pod, "/_node/_local/_config/mem3_reshard/delete_source", "false")

@@ -1,7 +1,8 @@
-"""Shard maps that do not name the files on the volumes, and databases that only some nodes have
-split.
+"""Shard maps that disagree with the files on the volumes, and databases that only some nodes split.
 
-The files decide which data exists.
+The files decide which data exists. These tests guard against two opposite mistakes: overlooking a
+file that holds the only copy of some documents, and reusing an outdated file, which would bring
+back documents that clients have deleted or purged.
 """
 
 import pytest
@@ -171,7 +172,7 @@ def purge(sandbox: Sandbox, path: str) -> None:
 def test_a_split_half_has_lost_its_documents(
     make_sandbox: Make, documents: int, purged: bool
 ) -> None:
-    """They are still in a whole file that the split has left."""
+    """The documents are still in the unsplit file that the split has left behind."""
     sandbox = make_cluster(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     for number in range(DOCUMENTS):
@@ -193,7 +194,7 @@ def test_a_split_half_has_lost_its_documents(
 
 
 def test_whole_files_that_a_split_has_left(make_sandbox: Make) -> None:
-    """They are not used again, also if the shard maps are lost. Purged documents stay away."""
+    """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
     sandbox = make_cluster(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     revisions = {
@@ -233,7 +234,7 @@ def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
 
 
 def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
-    """They are not used, also if the shard maps are lost. Purged documents stay away."""
+    """The old files are not reused, even if the shard maps are lost, so purges stay in effect."""
     sandbox = make_cluster(make_sandbox)
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
     for owners in ([old], [old, new], [new]):
@@ -281,7 +282,7 @@ def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> Non
 
 
 def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Make) -> None:
-    """CouchDB has no change to push after a purge, but the update sequence is higher."""
+    """A purge raises the update sequence, although it leaves CouchDB no change to replicate."""
     sandbox = make_cluster(make_sandbox)
     revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
     ask(sandbox, "couchdb-0", "/orders/_purge", "POST", {"d0": [revision]})
@@ -377,7 +378,7 @@ def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: 
 def test_documents_are_written_to_a_copy_that_was_never_filled(
     make_sandbox: Make, copies: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Which documents are right is not known then. A person must save those in the other files."""
+    """We cannot tell which documents are right, so a person must save those in the other files."""
     sandbox = make_cluster(make_sandbox, 4)
     pods = sandbox.pods[:copies]
     name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in pods})
@@ -429,10 +430,10 @@ def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: st
 
 
 def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> None:
-    """The former file is not used: documents that were deleted since would come back.
+    """The file from before the move is not used, because deleted documents would come back.
 
-    That stays so if the nodes that remember the lost volume lose theirs. The first node has only
-    seen it before the database was created.
+    That still holds after the nodes that remember the lost volume have lost their own volumes. The
+    first node has only seen the lost volume before the database was created.
     """
     sandbox = form_cluster(make_sandbox(4))
     sandbox.stop("couchdb-1")
@@ -462,7 +463,7 @@ def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> 
 
 
 def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox: Make) -> None:
-    """The former file of a database that had moved there is not used then either."""
+    """If a database had moved to the lost volume, its earlier file is still not used."""
     sandbox = make_cluster(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     sandbox.lose_volume("couchdb-2")
@@ -476,7 +477,10 @@ def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox: Make) -> None
 
 
 def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> None:
-    """It had the last copy of a moved database. Only a person can choose to use the former file."""
+    """The missing volume had the last copy of a moved database.
+
+    Only a person can choose to use the file from before the move.
+    """
     sandbox = make_cluster(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
@@ -488,8 +492,11 @@ def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> No
 
 
 def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
-    """The split copies explain what the whole file has more, though they only have their own
-    purges."""
+    """``check`` accepts that the unsplit file has more documents than the split copies.
+
+    The purges explain the difference, although each split copy records only the purges of its own
+    range.
+    """
     sandbox = make_cluster(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     names = [f"d{number}" for number in range(DOCUMENTS)]

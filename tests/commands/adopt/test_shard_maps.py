@@ -1,4 +1,8 @@
-"""What an updated shard map names, whatever volumes came back, and where."""
+"""Which nodes ``adopt`` writes into a shard map, whichever volumes were restored to whichever pods.
+
+A wrong map could lose a range, list a file that does not exist, or list an empty copy beside one
+that has the documents. Several of these tests generate their cases with Hypothesis.
+"""
 
 from collections.abc import Mapping
 from zlib import crc32
@@ -67,7 +71,7 @@ def test_a_partition_decides_where_its_documents_are() -> None:
         pytest.param("a@then", True, True, MapCase.OUTDATED, ["a@now"], id="it has the old name"),
     ],
 )
-def test_what_happens_to_a_map(
+def test_a_map_is_rewritten_only_if_its_copies_were_read_and_found(
     owner: str, has_file: bool, is_read: bool, case: MapCase, written: list[str] | None
 ) -> None:
     whole = "00000000-ffffffff"
@@ -92,7 +96,7 @@ def test_what_happens_to_a_map(
 def test_a_map_names_what_is_there(
     shard_map: ShardMap, now: Mapping[str, str], there: Mapping[Copy, FileInfo]
 ) -> None:
-    """Only files that are there, never an empty one beside a filled one, and no range is lost."""
+    """A map lists only existing files, no empty one beside a filled one, and loses no range."""
     found = new_ranges(shard_map, now, GONE, HERE, there)
     lost = [
         range_
@@ -117,10 +121,10 @@ def test_a_map_names_what_is_there(
 
 
 @given(maps, places, copies())
-def test_a_map_that_was_rewritten_is_right(
+def test_rewriting_a_map_again_changes_nothing(
     shard_map: ShardMap, now: Mapping[str, str], there: Mapping[Copy, FileInfo]
 ) -> None:
-    """Of former names: the same again changes nothing, so that a run can be repeated."""
+    """Replacing the former names a second time changes nothing, so that a run can be repeated."""
     moved = {name: place for name, place in now.items() if name in GONE}
     found = new_ranges(shard_map, moved, GONE, HERE, there)
     if found is not None:
@@ -129,8 +133,11 @@ def test_a_map_that_was_rewritten_is_right(
 
 
 @given(maps)
-def test_a_document_keeps_what_is_not_known(shard_map: ShardMap) -> None:
-    """And says the same by node as by range, or CouchDB would refuse it."""
+def test_editing_a_map_keeps_its_other_fields(shard_map: ShardMap) -> None:
+    """An edit preserves the other fields of a shard map's document.
+
+    It also keeps ``by_node`` consistent with ``by_range``, or CouchDB would refuse the document.
+    """
     before = {"_id": "db", "_rev": "1-a", "_conflicts": [], "props": {"partitioned": True}}
     after = update_document(before, shard_map.by_range)
     assert after is not None

@@ -1,4 +1,8 @@
-"""``check``: the state of a cluster. It changes nothing."""
+"""``check`` reports the state of a cluster without changing it.
+
+It must fail if a node has not joined, is down, or has an incomplete or unreadable copy, but it must
+not raise a false alarm because a client writes during the check.
+"""
 
 from collections.abc import Callable
 
@@ -18,7 +22,9 @@ from tests.support.sandbox import Sandbox
 
 
 @pytest.mark.parametrize("words", [(), ("--wait",)])
-def test_a_complete_cluster(any_sandbox: Make, words: tuple[str, ...]) -> None:
+def test_a_complete_cluster_passes_without_a_write(
+    any_sandbox: Make, words: tuple[str, ...]
+) -> None:
     sandbox = form_cluster(any_sandbox(3))
     ended = run(sandbox, "check", *words)
     ended.expect(0, result="done", problems={})
@@ -26,7 +32,7 @@ def test_a_complete_cluster(any_sandbox: Make, words: tuple[str, ...]) -> None:
     assert ended.written == set()
 
 
-def test_nodes_that_have_not_joined(make_sandbox: Make) -> None:
+def test_nodes_that_have_not_joined_fail_the_check(make_sandbox: Make) -> None:
     ended = run(make_sandbox(3), "check")
     ended.expect(3, result="incomplete", written=set())
     assert "couchdb-1 and couchdb-2 have not joined the cluster." in ended.last_line

@@ -1,4 +1,8 @@
-"""What clients would notice, although all nodes are connected and have their documents."""
+"""``check`` reports differences that clients would notice although every node is connected.
+
+Examples are a setting or a feature that only some nodes have, a range with too few copies, and a
+typo in the placement. A cluster with such a fault otherwise looks healthy.
+"""
 
 import pytest
 
@@ -10,7 +14,7 @@ from tests.support.shard_files import edit_map
 CONFIG = "/_node/_local/_config"
 
 
-def test_settings_on_one_node(any_sandbox: Make) -> None:
+def test_settings_that_differ_on_one_node_cause_a_warning(any_sandbox: Make) -> None:
     sandbox = form_cluster(any_sandbox(3))
     sandbox.restart("couchdb-2")
     assert run(form_cluster(sandbox), "check").problems == {}

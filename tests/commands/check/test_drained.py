@@ -1,4 +1,7 @@
-"""``check`` calls a pod drained only if nothing is left for ``drain`` to move or to save."""
+"""``check`` calls a pod drained only if nothing is left for ``drain`` to move or to save.
+
+An operator who reads "drained" will remove the pod, so saying it too early could lose documents.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""What ``check`` decides from an observation and its problems."""
+"""How ``check`` derives its result from an observation of the cluster and its problems.
+
+These tests guard against waiting for an error that will not go away by itself, and against a
+message that reports a symptom, such as "no pod is Ready", before its cause.
+"""
 
 import pytest
 from msgspec.structs import replace

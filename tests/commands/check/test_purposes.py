@@ -1,4 +1,8 @@
-"""``check`` asks what applications need, or whether a node may stop."""
+"""``check`` answers two different questions: can applications start, and can a node safely stop?
+
+Applications should not have to wait because one node is down, but they must not start while no pod
+is Ready, or while databases are hidden, because they would create those databases again.
+"""
 
 import pytest
 
@@ -69,7 +73,7 @@ def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: M
 
 @pytest.mark.slow
 def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: Make) -> None:
-    """They would create the database again."""
+    """The applications would not find the database, and would create it again."""
     sandbox = form_cluster(make_sandbox(1))
     create_documents(sandbox, "couchdb-0", "orders")
     dbs = sandbox.node("couchdb-0").volume.dbs

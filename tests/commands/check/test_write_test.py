@@ -1,4 +1,8 @@
-"""``check --write-test``: it finds nodes that cannot write, and leaves nothing behind."""
+"""``check --write-test`` finds nodes that cannot write, and leaves no test document behind.
+
+A node with a full volume passes a check that only reads. The write test must notice such a node,
+and must clean up even if a response is lost or a node dies.
+"""
 
 from couchdiscover.commands.check.write_test import CLUSTER, TEST_ID_PREFIX, VOLUME
 from couchdiscover_sandbox.http import Request, Response, Wire

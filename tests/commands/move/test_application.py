@@ -1,6 +1,7 @@
-"""After each command that changes shard copies, all that an application uses still works.
+"""After each command that changes shard copies, everything that an application uses still works.
 
-docs/design/moves-design.md lists the parts of CouchDB that remember their copies.
+Several parts of CouchDB remember which copies they have worked with, so they could break even
+though every document has arrived. docs/design/moves-design.md lists those parts.
 """
 
 import pytest

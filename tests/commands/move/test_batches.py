@@ -1,4 +1,8 @@
-"""Moves work in batches whose waits overlap. No wait gets shorter, and the log is never silent."""
+"""Moves run in batches whose waits overlap, which saves time.
+
+These tests guard against an overlap that shortens a wait for old requests or for an index build,
+against unnecessary restarts, and against a log that stays silent during a long move.
+"""
 
 from collections import Counter
 from itertools import pairwise
@@ -74,7 +78,7 @@ def test_the_waits_overlap_and_stay_as_long(make_sandbox: Make) -> None:
 
 
 def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox: Make) -> None:
-    """It could have kept CouchDB from indexing the first batch."""
+    """The long index build could have kept CouchDB from indexing the first batch."""
     timeline = Timeline(sandbox := indexed(make_sandbox))
     task, ends_at = dict[str, object](), 0.0
 

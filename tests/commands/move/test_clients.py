@@ -1,5 +1,8 @@
-"""What clients do during a move, on simulated nodes. ``tests/support/moved.py`` checks after each
-exit code 0 that they still read what was acknowledged."""
+"""A move must not lose or undo what clients write, delete or purge while it runs.
+
+These tests use simulated nodes. After each command that exits with 0, ``tests/support/moved.py``
+checks that clients still read everything that CouchDB has acknowledged.
+"""
 
 import itertools
 import re
@@ -227,7 +230,7 @@ def test_the_check_objects_if_the_source_always_wins(
 
 
 def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) -> None:
-    """Such as a lock. The old copy sees how it is created, but not how it is deleted."""
+    """A client's lock is an example: the old copy receives its creation, but not its deletion."""
     database, named_at = Database(make_sandbox, 1), list[float]()
     now = database.sandbox.network.now
 
@@ -262,7 +265,7 @@ def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox: Make) -> No
 
 
 def test_a_local_document_begins_again_at_its_first_revision(make_sandbox: Make) -> None:
-    """Right before the shard map names the new copy, which has the higher revision."""
+    """This happens right before the shard map lists the new copy, which has the higher revision."""
     database, done = Database(make_sandbox, 1), list[bool]()
     database.send("PUT", "_local/counted", {"_rev": "0-6"})
 

@@ -1,8 +1,8 @@
-"""What clients do to a database at the worst moments of its move, on real nodes.
+"""A move must not lose what clients do to a database at the worst moments, on real nodes.
 
-Each database has its only copy on the pod that is emptied. Every action happens in every phase of
-the move, all during one ``drain``. Meanwhile the command or a node is killed, or another run takes
-over.
+Each database has its only copy on the pod that is drained. Every client action happens in every
+phase of the move, all during one ``drain``. Meanwhile the command or a node is killed, or another
+run takes over.
 """
 
 import re

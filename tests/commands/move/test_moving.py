@@ -1,4 +1,9 @@
-"""``rebalance`` and ``drain``: data goes where it is wanted, and bad input changes nothing."""
+"""``rebalance`` and ``drain`` move shard copies to the right nodes, and bad input changes nothing.
+
+These tests guard against calling a pod safe to remove too early, against deleting an old file that
+is still needed, and against a move that breaks when it is interrupted, or when somebody else
+changes a database or the cluster meanwhile.
+"""
 
 import re
 from collections import Counter
@@ -102,7 +107,7 @@ def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
 def test_a_pod_comes_back_with_the_volume_that_was_emptied(
     make_sandbox: Make, pod: str | None
 ) -> None:
-    """It lists all members, and none lists it."""
+    """The node still lists all members, but no member lists it, so ``run`` must add it again."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--replicas", "3").code == 0
     volume = sandbox.volume("couchdb-3")
@@ -118,7 +123,10 @@ def test_a_pod_comes_back_with_the_volume_that_was_emptied(
 
 @pytest.mark.parametrize("lost", [False, True])
 def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox: Make, lost: bool) -> None:
-    """Up again, drained and down it is whole, also if the volume was deleted with the pod."""
+    """Scaling up, draining and scaling down again repairs the cluster.
+
+    That also works if the volume was deleted with the pod.
+    """
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
     volume = sandbox.volume("couchdb-3")
@@ -157,7 +165,10 @@ def test_a_drain_can_be_taken_back(make_sandbox: Make) -> None:
 
 
 def test_it_is_safe_once_every_member_knows_it(make_sandbox: Make) -> None:
-    """Until then, new databases may come to nodes that are emptied."""
+    """A drain succeeds only when every member has seen the node's ``decom`` flag.
+
+    Until then, a member could place new databases on the drained node.
+    """
     sandbox = grown(make_sandbox)
     late = 0
 
@@ -229,7 +240,7 @@ def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox: Make)
 def test_old_files_stay_until_their_node_was_restarted(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until then a request could still write to them. Only large ones are worth a sentence."""
+    """Until the restart, a request could still write to them. Only large files are mentioned."""
     sandbox = grown(make_sandbox)
     pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
     ended = run(sandbox, "rebalance")
@@ -290,7 +301,7 @@ def test_to_take_one_drain_back_moves_nothing(make_sandbox: Make) -> None:
 
 
 def test_a_database_is_deleted_meanwhile(make_sandbox: Make) -> None:
-    """A push from the new copy can create the deleted source again."""
+    """An internal replication from the new copy can create the deleted source file again."""
     sandbox = grown(make_sandbox)
     create_documents(sandbox, "couchdb-0", "more")
 
@@ -402,7 +413,7 @@ def test_finish_a_move_whose_source_is_gone(make_sandbox: Make) -> None:
 
 
 def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox: Make) -> None:
-    """Its drain begins and ends between the first look and the first write."""
+    """Another run drains the node between our first observation and our first write."""
     sandbox = grown(make_sandbox)
     path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}"
     drained = {**ask(sandbox, "couchdb-0", path), "decom": True}
@@ -415,7 +426,10 @@ def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox: Make)
 def test_where_copies_are_stuck_is_said_in_time(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As on a full disk; and another member did not answer at first."""
+    """The timeout names the pod whose copies make no progress, as on a full disk.
+
+    It must not name only the other member, which was down at first.
+    """
     monkeypatch.setattr(observe, "FEW", -1)
     sandbox = grown(make_sandbox)
     sandbox.stop("couchdb-1")
@@ -476,7 +490,7 @@ def test_another_node_has_its_address_by_now(make_sandbox: Make) -> None:
 
 
 def test_waits_for_requests_are_progress(make_sandbox: Make) -> None:
-    """They take longer than the timeout."""
+    """The waits for old requests take longer than the timeout, which must not end the run."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod", "couchdb-0", "--timeout", "10s").code == 0
 
@@ -571,7 +585,10 @@ def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox: Make) 
 
 
 def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox: Make) -> None:
-    """One node is told, and replication tells the others: this is not a step without effect."""
+    """We write the ``decom`` flag to one node, and CouchDB replicates it to the others.
+
+    A slow replication must not be mistaken for a write that had no effect.
+    """
     sandbox = grown(make_sandbox)
     answers = 0
 

@@ -1,4 +1,9 @@
-"""What CouchDB 3.3 and 3.4 need of a move (see ``REDIRECTS`` and ``REPLICATIONS_FOLLOW_MAPS``)."""
+"""The workarounds that a move needs on older releases of CouchDB.
+
+Before 3.5.1, CouchDB endlessly retries a failed internal replication to a placeholder, a made-up
+node name in a shard map (``REDIRECTS``). Before 3.4, users' replications also do not follow a
+change of the shard map (``REPLICATIONS_FOLLOW_MAPS``).
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,8 @@
-"""What the log of a move says about its phases and its restarts."""
+"""What the log of a move says about its phases and its restarts.
+
+A restart that the move has caused must not look like a failure, but it must not hide a real failure
+either, such as a node that does not come back.
+"""
 
 import re
 

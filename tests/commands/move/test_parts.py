@@ -1,4 +1,8 @@
-"""A large request is sent in parts. Anything can happen between two of them."""
+"""A request that exceeds CouchDB's size limit is sent in parts, so it can fail halfway.
+
+These tests guard against losing data if the run is killed between two parts, if a part or its
+response is lost, or if a part takes so long that its session expires.
+"""
 
 import time
 from collections.abc import Callable

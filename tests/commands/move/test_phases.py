@@ -1,4 +1,8 @@
-"""The phases of a move, and what a shard map stores of it."""
+"""Which phase a move has reached, what it does next, and how a shard map stores it.
+
+These tests guard against removing the old copy too early: while requests with the old shard map
+could still be running, before a drained source has restarted, or when the new copy is lost.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +17,26 @@ from couchdiscover.couch.answers import shard_map_of, update_document
 from couchdiscover.couch.shards import GHOST, NewCopy, ShardMap
 from tests.support.observations import RANGE, cluster, database, name, names, observation
 
-MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
+PURGE_LIMIT = 1000
+MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=PURGE_LIMIT)
+
+# Seconds since the shard map last changed. The source's restart is due at ``RESTART_SECONDS``, and
+# the wait for requests that use the old shard map ends at ``REQUEST_SECONDS``.
+JUST_CHANGED = 0
+JUST_BEFORE_RESTART = 39.9
+RESTART_DUE = 40
+JUST_BEFORE_WAIT_ENDS = 59.9
+WAIT_ENDS = 60
+AFTER_WAIT = 70
+
+# The nodes' uptime in seconds. A node is treated as restarted only if it started more than 30 s
+# after the shard map changed.
+LONG_RUNNING = 999
+JUST_STARTED = 5
+STARTED_TOO_EARLY = AFTER_WAIT - 1
+
+FORMAT_VERSION = 1
+UNKNOWN_FORMAT_VERSION = 2
 
 
 @pytest.mark.parametrize(
@@ -22,8 +45,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             replace(MOVING, target=f"fill1{GHOST}"),
             names(0),
-            0,
-            999,
+            JUST_CHANGED,
+            LONG_RUNNING,
             Phase.FILLING,
             "finish_move",
             id="a placeholder",
@@ -31,8 +54,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(0),
-            39.9,
-            999,
+            JUST_BEFORE_RESTART,
+            LONG_RUNNING,
             Phase.WAITING_FOR_REQUESTS,
             "wait restart_node finish_move",
             id="just before the restart",
@@ -40,8 +63,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(0),
-            40,
-            999,
+            RESTART_DUE,
+            LONG_RUNNING,
             Phase.RESTARTING_SOURCE,
             "restart_node finish_move",
             id="time for the restart",
@@ -49,8 +72,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(0),
-            59.9,
-            5,
+            JUST_BEFORE_WAIT_ENDS,
+            JUST_STARTED,
             Phase.WAITING_FOR_REQUESTS,
             "wait restart_node finish_move",
             id="young nodes, with a restart",
@@ -58,8 +81,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(),
-            59.9,
-            5,
+            JUST_BEFORE_WAIT_ENDS,
+            JUST_STARTED,
             Phase.WAITING_FOR_REQUESTS,
             "wait finish_move",
             id="young nodes, without a restart",
@@ -67,8 +90,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(),
-            0,
-            999,
+            JUST_CHANGED,
+            LONG_RUNNING,
             Phase.WAITING_FOR_REQUESTS,
             "wait finish_move",
             id="just mapped, without a restart",
@@ -76,8 +99,8 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(0),
-            60,
-            999,
+            WAIT_ENDS,
+            LONG_RUNNING,
             Phase.RESTARTING_SOURCE,
             "restart_node finish_move",
             id="the restart is overdue",
@@ -85,28 +108,42 @@ MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=1000)
         pytest.param(
             MOVING,
             names(0),
-            70,
-            69,
+            AFTER_WAIT,
+            STARTED_TOO_EARLY,
             Phase.RESTARTING_SOURCE,
             "restart_node finish_move",
             id="restarted too early",
         ),
-        pytest.param(MOVING, names(0), 70, 5, Phase.FINISHING, "finish_move", id="restarted"),
         pytest.param(
-            MOVING, names(), 60, 999, Phase.FINISHING, "finish_move", id="waited long enough"
+            MOVING,
+            names(0),
+            AFTER_WAIT,
+            JUST_STARTED,
+            Phase.FINISHING,
+            "finish_move",
+            id="restarted",
+        ),
+        pytest.param(
+            MOVING,
+            names(),
+            WAIT_ENDS,
+            LONG_RUNNING,
+            Phase.FINISHING,
+            "finish_move",
+            id="waited long enough",
         ),
         pytest.param(
             replace(MOVING, removes_source=False),
             names(),
-            0,
-            999,
+            JUST_CHANGED,
+            LONG_RUNNING,
             Phase.FINISHING,
             "finish_move",
             id="the source keeps its copy",
         ),
     ],
 )
-def test_what_comes_next(
+def test_the_phase_and_remaining_stages_follow_from_time_and_uptime(
     new_copy: NewCopy,
     to_restart: frozenset[str],
     seconds: float,
@@ -128,11 +165,11 @@ def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
         "source": name(0),
         "target": name(1),
         "removes_source": True,
-        "purge_limit": 1000,
+        "purge_limit": PURGE_LIMIT,
         "drops": False,
         "purge_seq": 0,
     }
-    assert document["couchdiscover"] == {"version": 1, "moves": {RANGE: fields}}
+    assert document["couchdiscover"] == {"version": FORMAT_VERSION, "moves": {RANGE: fields}}
     assert shard_map_of(document).moving == {RANGE: MOVING}
 
 
@@ -140,12 +177,12 @@ def test_a_move_in_an_unknown_format_removes_no_copy() -> None:
     owners = {RANGE: [name(0), name(1)]}
     document = update_document({"_id": "orders"}, owners, {RANGE: MOVING})
     assert document is not None
-    document["couchdiscover"]["version"] = 2
+    document["couchdiscover"]["version"] = UNKNOWN_FORMAT_VERSION
     assert without_old_copies(shard_map_of(document)).by_range == owners
 
 
 def test_a_copy_stays_if_the_new_one_is_on_a_lost_node() -> None:
-    """The other range has no running copy, so the lost node's name stays there."""
+    """The other range has no running copy, so the lost node's name stays in the shard map."""
     low, high = "00000000-7fffffff", "80000000-ffffffff"
     by_range = {low: ("a@now", "lost"), high: ("lost",)}
     shard_map = ShardMap(

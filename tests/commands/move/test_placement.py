@@ -1,4 +1,9 @@
-"""Where shard copies go: never two on one node, never fewer than before, and few bytes moved."""
+"""How the planner distributes shard copies over the nodes.
+
+A plan must never put two copies of a range on one node or reduce the number of copies. Without a
+placement setting, a rebalance must not spread a range over fewer zones. A plan should also move few
+bytes, and nothing at all when it is repeated.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -160,7 +165,7 @@ def test_planned_moves_stay_while_they_are_possible() -> None:
 
 
 def test_a_planned_range_gets_no_further_move() -> None:
-    """One back to the source would copy a file that is outdated into a copy that clients use."""
+    """A move back to the source would copy an outdated file into a copy that clients use."""
     maps, names = on_three_nodes(1), [f"n{at}" for at in range(4)]
     maps.append(ShardMap("large", {"a": ("n3",)}))
     planned = [Move(maps[0].file("a"), "n0", "n3", EMPTY_COPY)]

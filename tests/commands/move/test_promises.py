@@ -1,4 +1,9 @@
-"""What ``rebalance`` and ``drain`` promise when they end, and who may move data until then."""
+"""What ``rebalance`` and ``drain`` guarantee when they end, and which run may move data until then.
+
+A lease ensures that only one run moves data at a time. These tests guard against a run that
+continues or reports success without the lease, ignores a cancellation, or keeps filling a full
+volume.
+"""
 
 import secrets
 import subprocess
@@ -294,7 +299,7 @@ def test_only_a_drain_of_a_pod_empties_it(make_sandbox: Make) -> None:
 
 
 def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
-    """That needs a restart."""
+    """Finishing needs a restart of the pod, so other commands only say which drain to repeat."""
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "cancel", "now"))
     assert run(sandbox, "drain", "--pod=couchdb-2").code == 3

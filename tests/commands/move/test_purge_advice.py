@@ -1,4 +1,8 @@
-"""Following the warning about purges during a move removes what came back, and no live data."""
+"""The advice in the warning about purges during a move is safe to follow.
+
+A move can undo a purge that happens while it runs. Following the advice must remove the documents
+that came back, but not those that clients have created again since.
+"""
 
 from typing import Any
 
@@ -13,7 +17,7 @@ OLD, NEW = {"value": "old"}, {"value": "new"}
 def test_repeating_the_purges_spares_documents_that_were_created_again(
     newest_or_real: Make,
 ) -> None:
-    """It has a document for each row of the table in docs/reference/scaling-reference.md."""
+    """The test has a document for each row of the table in docs/reference/scaling-reference.md."""
     sandbox = form_cluster(newest_or_real(1))
 
     def send(method: str, path: str, body: object = None) -> Any:

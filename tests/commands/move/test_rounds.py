@@ -1,4 +1,9 @@
-"""How many rounds a move takes, which waits it needs, and what it says about its result."""
+"""How many rounds a move takes, which waits it needs, and what it says about its result.
+
+A round is a group of moves that run together. These tests guard against unnecessary rounds and
+waits, against skipping a necessary wait, and against dropping a surplus copy that has something
+which the other copies lack.
+"""
 
 import re
 

@@ -1,4 +1,8 @@
-"""What a move must keep besides documents: local documents, ``couch_peruser``, and Ready pods."""
+"""What a move must preserve besides documents: local documents, ``couch_peruser``, and Ready pods.
+
+Comparing the documents would not reveal that a local document is outdated, that ``couch_peruser``
+has stopped, or that an interrupted drain has left a pod out of the Service.
+"""
 
 import pytest
 

@@ -1,5 +1,8 @@
-"""Zones and Kubernetes nodes. A move could make the cluster less available, and nobody would be
-told."""
+"""Moves keep each range spread over zones and Kubernetes nodes, and follow CouchDB's placement.
+
+Otherwise a move could put the copies of a range in one zone, and nobody would notice until that
+zone fails. If a drain cannot avoid narrowing the spread, it must warn.
+"""
 
 import pytest
 
@@ -77,7 +80,7 @@ def test_the_zones_are_shown(make_sandbox: Make) -> None:
 def test_older_databases_follow_the_placement(
     make_sandbox: Make, placement: str, expected: str
 ) -> None:
-    """It wins over the spread, and no copy is dropped for it."""
+    """The placement takes priority over spreading the copies, but no copy is dropped for it."""
     sandbox = make_cluster(make_sandbox)
     sandbox.scale(5)
     succeed(sandbox, "run")

@@ -1,4 +1,7 @@
-"""``rebalance`` and ``drain`` on real nodes while clients use them and processes are killed."""
+"""``rebalance`` and ``drain`` on real nodes, while clients use them and processes are killed.
+
+This guards against failed client requests and lost writes that only appear with real timing.
+"""
 
 import itertools
 import threading

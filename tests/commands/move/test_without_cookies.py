@@ -1,4 +1,8 @@
-"""Requests that usually have an expiring session, if CouchDB accepts no sessions."""
+"""The commands still work if CouchDB accepts no session cookies.
+
+Some of our requests normally carry a session that expires, so that they cannot take effect late.
+Without sessions they must still succeed, and a move must warn that they do not expire.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""A Job copies settings while a pod is away only if that pod is not a member."""
+"""While a pod is down, a Job copies the shared settings only if that pod is not a member.
+
+An absent member could hold the right values, so the running nodes must not outvote it. A new pod
+that is still Pending holds none, so the other nodes get their settings without waiting for it.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,8 @@
-"""Properties of the decision: from any look the stages end, and nothing dangerous is among them."""
+"""Properties of the decisions of ``run`` that must hold for any state of the cluster.
+
+Hypothesis generates the states, to find combinations that no handwritten case covers: steps that
+never end, a dangerous step, or a problem that cannot be put into a short message.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -177,7 +181,7 @@ join_names = st.frozensets(st.integers(0, 3), max_size=2)
 def test_the_stages_end(
     pods: list[Made], finished: frozenset[int], holding: frozenset[int], by_pod: bool
 ) -> None:
-    """One run for the whole set, or one in each pod, which take turns."""
+    """The steps come to an end, both with one run for all pods and with pods that take turns."""
     world = World(pods, finished, holding)
     refused, quiet, taken = False, 0, list[type[Step]]()
     while quiet < len(pods) + 5:
@@ -264,7 +268,9 @@ LOOK = facts(
 
 
 @given(st.lists(NODE, max_size=3), LOOK)
-def test_whatever_is_seen_can_be_told(changes: list[dict[str, Any]], more: dict[str, Any]) -> None:
+def test_any_observation_gives_short_messages_and_steps_for_responding_pods(
+    changes: list[dict[str, Any]], more: dict[str, Any]
+) -> None:
     everybody = cluster(0, 1, 2)
     seen = observation(
         *(replace(each, **odd) for each, odd in zip(everybody, changes, strict=False)), **more

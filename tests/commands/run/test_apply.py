@@ -1,4 +1,8 @@
-"""What a step of ``run`` writes, and what CouchDB's answer means for the run."""
+"""What each step of ``run`` writes, and what CouchDB's response means for the run.
+
+These tests guard against misreading an error, against a write that relies on a state which has
+changed since it was observed, and against assuming that a request without a response had no effect.
+"""
 
 from types import SimpleNamespace
 from typing import Any

@@ -1,4 +1,8 @@
-"""What a pod that stays out advises, and when a pod looks again before it becomes Ready."""
+"""The advice of a pod that refuses to become Ready, and when a pod checks the cluster again first.
+
+The way to run ``adopt`` depends on the setup. For example, a Job cannot reach a node whose failing
+hook kills it, so advising a Job there would leave the operator stuck.
+"""
 
 import pytest
 
@@ -74,7 +78,9 @@ AGAIN = "Create the StatefulSet again (--cascade=orphan)"
         ),
     ],
 )
-def test_the_way_to_adopt(seen: Observation, advice: str) -> None:
+def test_a_blocked_pod_advises_a_way_to_adopt_that_fits_its_setup(
+    seen: Observation, advice: str
+) -> None:
     verdict = may_start(seen)
     assert isinstance(verdict, Refuse)
     assert str(verdict.error).partition("Delete nothing. ")[2] == advice

@@ -1,4 +1,8 @@
-"""What a run in a pod does if it cannot read Kubernetes, or cannot copy the shared settings."""
+"""What ``run`` in a pod does if it cannot read Kubernetes, or cannot copy the shared settings.
+
+Neither failure should keep a verified member from becoming Ready, but neither may let a node serve
+clients before it has joined the cluster.
+"""
 
 from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover_sandbox.http import Request, Response

@@ -1,4 +1,8 @@
-"""No two runs create a database at the same time, and no run keeps the others out for ever."""
+"""The creation lock keeps two runs from creating a database at the same time.
+
+Simultaneous creations can leave conflicting shard maps. These tests also guard against a lock that
+ends too early, and against one that a dead run holds forever.
+"""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""``plan``, and ``--dry-run``: every step that ``run`` would take, and none is taken."""
+"""``plan`` and ``--dry-run`` list every step that ``run`` would take, without taking any.
+
+These tests guard against a dry run that writes, waits, or differs from the real run.
+"""
 
 from collections.abc import Callable
 
@@ -46,7 +49,9 @@ def restarted(make: Make) -> Sandbox:
     ],
     ids=["one", "without a secret", "scaled up", "finished too early", "restarted"],
 )
-def test_run_does_what_was_told(make_sandbox: Make, situation: Callable[[Make], Sandbox]) -> None:
+def test_run_takes_exactly_the_steps_that_the_dry_run_listed(
+    make_sandbox: Make, situation: Callable[[Make], Sandbox]
+) -> None:
     sandbox = situation(make_sandbox)
     told = run(sandbox, "plan")
     told.expect(3, result="incomplete", written=set())
@@ -62,8 +67,8 @@ def test_in_a_pod_it_is_that_pods_plan(make_sandbox: Make) -> None:
     assert len(run(sandbox, "plan", "--scope", "statefulset", pod="couchdb-1").steps) == 3
 
 
-def test_it_looks_once(make_sandbox: Make) -> None:
-    """Though there would be something to wait for."""
+def test_a_dry_run_does_not_wait_for_a_stopped_pod(make_sandbox: Make) -> None:
+    """A real run would wait for the stopped pod."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")
     ended = run(sandbox, "plan")

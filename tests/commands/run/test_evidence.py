@@ -1,10 +1,14 @@
-"""Addresses and names that couchdiscover must not use."""
+"""couchdiscover must not rely on addresses and names that only appear to be right.
+
+It must not treat the pods of another Kubernetes cluster as its own, or keep using the wrong name of
+a Secret after that name has been corrected.
+"""
 
 from tests.support.nodes import Make
 from tests.support.runs import call_after_requests, run
 
 
-def test_the_pods_of_another_cluster(make_sandbox: Make) -> None:
+def test_the_pods_of_another_kubernetes_cluster_are_ignored(make_sandbox: Make) -> None:
     """Tools that share Services between clusters add slices with the pods of another cluster."""
     sandbox = make_sandbox(3)
     (part,) = sandbox.api.find("EndpointSlice", "default")

@@ -1,4 +1,8 @@
-"""Pods that see no cluster: when they may start, and what they say."""
+"""When a pod with an empty volume that finds no cluster may become Ready, and what it reports.
+
+Such a pod cannot easily tell a new installation from a lost volume. If it starts too early, clients
+see no databases, and if it waits too long, a new installation never starts.
+"""
 
 import pytest
 

@@ -1,5 +1,8 @@
-"""A rollout with a new password. It could let an outdated pod become Ready, undo the change of the
-password, or lock the account."""
+"""A rollout with a new password, during which some nodes still accept only the previous one.
+
+What could go wrong: an outdated pod becomes Ready, the password change is undone, or failed logins
+make CouchDB lock the account.
+"""
 
 from pathlib import Path
 

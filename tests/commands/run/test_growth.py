@@ -1,5 +1,8 @@
-"""One node with data becomes a cluster, in any order. No pod becomes Ready without its databases,
-and each message leads to a healthy cluster with all documents."""
+"""A single node with data grows into a cluster, in whichever order the operator makes the changes.
+
+No pod may become Ready without the databases, because an application would create them again.
+Following the advice in each message must lead to a healthy cluster with all documents.
+"""
 
 import pytest
 

@@ -1,4 +1,8 @@
-"""Nothing about another pod, and nothing that clients do, keeps a member from starting."""
+"""A healthy member becomes Ready, whatever is wrong with another pod and whatever clients do.
+
+These tests guard against safety checks that block too much, for example because a peer has a
+damaged file, or because clients create and delete databases while the pod reads the cluster.
+"""
 
 import itertools
 

@@ -1,4 +1,8 @@
-"""Whose uuid, administrators and secret all nodes get, where they differ."""
+"""If nodes differ in their UUID, administrators or session secret, whose values do all receive?
+
+These tests guard against copying in the wrong direction, for example from a node that is just
+joining to the members that clients already use.
+"""
 
 import pytest
 
@@ -29,7 +33,7 @@ def uuids(sandbox: Sandbox) -> str:
         ("bab", "couchdb-0", ("--no-sync-settings",), "bab"),
     ],
 )
-def test_who_gives_its_own(
+def test_the_majority_gives_the_uuid_unless_an_option_overrides_it(
     make_sandbox: Make, letters: str, oldest: str, words: tuple[str, ...], after: str
 ) -> None:
     sandbox = form_cluster(make_sandbox(3))

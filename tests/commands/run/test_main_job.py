@@ -1,4 +1,8 @@
-"""What couchdiscover exists for, on real CouchDB nodes: form a cluster, and keep it whole."""
+"""What couchdiscover exists for, on real CouchDB nodes: forming a cluster and keeping it complete.
+
+The cases are a new installation, a scale-up, a rolling restart and a lost volume. They guard
+against a basic failure that the simulated nodes would not show.
+"""
 
 import pytest
 

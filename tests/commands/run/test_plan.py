@@ -1,4 +1,8 @@
-"""What is left to do in which state: each stage as if those before it had succeeded."""
+"""Which stages ``run`` still has to go through, for each state of the cluster.
+
+Each stage is planned as if the earlier ones had succeeded. These tests guard against steps that are
+missing, unnecessary or in the wrong order, and against reporting success too early.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -312,7 +316,9 @@ def in_words(stage: Stage[Step]) -> str:
         ),
     ],
 )
-def test_what_is_left(seen: Observation, expected: list[str]) -> None:
+def test_each_cluster_state_has_the_expected_remaining_stages(
+    seen: Observation, expected: list[str]
+) -> None:
     assert [in_words(stage) for stage in remaining_stages(seen) if stage] == expected
 
 

@@ -1,4 +1,9 @@
-"""``run`` in a pod, as an initContainer or a postStart hook: it brings in that pod's node alone."""
+"""``run`` in a pod, as an initContainer or a postStart hook, joins only that pod's own node.
+
+The pod cannot become Ready until ``run`` ends. These tests guard against waiting for something that
+only happens afterwards, such as the start of the next pod, and against ending before the node is
+ready for clients.
+"""
 
 import pytest
 
@@ -25,8 +30,8 @@ def own(sandbox: Sandbox, pod: str, *words: str) -> list[str]:
     return ended.step_kinds
 
 
-def test_one_after_the_other(make_sandbox: Make) -> None:
-    """OrderedReady creates each pod when the one before is Ready: nobody waits for it."""
+def test_pods_that_start_in_order_do_not_wait_for_later_pods(make_sandbox: Make) -> None:
+    """OrderedReady creates a pod only when the previous one is Ready, so no pod may wait for it."""
     sandbox = start_in_order(make_sandbox(3, running=False))
     for pod in sandbox.pods:
         sandbox.delete(pod)
@@ -39,7 +44,7 @@ def test_one_after_the_other(make_sandbox: Make) -> None:
 
 
 def test_a_hook_that_runs_before_anything_is_published(make_sandbox: Make) -> None:
-    """As a postStart hook does: the pod's own node is asked at POD_IP."""
+    """A postStart hook runs before its pod is published, so it reaches its node at POD_IP."""
     sandbox = make_sandbox(1)
     sandbox.set_phase("couchdb-0", "pending")
     assert run(sandbox, pod="couchdb-0", POD_IP=sandbox.address("couchdb-0")[0]).code == 0
@@ -48,7 +53,7 @@ def test_a_hook_that_runs_before_anything_is_published(make_sandbox: Make) -> No
 
 @pytest.mark.slow
 def test_pods_that_are_replaced(any_sandbox: Make) -> None:
-    """With their volume, and with a new one."""
+    """A replaced pod rejoins with the cluster's UUID, whether its volume is kept or new."""
     sandbox = form_cluster(any_sandbox(3))
     uuid = ask(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/uuid")
     for pod in sandbox.pods:
@@ -78,8 +83,8 @@ def test_a_node_that_cannot_read_its_shard_maps(make_sandbox: Make, sick: str) -
     assert run(sandbox, *QUICK, pod="couchdb-2").code == 4
 
 
-def test_a_rolling_restart_of_two(make_sandbox: Make) -> None:
-    """There is no majority: the pod that has just started takes what the other has."""
+def test_a_rolling_restart_of_two_pods_leaves_equal_settings(make_sandbox: Make) -> None:
+    """Two nodes have no majority, so the pod that has just started takes the other's settings."""
     sandbox = form_cluster(make_sandbox(2))
     for pod in reversed(sandbox.pods):
         sandbox.restart(pod)
@@ -88,8 +93,8 @@ def test_a_rolling_restart_of_two(make_sandbox: Make) -> None:
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_member_whose_peers_are_down(make_sandbox: Make) -> None:
-    """Each of them refuses connections, which is an answer."""
+def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(make_sandbox: Make) -> None:
+    """The peers refuse connections, which shows at once that they are down."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
     sandbox.stop("couchdb-2")
@@ -101,7 +106,7 @@ def test_a_member_whose_peers_are_down(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize(("pod", "code"), [("couchdb-0", 0), ("couchdb-1", 4)])
 def test_a_fresh_pod_waits_for_every_other(make_sandbox: Make, pod: str, code: int) -> None:
-    """At the deadline the option lets the first one start, and it forms nothing."""
+    """At the timeout, ``--start-alone`` lets only the first pod start. It forms no cluster."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
     ended = run(sandbox, "--timeout", "5s", "--start-alone", pod=pod)
@@ -111,7 +116,7 @@ def test_a_fresh_pod_waits_for_every_other(make_sandbox: Make, pod: str, code: i
 
 
 def test_a_pod_waits_for_its_own_node(make_sandbox: Make) -> None:
-    """A postStart hook begins before CouchDB listens, also where the others are a cluster."""
+    """A postStart hook begins before CouchDB listens. It waits even if the peers are ready."""
     sandbox = form_cluster(make_sandbox(2))
     sandbox.scale(3)
     sandbox.stop("couchdb-2")

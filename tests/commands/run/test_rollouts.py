@@ -1,4 +1,8 @@
-"""Passwords, secrets, cookies and CouchDB versions that change pod by pod. All pods can start."""
+"""Rollouts that change a password, a secret, the Erlang cookie or CouchDB's version, pod by pod.
+
+Old and new pods run side by side meanwhile. These tests guard against a rollout that hangs without
+a way out, and against ``run`` copying an old value to an updated pod.
+"""
 
 from collections.abc import Callable
 

@@ -1,6 +1,6 @@
 """Follows each section of docs/how-to/rotation.md, and restarts another pod between two steps.
 
-What could go wrong: the restarted pod gives a peer an old value, or the rotation cannot end.
+What could go wrong: the restarted pod copies an old value to a peer, or the rotation cannot end.
 """
 
 import itertools
@@ -125,7 +125,7 @@ def test_a_restart_between_any_two_steps(make_sandbox: Make, name: str, pod: str
 def test_pods_return_with_local_d_on_an_old_pvc(
     make_sandbox: Make, key: str, old_pods: int
 ) -> None:
-    """They have missed a change. Even as a majority, they do not undo it on a peer."""
+    """The pods have missed a rotation. Even as a majority, they must not undo it on a peer."""
     sandbox = form_cluster(make_sandbox(3, secret=False))
     returning, changed = sandbox.pods[:old_pods], sandbox.pods[old_pods:]
     for pod in returning:

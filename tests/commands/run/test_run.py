@@ -1,4 +1,9 @@
-"""``run`` for a whole set, as a Job does it."""
+"""``run`` for a whole StatefulSet, as a Job does it: it joins the nodes and finishes the cluster.
+
+Besides the normal cases, these tests guard against losing data when a node joins, reporting success
+while a node is missing, sending too many requests, and locking the administrator's account with
+failed logins.
+"""
 
 from pathlib import Path
 from unittest.mock import patch
@@ -41,7 +46,7 @@ def settled(sandbox: Sandbox) -> None:
         (3, {"secret": False}, ["add_node", "add_node", "finish_cluster", "set_session_secret"]),
     ],
 )
-def test_a_fresh_set(
+def test_new_nodes_become_a_working_cluster(
     any_sandbox: Make, nodes: int, options: dict[str, bool], steps: list[str]
 ) -> None:
     sandbox = any_sandbox(nodes, **options)
@@ -58,7 +63,7 @@ def test_a_fresh_set(
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -> None:
-    """Where news of members are spread at once, so that nothing is waited for."""
+    """The simulated nodes learn of new members at once, so that no request is spent on waiting."""
     sandbox = make_sandbox(nodes, pace=0.0)
     copies = 2 * 12  # of the system databases: their counts, and their permissions
     assert len(run(sandbox).requests) <= 29 * nodes + 12 + copies
@@ -93,7 +98,7 @@ def test_a_node_that_is_set_up_as_a_single_one(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_scale_up(any_sandbox: Make, nodes: int) -> None:
-    """From one node on the system databases get the copies that they lack."""
+    """If the cluster had only one node, the system databases also get their missing copies."""
     sandbox = form_cluster(any_sandbox(nodes))
     put(sandbox, "couchdb-0", "/orders")
     sandbox.scale(nodes + 2)
@@ -139,7 +144,10 @@ def test_empty_system_databases_on_each_node(any_sandbox: Make) -> None:
 
 
 def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox: Make) -> None:
-    """Another run may add the node as soon as its own shard map is gone."""
+    """Another run may add the node as soon as its own shard map is deleted.
+
+    From then on, files with these names are the cluster's copies, so we must not delete them.
+    """
     sandbox = make_sandbox(2)
     with patch.object(sandbox.network, "wall", return_value=1_700_000_000):  # part of file names
         for pod in sandbox.pods:
@@ -236,7 +244,7 @@ def test_other_names_ordinals_and_domain(make_sandbox: Make) -> None:
     settled(sandbox)
 
 
-def test_options_that_leave_something_out(make_sandbox: Make) -> None:
+def test_options_allow_fewer_pods_or_a_single_copy(make_sandbox: Make) -> None:
     fewer = run(make_sandbox(3), "--size", "2")
     fewer.expect(0)
     assert fewer.json["expected_pods"] == ["couchdb-0", "couchdb-1"]
@@ -248,7 +256,7 @@ def test_options_that_leave_something_out(make_sandbox: Make) -> None:
 # --- what it waits for ---
 
 
-def test_a_node_that_stays_down(make_sandbox: Make) -> None:
+def test_a_node_that_stays_down_causes_a_timeout_without_writes(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")
     for timeout in ("0", "10s"):
@@ -288,8 +296,8 @@ def test_a_node_with_another_cookie(any_sandbox: Make) -> None:
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not it"}
 
 
-def test_whose_credentials_are_taken(make_sandbox: Make, tmp_path: Path) -> None:
-    """Our own ones, before those of CouchDB's container."""
+def test_our_own_credentials_take_priority(make_sandbox: Make, tmp_path: Path) -> None:
+    """couchdiscover's own variables take priority over the credentials of CouchDB's container."""
     sandbox = make_sandbox(1)
     file = tmp_path / "password"
     file.write_text(PASSWORD)
@@ -318,7 +326,7 @@ def test_a_locked_account_is_not_asked_again(make_sandbox: Make) -> None:
 
 
 def test_a_first_boot_that_refuses_the_right_password(make_sandbox: Make) -> None:
-    """For a moment, until CouchDB has hashed it."""
+    """A new node rejects the password for a moment, until CouchDB has hashed it."""
     sandbox = make_sandbox(2)
     left = ["couchdb-0", "couchdb-1"]
 

@@ -1,4 +1,8 @@
-"""Pods that start together, in an order that a seed decides: see tests/support/starts.py."""
+"""Pods that start at the same time, with their requests in an order that a seed decides.
+
+This finds races between the runs that handwritten cases miss, and the seed makes a failure
+repeatable. See tests/support/starts.py.
+"""
 
 import os
 import subprocess

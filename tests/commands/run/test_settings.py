@@ -1,4 +1,8 @@
-"""``run`` undoes no change of a password, keeps the UUID, and says if CouchDB cannot save."""
+"""``run`` gives all nodes the same administrators, session secret and UUID, without doing harm.
+
+These tests guard against undoing a user's password change, losing the cluster's UUID in a restart,
+and staying silent when CouchDB cannot save a setting to its ini file.
+"""
 
 import json
 import os

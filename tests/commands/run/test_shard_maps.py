@@ -1,4 +1,8 @@
-"""A node is verified only when it has the shard maps that the other nodes had."""
+"""A node is verified only when it has received the shard maps that the other nodes had.
+
+Until then it would tell clients that existing databases do not exist. The wait must still end if
+CouchDB's replication is stuck, or if clients keep creating databases.
+"""
 
 import itertools
 import re

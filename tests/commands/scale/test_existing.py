@@ -1,4 +1,9 @@
-"""A cluster that another chart manages: finding it, and scaling it between the two phases."""
+"""Finding and scaling a cluster that another Helm chart manages.
+
+The user runs the two phases of ``scale`` by hand, around ``helm upgrade``. These tests guard
+against printed commands that do not work, and against resizing a cluster without persistent
+volumes.
+"""
 
 import pytest
 

@@ -1,7 +1,7 @@
-"""``scale`` and both hooks under the guard, which also judges each change of the replicas.
+"""``scale`` and both of its hooks, while responses are lost and runs are killed.
 
-Answers are lost, and runs are killed. The replicas change only if that is safe, and a change that
-is safe is completed by the next run.
+The tests' guard, which watches for harmful requests, also judges each change of the replicas. The
+replicas may change only if that is safe, and the next run must complete a safe change.
 """
 
 from collections.abc import Callable, Iterator

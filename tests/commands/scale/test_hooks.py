@@ -1,4 +1,8 @@
-"""``scale --phase``. A hook could block a repair, or let Helm remove a pod that has data."""
+"""``scale --phase``, which Helm runs as hooks before and after an upgrade.
+
+A hook that fails stops the upgrade. These tests guard against a hook that blocks an upgrade which
+would repair the cluster, and against one that lets Helm remove a pod that still stores data.
+"""
 
 import pytest
 
@@ -45,8 +49,8 @@ def test_a_statefulset_that_cannot_be_read_is_not_missing(make_sandbox: Make) ->
     assert run(sandbox, *BEFORE, "--replicas=1").code == 5
 
 
-def test_no_replicas(make_sandbox: Make) -> None:
-    """The same upgrade could set ``whenScaled: Delete``."""
+def test_only_the_first_hook_refuses_zero_replicas(make_sandbox: Make) -> None:
+    """The upgrade that sets 0 replicas could also set ``whenScaled: Delete``."""
     assert run(make_sandbox(3), *BEFORE, "--replicas=0").code == 6
     assert run(make_sandbox(0), *AFTER).code == 0
 
@@ -101,7 +105,10 @@ def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> No
 
 
 def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
-    """They would wait for its new configuration, which Kubernetes gives it only after them."""
+    """The new pods would wait for the first node to lose its ``single_node`` setting.
+
+    But Kubernetes updates the first pod only after the new pods are Ready.
+    """
     sandbox = form_cluster(make_sandbox(1, ini={"couchdb": {"single_node": "true"}}))
     for words in (BEFORE, ("scale",)):
         ended = run(sandbox, *words, "--replicas=3")

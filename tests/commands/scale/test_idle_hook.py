@@ -1,4 +1,8 @@
-"""The last hook of an upgrade that adds no pod: it costs one run, and finishes everything."""
+"""The hook that runs after a Helm upgrade, if the upgrade has added no pod.
+
+Most upgrades are of this kind, so the hook should cost hardly more than ``run``. That shortcut must
+not skip work that a failed hook, a killed move or a killed drain has left unfinished.
+"""
 
 import pytest
 
@@ -88,7 +92,7 @@ def cordon(sandbox: Sandbox, pod: str) -> None:
 
 
 def test_a_drain_is_cancelled(make_sandbox: Make) -> None:
-    """The last hook leaves that to the first one. ``scale`` itself does both."""
+    """The last hook leaves the cancellation to the first hook. Plain ``scale`` does both."""
     sandbox = with_data(make_sandbox, 3)
     cordon(sandbox, "couchdb-2")
     assert "because of a drain" in str(run(sandbox, *AFTER).expect(0, steps=[]).json["warnings"])

@@ -1,5 +1,8 @@
-"""A document with many conflicts does not stop ``scale``, although each revision that couchdiscover
-copies itself costs a request."""
+"""A document with many conflicts must not stop ``scale``.
+
+Each revision that couchdiscover copies itself costs a request, so such a document could make a move
+or the rescue of a late write too slow to finish.
+"""
 
 import pytest
 

@@ -1,4 +1,9 @@
-"""An old file gives its late writes, and nothing that clients have deleted."""
+"""A drain saves the late writes from old shard files, without bringing back deleted documents.
+
+An old file is one that no shard map lists, and a late write is one that reached the file through an
+outdated map. Such a write can look like a revision that the current copies have purged or
+forgotten, and if the two cannot be told apart, the command must refuse.
+"""
 
 from typing import Any
 
@@ -65,7 +70,10 @@ def drain_again(actions: Actions) -> int:
 def test_a_write_in_the_last_moment_is_saved(
     history: str, also_to: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Earlier, the drain would see that the mapped copies differ."""
+    """The write arrives right before the search for late writes.
+
+    If it came earlier, the drain would see that the copies in the shard map differ.
+    """
     with SCALING.after(history) as actions:
         late, find = list[str](), observe.find_late_writes
 
@@ -92,7 +100,7 @@ def test_a_checkpoint_with_a_lost_copy_proves_nothing() -> None:
 @pytest.mark.parametrize(("updates", "code"), [(REVS_LIMIT, 0), (REVS_LIMIT + 1, 6)])
 @pytest.mark.in_ci
 def test_a_late_update_of_a_document_that_clients_keep_editing(updates: int, code: int) -> None:
-    """It may be copied for as long as the copies remember the revision with its number."""
+    """It can be saved only while the current copies remember the revision with its number."""
     with SCALING.after("replicas=4: create a q=1; upgrade 5; before 3") as actions:
         nodes = map(actions.cluster.node, actions.cluster.pods[3:])
         old, *_ = (f for n in nodes for path, f in n.volume.shards.items() if "/a." in path)
@@ -171,7 +179,7 @@ class TestForgottenRevisions:
             drain_again(actions)
 
     def test_the_file_also_has_a_late_write(self, forget: str) -> None:
-        """After a purge, nothing tells the late write from a purged document."""
+        """After a purge, the late write cannot be distinguished from a purged document."""
         with SCALING.after(f"{TWICE_MOVED}; {forget}") as actions:
             late = write_late(actions)
             assert drain_again(actions) == (6 if forget == "purge a" else 0)

@@ -1,4 +1,8 @@
-"""Pods that return with their old PVCs are Ready only as members, and healthy pods do not wait."""
+"""After a scale-down, pods that return with their old PVCs become Ready only as members.
+
+Such a node still lists the other members, although they no longer list it, so it could serve
+clients outside the cluster. The check for this must not delay healthy pods.
+"""
 
 import pytest
 

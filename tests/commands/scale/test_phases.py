@@ -1,4 +1,8 @@
-"""The transitions of a scale-down. A drain that counts for too long could lose documents."""
+"""The transitions between the phases of a scale-down.
+
+These tests guard against trusting a finished drain for too long, for example after a wait during
+which its pods could have received new documents. Removing the pods would then lose those documents.
+"""
 
 from collections.abc import Callable
 
@@ -6,6 +10,8 @@ import pytest
 
 from couchdiscover.commands.scale.phases import ScaleDown, ScaleDownPhase
 
+# Pods are named for their role: "unread" was given with --remove-unread, and "without-volume" can
+# be removed as it is, so a drain does not wait for it.
 UNREAD = frozenset({"unread"})
 JUDGING = ScaleDown(UNREAD)
 DRAINING = JUDGING.draining({"unread", "without-volume"})

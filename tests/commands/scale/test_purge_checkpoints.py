@@ -1,6 +1,8 @@
-"""No purge checkpoint keeps the name of a node that has left the cluster.
+"""No purge checkpoint may keep the name of a node that has left the cluster.
 
-``tests/support/purges.py`` also checks after each command that no member was removed too early.
+The checkpoints must be corrected before the member is removed, even if the command is killed or a
+node is unavailable. ``tests/support/purges.py`` also checks after each command that no member was
+removed too early.
 """
 
 from collections import Counter

@@ -1,5 +1,8 @@
-"""``scale`` on real nodes, with what CouchDB before 3.5.1 needs: no push to a placeholder may fail,
-because it would be repeated for ever. And all replications must keep running."""
+"""``scale`` on real nodes, including the workarounds that CouchDB needs before 3.5.1.
+
+No internal replication to a placeholder (a made-up node name in a shard map) may fail, because
+CouchDB would repeat it forever. All of the users' replications must keep running, too.
+"""
 
 import itertools
 import re

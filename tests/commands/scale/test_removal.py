@@ -1,4 +1,9 @@
-"""May this pod go? A wrong yes loses its documents, and a wrong no leaves a release stuck."""
+"""Can this pod safely be removed in a scale-down?
+
+A wrong yes loses the pod's documents, and a wrong no leaves a Helm release stuck. The hard cases
+are pods that cannot be read. In the test names, "the option" is ``--remove-unread``, which allows
+removing such pods.
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,9 @@
-"""Scaling that is repeated or taken back, on real nodes."""
+"""Scaling that is repeated or reversed, on real nodes.
+
+The volumes then still hold shard files from the earlier attempt. These tests guard against losing
+the last writes to those files, bringing back deleted documents from them, and letting a returning
+pod become Ready before it has joined.
+"""
 
 import json
 import secrets

@@ -1,4 +1,8 @@
-"""The last hook gives each node its share once, and otherwise moves no data."""
+"""The hook after a Helm upgrade gives each node its share of the data, but only once.
+
+A record on each volume remembers that the node has received its share. These tests guard against a
+new or returning node that stays empty, and against an ordinary upgrade that starts moving data.
+"""
 
 import itertools
 from functools import partial
@@ -328,7 +332,7 @@ def test_a_dry_run_writes_no_record(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 def test_the_record_is_lost_with_its_volume(make_sandbox: Make) -> None:
-    """The chart's README says so."""
+    """The chart's README documents this limitation."""
     sandbox = installed(make_sandbox, 4)
     sandbox.lose_volume("couchdb-2")
     pass_time(sandbox)

@@ -1,4 +1,8 @@
-"""The summary of a dry run. An operator approves it, so the real run must do what it says."""
+"""The summary that a dry run prints before any data is moved.
+
+An operator approves the change on the basis of this summary, so the real run must not copy, wait or
+restart differently from what the summary says.
+"""
 
 import re
 from collections import Counter

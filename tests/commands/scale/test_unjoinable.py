@@ -1,7 +1,7 @@
-"""No pod is added that cannot join, and each refusal has a way out.
+"""``scale`` refuses to add pods that could not join the cluster, and says how to fix the cause.
 
 What could go wrong: new pods become Ready alone, and a client creates its databases again there. Or
-a scale-up is refused that works, or that is the repair.
+we refuse a scale-up that would work, or that would itself repair the cluster.
 """
 
 from collections.abc import Mapping
@@ -57,7 +57,9 @@ TEMPLATES: dict[str, tuple[int, dict[str, str | None]]] = {
 
 
 @pytest.mark.parametrize("case", TEMPLATES)
-def test_templates(make_sandbox: Make, case: str) -> None:
+def test_a_scale_up_is_refused_if_the_pod_template_prevents_joining(
+    make_sandbox: Make, case: str
+) -> None:
     sandbox, (code, variables) = form_cluster(make_sandbox(1)), TEMPLATES[case]
     set_variables(sandbox, variables)
     run(sandbox, "scale", "--replicas=1", "--phase=before").expect(0)

@@ -1,8 +1,9 @@
-"""A pod that returns waits for CouchDB's own synchronization, instead of reading all copies.
+"""Guards against a restarted pod becoming Ready before CouchDB has synchronized its copies.
 
-What could go wrong: a push out of turn passes for the end of that synchronization, a large push is
-still running, or the synchronization never comes. The check behind all tests objects to each copy
-that the last line calls synchronized, and that lacks a document.
+The pod waits for CouchDB's own synchronization instead of reading all copies. It could mistake an
+out-of-order push (internal replication) for the end, overlook a large push that is still running,
+or wait for a synchronization that never comes. The check that all tests share fails if the last
+line calls a copy synchronized although it lacks a document.
 """
 
 from collections.abc import Callable, Sequence

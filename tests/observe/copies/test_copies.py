@@ -1,4 +1,8 @@
-"""Exit code 0 says that shard copies are complete, or that they were not checked."""
+"""Guards against a command that reports success while shard copies are incomplete.
+
+Exit code 0 must mean that the copies are complete, or the output must say that they were not
+checked. The tests restart pods and replace volumes, whose copies must then be refilled.
+"""
 
 import pytest
 

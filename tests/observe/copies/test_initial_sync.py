@@ -1,4 +1,8 @@
-"""Which pushes show that CouchDB's own synchronization from couchdb-0 to couchdb-1 is over."""
+"""Guards against concluding too early that CouchDB has synchronized a node that has returned.
+
+We infer the end from the pushes (internal replications) that have happened, but only some pushes
+prove it. In these tests, couchdb-0 is the source and couchdb-1 the target.
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,7 @@
-"""Which nodes could have missed writes."""
+"""Guards against overlooking a node that could have missed writes while it was away.
+
+The tests show when a node is treated as having returned, and how long a silent node is awaited.
+"""
 
 from typing import Any
 

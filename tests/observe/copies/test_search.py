@@ -1,4 +1,8 @@
-"""With many databases, a start is quick if nothing is behind, and thorough if something is."""
+"""Guards against a pod start that is slow, or that overlooks outdated copies, at scale.
+
+With many databases, a starting pod begins by reading a sample of its copies. The start must be
+quick if no copy is behind, and thorough if one is.
+"""
 
 import pytest
 

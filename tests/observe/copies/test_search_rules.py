@@ -1,4 +1,8 @@
-"""What a search for the copies of couchdb-2 finds, and how much it reads."""
+"""Guards against a search for outdated shard copies that misses some or reads too many.
+
+The search begins with a sample, and widens if it finds a copy that is behind. In these tests, it
+examines the copies of couchdb-2.
+"""
 
 import math
 from collections.abc import Callable, Iterable
@@ -262,7 +266,7 @@ def test_the_scope_after_half_of_the_timeout(
 
 
 def test_the_search_does_not_await_the_push_of_a_range_with_two_copies() -> None:
-    """The run asks for that push, so it says nothing about CouchDB's own synchronization."""
+    """``run`` requests that push itself, so it proves nothing about CouchDB's synchronization."""
     pair = database("pair", 0, 2)
     nodes = three([*FIVE, pair])
     write(0, "pair")(nodes)

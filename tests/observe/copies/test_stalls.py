@@ -1,4 +1,8 @@
-"""Has CouchDB begun to refill a copy, has it stalled, and is there anything left to refill from?"""
+"""Guards against waiting for a refill of a shard copy that will never finish.
+
+The tests show how we decide whether CouchDB has begun the refill, whether it has stalled, and
+whether any copy is left to refill from.
+"""
 
 import pytest
 
@@ -44,7 +48,9 @@ STALLS = {
 
 
 @pytest.mark.parametrize(("received", "left", "now", "expected"), STALLS.values(), ids=STALLS)
-def test_stalls(received: int, left: int, now: float, expected: bool) -> None:
+def test_a_refill_is_stalled_after_a_while_without_progress(
+    received: int, left: int, now: float, expected: bool
+) -> None:
     stalls = Stalls()
     stalls.note(received=5, left=2, now=0.0)
     stalls.note(received, left, now)

@@ -1,4 +1,8 @@
-"""Shard copies while nodes come and go, files cannot be read, and clients keep writing."""
+"""Guards against wrong verdicts on shard copies while the cluster is disturbed.
+
+Nodes come and go, files cannot be read, and clients keep writing. A pod must neither become Ready
+too early nor wait forever.
+"""
 
 import pytest
 
@@ -169,7 +173,7 @@ def test_all_ranges_decide_on_the_permissions(make_sandbox: Make) -> None:
 
 
 def test_permissions_that_a_pod_has_missed_are_reported(make_sandbox: Make) -> None:
-    """Its default could also be a revocation that the other node has missed."""
+    """The pod's default permissions could also be a revocation that the other node has missed."""
     sandbox = form_cluster(make_sandbox(2))
     sandbox.stop("couchdb-1")
     put(sandbox, "couchdb-0", "/orders?q=1")
@@ -218,7 +222,7 @@ def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(
 
 
 def test_the_push_to_an_added_copy_is_lost(make_sandbox: Make) -> None:
-    """CouchDB creates the file all the same. A move after this run would wait for ever."""
+    """CouchDB creates the file anyway. If ``run`` succeeded, a later move would wait forever."""
     sandbox, lost = form_cluster(make_sandbox(1)), list[str]()
     sandbox.scale(2)
 

@@ -1,4 +1,7 @@
-"""When a file counts as unreadable."""
+"""Guards against confusing a damaged shard file with a missing or a healthy one.
+
+For example, a damaged file can still report its document counts.
+"""
 
 import pytest
 
@@ -31,7 +34,7 @@ def nodes() -> FakeNodes:
         pytest.param(REFUSED, GRACE_SECONDS, None, id="a refused login proves nothing"),
     ],
 )
-def test_when_a_file_is_unreadable(
+def test_only_a_lasting_error_makes_a_file_unreadable(
     nodes: FakeNodes, failure: CouchFailure, seconds: float, reason: str | None
 ) -> None:
     nodes[0].failures["shop"] = failure

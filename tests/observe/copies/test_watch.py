@@ -1,4 +1,8 @@
-"""With many databases, one verdict counts for a group of copies, and goals are forgotten."""
+"""Guards against wrong verdicts when there are too many shard copies to track one by one.
+
+With many databases, one verdict applies to a whole group of copies, and we discard the goals of
+single copies (the update sequences that they must reach).
+"""
 
 from collections.abc import Callable
 

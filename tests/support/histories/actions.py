@@ -1,7 +1,15 @@
-"""What operators, Kubernetes and clients do in a history.
+"""The actions that operators, Kubernetes and clients can perform in a history.
 
-An action is a method's name and its words, such as ``write 0 a``. A number stands for a pod. An
-action that is impossible does nothing, so a history can be shortened by leaving actions out.
+A history is a test scenario in one line of text (see ``generator.py``). Each action is the name of
+a method of ``Actions`` followed by its arguments, in which a pod is given by its ordinal. For
+example, ``write 0 a`` writes a document to database ``a`` through couchdb-0.
+
+A failing history is shrunk by leaving actions out, which can make a later action impossible. Such
+an action does nothing instead of failing.
+
+The actions also record which documented limitations (``limits.py``) the history has triggered, so
+that the referee can tell an expected failure from a bug. Finally, ``follow`` plays an operator who
+does what our messages advise, which tests that the advice works.
 """
 
 import re
@@ -20,7 +28,7 @@ from tests.support.nodes import DEAD, make_statefulset_old
 from tests.support.processes import Result
 
 ADVICE_ROUNDS = 6
-"""How many messages an operator follows before giving up."""
+"""How many times the simulated operator follows a message before giving up."""
 
 NEEDS_A_PERSON = {
     "two_clusters": CAUSES_OF_TWO_CLUSTERS,
@@ -31,18 +39,19 @@ NEEDS_A_PERSON = {
     "shard_maps_conflicting": CAUSES_OF_TWO_CLUSTERS,
     "shards_lost": {Limit.LAST_COPY},
 }
-"""Problems that no command solves, each with the limits of which one must apply."""
+"""The problems that no command can solve. A history may end with such a problem only if it has
+triggered at least one of the limits listed for it."""
 
 SETTINGS_BY_ADVICE = {
     "Set NODENAME": {"named": 1},
     "Remove `[cluster] n = 1`": {"single": 0, "n": 3},
     "Set COUCHDB_ERLANG_COOKIE": {"cookie": 1},
 }
-"""How an operator changes the template after a message with these words."""
+"""For a phrase in a message, the change that the operator then makes to the pod template."""
 
 
 class Actions:
-    """Each public method but ``play`` is an action."""
+    """The actions on one simulated cluster. Every public method except ``play`` is an action."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -58,7 +67,7 @@ class Actions:
         cluster.control()
 
     def play(self, action: str) -> None:
-        """Does an action. Then Kubernetes reacts, and a rollout goes on by one pod."""
+        """Performs an action, then lets Kubernetes react and a rollout replace at most one pod."""
         print(action)  # noqa: T201 - pytest shows this if the test fails
         verb, *words = action.split()
         getattr(self, verb)(*words)
@@ -73,7 +82,7 @@ class Actions:
         return self.referee.run_in_pod(pod, seconds)
 
     def _after_removal(self, pod: str) -> None:
-        """Applications do not pause while a pod is replaced."""
+        """Writes a document while a pod is gone, because applications do not pause for that."""
         self.referee.logs.pop(pod, None)
         nodes = map(self.cluster.node, self.cluster.existing)
         if self.cluster.template.single and any(len(node.members) > 1 for node in nodes):
@@ -82,6 +91,7 @@ class Actions:
             self.clients.write(other, "a")
 
     def _note_loss(self, pod: str) -> None:
+        """Records the limits that apply if this pod's volume is about to be lost."""
         if self.clients.has_last_copy(pod):
             self.limits.add(Limit.LAST_COPY)
             if self.clients.has_departed_data():
@@ -96,13 +106,20 @@ class Actions:
             make_statefulset_old(self.cluster)
 
     def _note_peruser(self) -> None:
+        """Records a limit if ``couch_peruser`` is disabled on a running node and enabled on
+        none."""
         nodes = [self.cluster.node(pod) for pod in self.cluster.existing]
         values = {node.config.get("couch_peruser", "enable") for node in nodes if node.running}
         if "false" in values and "true" not in values:
             self.limits.add(Limit.PERUSER_DISABLED)
 
     def _note_split_users(self) -> None:
-        """With ``single_node``, CouchDB spreads a new ``_users`` over all names that it lists."""
+        """Records a limit if a node with ``single_node`` shares ``_users`` with a name that is
+        gone.
+
+        With ``single_node``, CouchDB spreads a new ``_users`` over all members that it lists, which
+        can include the node's own previous name.
+        """
         cluster = self.cluster
         present = {NO_NAME, *(cluster.node(pod).name for pod in cluster.existing)}
         for pod in filter(cluster.is_running, cluster.existing):
@@ -113,8 +130,12 @@ class Actions:
                 self.limits.add(Limit.SINGLE_NODE_RENAMED)
 
     def _note_creation(self, pod: str) -> None:
-        """A client that creates a database on a node apart from the data begins a second
-        cluster."""
+        """Records the limits that apply after a client may have created a database through a pod.
+
+        This starts a second cluster if the first pod, or any pod with data, is unknown to the node:
+        neither a member nor connected. And if the node lists a member that no pod runs, CouchDB can
+        place copies on that member.
+        """
         cluster, node = self.cluster, self.cluster.node(pod)
         known = node.connected | node.members
         peers = {other for other in cluster.pods if cluster.name_of(other) in known - {NO_NAME}}
@@ -127,23 +148,23 @@ class Actions:
     # --- the operator changes the StatefulSet ---
 
     def set(self, *words: str) -> None:
-        """Changes the template, and can raise the replicas in the same change."""
+        """Changes the pod template. ``replicas=N`` raises the replica count in the same change."""
         changes = parse_settings(words)
         replicas = max(self.cluster.replicas, changes.pop("replicas", 0))
         self._apply(replace(self.cluster.template, **changes), replicas)
 
     def replicas(self, number: str) -> None:
-        """Raises the replicas, or takes back pods that are not Ready."""
+        """Sets the replica count, unless that would remove a Ready pod."""
         if {*self.cluster.pods[int(number) :]}.isdisjoint(self.cluster.ready_pods):
             self._apply(replicas=int(number))
 
     def parallel(self) -> None:
-        """Creates the StatefulSet again with ``Parallel``, and keeps the pods."""
+        """Recreates the StatefulSet with ``podManagementPolicy: Parallel``, keeping its pods."""
         self.cluster.is_parallel = True
         self._apply()
 
     def restore(self, *empty: str) -> None:
-        """Restores all volumes under other node names. These pods get no snapshot."""
+        """Restores the volumes under new node names. The pods in ``empty`` get empty volumes."""
         cluster = self.cluster
         for pod in sorted(cluster.existing):
             cluster.remove(pod, keeps_volume=pod not in map(pod_of, empty))
@@ -161,7 +182,7 @@ class Actions:
     # --- Kubernetes, machines and the network ---
 
     def lose(self, number: str) -> None:
-        """Replaces a pod and its volume."""
+        """Replaces a pod, and gives the new pod an empty volume."""
         self.cluster.remove(pod_of(number), keeps_volume=False)
 
     def evict(self, number: str) -> None:
@@ -179,13 +200,13 @@ class Actions:
             self.cluster.stop(pod_of(number))
 
     def separate(self, number: str) -> None:
-        """Closes Erlang's ports of a pod until the next ``wait``."""
+        """Cuts a pod's Erlang connections to the other nodes until the next ``wait``."""
         if pod_of(number) in self.cluster.existing:
             self.cluster.cut_off(pod_of(number))
             self.limits.add(Limit.PARTITION)
 
     def wait(self) -> None:
-        """All outages end, and Kubernetes does all that it can."""
+        """Ends all outages, and lets Kubernetes start and replace as many pods as it can."""
         self.cluster.heal()
         self.cluster.schedule_all()
         self.cluster.publish()
@@ -194,7 +215,8 @@ class Actions:
         self.cluster.control(patiently=True)
 
     def age(self) -> None:
-        """The StatefulSet becomes years old."""
+        """Backdates the StatefulSet by years, so that ``Limit.NEW_STATEFULSET`` no longer
+        applies."""
         self._is_old = True
         self.limits.discard(Limit.NEW_STATEFULSET)
         make_statefulset_old(self.cluster)
@@ -225,19 +247,19 @@ class Actions:
     # --- the operator works by hand ---
 
     def fauxton(self, number: str, button: str) -> None:
-        """Sends an action of the setup wizard."""
+        """Sends an action of Fauxton's setup wizard, such as ``finish_cluster``."""
         if (pod := pod_of(number)) in self.cluster.ready_pods:
             self.clients.ask(pod, "POST", "/_cluster_setup", {"action": button})
             self._note_creation(pod)
 
     def create_users(self, number: str) -> None:
-        """Creates ``_users``, as CouchDB's log asks."""
+        """Creates ``_users`` by hand, as CouchDB's log advises."""
         if (pod := pod_of(number)) in self.cluster.ready_pods:
             self.clients.ask(pod, "PUT", "/_users")
             self._note_creation(pod)
 
     def add_member(self, number: str, other: str) -> None:
-        """Writes the document of another pod's node, or of a ``dead`` one."""
+        """Adds another pod's node to a pod's ``_nodes``, or a nonexistent node for ``dead``."""
         pod, nodes = pod_of(number), self.cluster.nodes
         if self.cluster.is_running(pod) and (other == "dead" or pod_of(other) in nodes):
             name = DEAD if other == "dead" else nodes[pod_of(other)].name
@@ -245,7 +267,7 @@ class Actions:
             self.limits.add(Limit.EDITED_MEMBERS)
 
     def remove_member(self, number: str, other: str) -> None:
-        """Deletes a member's document, which can be that of the node itself."""
+        """Deletes a member from a pod's ``_nodes``. The member can be the pod's own node."""
         pod, nodes = pod_of(number), self.cluster.nodes
         if self.cluster.is_running(pod) and pod_of(other) in nodes:
             self.clients.delete_member(pod, nodes[pod_of(other)].name)
@@ -259,7 +281,7 @@ class Actions:
         return self.referee.run_job("run")
 
     def late(self) -> None:
-        """Runs a Job that has needed minutes to start."""
+        """Runs ``run`` in a Job that starts only after ``couch_peruser``'s start period."""
         self.cluster.network.skip(PERUSER_SECONDS)
         self.run()
 
@@ -269,7 +291,7 @@ class Actions:
             self.referee.command("run", pod_of(number))
 
     def kill(self, writes: str) -> None:
-        """Runs ``run`` in a Job, which is killed at this write."""
+        """Runs ``run`` in a Job that is killed after this number of writes."""
         guard = run_and_kill(self.cluster, int(writes))
         self.cluster.intercept = None
         assert not guard.harmful, f"harmful write: a killed run\n{guard.harmful}"
@@ -285,8 +307,10 @@ class Actions:
     # --- the operator follows the messages ---
 
     def follow(self) -> bool:
-        """Does what the log of the first pod that stays out says, or else the last result. Returns
-        whether there was any advice."""
+        """Follows the first advice that it recognizes, and returns whether there was any.
+
+        The operator reads the logs of the pods that are not Ready first, and then the last result.
+        """
         return any(self._follow(said(result)) for result in self._latest_results())
 
     def _follow(self, text: str) -> bool:
@@ -313,7 +337,7 @@ class Actions:
         return True
 
     def _change_settings(self, text: str) -> bool:
-        """Returns whether a message names settings to change."""
+        """Makes the template changes that a message advises. Returns whether there were any."""
         changes = dict[str, int]()
         for words, settings in SETTINGS_BY_ADVICE.items():
             changes |= settings if words in text else {}
@@ -338,7 +362,8 @@ class Actions:
                 self.clients.delete_member(pod, name)
 
     def _follow_cookie_advice(self, text: str) -> bool:
-        """``Limit.NEW_COOKIE``"""
+        """Restarts all pods if a message advises it and their cookies differ
+        (``Limit.NEW_COOKIE``)."""
         cookies = {node.cookie for node in map(self.cluster.node, self.cluster.existing)}
         if "restart all pods at once" not in text or len(cookies) < 2:
             return False
@@ -367,7 +392,8 @@ class Actions:
 
     @contextmanager
     def _without_hook(self, *, is_advised: bool) -> Iterator[None]:
-        """Restarts the pods without their postStart hook, and adds it again afterwards."""
+        """If advised, runs the block with pods that lack the postStart hook, then restores the
+        hook."""
         template = self.cluster.template
         if is_advised:
             self._apply(replace(template, init=0))
@@ -378,7 +404,8 @@ class Actions:
         self._apply(template)
 
     def repair(self) -> None:
-        """With a correct manifest, following the messages leads to a healthy cluster."""
+        """Applies a correct manifest, and checks that the advice then leads to a healthy
+        cluster."""
         template = self.cluster.template
         kept = {name: getattr(template, name) for name in ("init", "hook", "peruser", "password")}
         self._apply(Template(**kept), self._most_replicas)
@@ -387,7 +414,11 @@ class Actions:
         self.settle()
 
     def settle(self) -> None:
-        """Follows the messages until a Job ends with 0. ``check`` must agree with the result."""
+        """Follows the messages until ``run`` succeeds and all pods are Ready.
+
+        ``check`` must then succeed as well. If the advice does not get there, the history fails,
+        unless ``NEEDS_A_PERSON`` excuses the problem.
+        """
         for _ in range(ADVICE_ROUNDS):
             self.wait()
             result = self.run()
@@ -400,12 +431,13 @@ class Actions:
         self.referee.expect(self._needs_a_person(), f"stuck ({result.reason})", result)
 
     def _needs_a_person(self) -> bool:
-        """Whether a result names a problem that a limit excuses."""
+        """Whether one of the latest results reports a problem that a triggered limit excuses."""
         reasons = {result.reason for result in self._latest_results() if result.reason}
         return any(NEEDS_A_PERSON.get(reason, set()) & self.limits for reason in reasons)
 
     def _latest_results(self) -> list[Result]:
-        """Returns the results of the pods that stay out, and then the last result."""
+        """Returns the last result of each pod that is not Ready, and then the last result
+        overall."""
         logs, last = self.referee.logs, self.referee.last
         failed = [logs[pod] for pod in self.cluster.unready_pods if pod in logs]
         return [*failed, last] if last else failed

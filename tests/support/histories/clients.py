@@ -1,4 +1,11 @@
-"""The applications of a history. Like most, they create a database that they do not find."""
+"""The simulated applications of a history, and the documents that they must be able to read.
+
+To detect hidden documents, the referee compares what the shard files on the volumes contain
+(``stored``) with what a client can read through a pod (``served``). Like most real applications,
+these clients create a database if they do not find it (see ``Actions.write``).
+
+The *expected* pods are those that the StatefulSet's replica count calls for.
+"""
 
 import json
 from base64 import b64encode
@@ -18,7 +25,7 @@ PASSWORDS = ("password-1", "password-2")
 
 
 class Clients:
-    """Sends requests to the nodes, and knows which documents must be readable."""
+    """Sends requests directly to the simulated nodes, and inspects their volumes."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -26,7 +33,8 @@ class Clients:
         self._count = 0
 
     def ask(self, pod: str, method: str, path: str, body: object = None) -> Any:
-        """Returns the body of a successful answer, else None."""
+        """Sends a request as the admin. Returns the response body, or None if the request
+        failed."""
         node = self._cluster.node(pod)
         password = next(word for word in PASSWORDS if verify(node.config.admins["admin"], word))
         login = b64encode(f"admin:{password}".encode()).decode()
@@ -51,7 +59,8 @@ class Clients:
         return self.ask(pod, "GET", f"/{database_of(name)}") is not None
 
     def delete(self, pod: str, database: str) -> None:
-        """Deletes a database. A node that is away can keep files of it."""
+        """Deletes a database, and from then on ignores its documents, because a node that is down
+        or cut off can keep the files."""
         documents = {document for document in self.stored() if document[0] == database}
         if self.ask(pod, "DELETE", f"/{database}") is not None:
             self._deleted |= documents
@@ -71,7 +80,8 @@ class Clients:
         return documents - self._deleted
 
     def stored(self) -> Documents:
-        """Returns the documents on the volumes of the expected pods, also if these do not exist."""
+        """Returns the documents on the expected pods' volumes, even if a pod is missing right
+        now."""
         return _documents_on(self._volumes().values()) - self._deleted
 
     def available(self) -> Documents:
@@ -81,13 +91,16 @@ class Clients:
         return _documents_on(volumes[pod] for pod in running) - self._deleted
 
     def pods_with_data(self) -> set[str]:
-        """Returns the expected pods whose volumes have more than their own empty system
+        """Returns the expected pods whose volumes hold more than empty, unshared system
         databases."""
         return {pod for pod, volume in self._volumes().items() if _has_data(volume)}
 
     def has_last_copy(self, pod: str) -> bool:
-        """Whether a pod's volume has a shard file that no other volume has with all documents.
-        A node that was down when a database was created has its copies, but no files yet."""
+        """Whether a pod has a shard copy of which no other volume holds a complete duplicate.
+
+        A copy counts even if only a shard map lists it, because a node that was down when a
+        database was created has no file for it yet.
+        """
         others = [volume for other, volume in self._volumes().items() if other != pod]
         node = self._cluster.node(pod)
         files = {path: File() for volume in others for path in _paths_of(node.name, volume)}

@@ -1,4 +1,9 @@
-"""The only excuses for a history. Each value quotes its line in docs/reference/limits.md."""
+"""The documented limitations that can excuse a bad outcome of a random history.
+
+A random history can reach a state that couchdiscover cannot handle, such as the loss of a shard's
+last copy. Ignoring such cases ad hoc would hide bugs and leave users uninformed. So the only
+accepted excuses are those in ``Limit``, each of which quotes docs/reference/limits.md.
+"""
 
 from collections.abc import Collection
 from enum import Enum
@@ -7,7 +12,7 @@ from tests.support.processes import Result
 
 
 class Limit(Enum):
-    """What couchdiscover does not promise."""
+    """A case in which couchdiscover promises less. The value is a quote from limits.md."""
 
     PEERS_DOWN = "becomes Ready while its peers are down"
     NEW_STATEFULSET = "In a StatefulSet's first hour"
@@ -36,7 +41,7 @@ CAUSES_OF_TWO_CLUSTERS = {
     Limit.UNDRAINED,
     Limit.EDITED_MEMBERS,
 }
-"""After these, the pods can have different databases with one name."""
+"""The limits under which pods can end up with different databases of the same name."""
 
 WORDS = {
     Limit.PEERS_DOWN: ["(unavailable)"],
@@ -49,16 +54,16 @@ WORDS = {
     Limit.LAST_COPY: ["missing from all volumes"],
     Limit.PERUSER_DISABLED: ["`[couch_peruser] enable` is false"],
 }
-"""The words with which a result tells the user that a limit applies."""
+"""For each limit, the phrases by which a command's output tells the user that it applies."""
 
 
 def said(result: Result) -> str:
-    """Returns the message, the warnings, and what was not checked."""
+    """Returns a result's message, warnings and skipped checks as one string."""
     report = result.json
     return " | ".join([report["message"], *report["warnings"], *report["not_checked"]])
 
 
 def names(result: Result, limits: Collection[Limit]) -> bool:
-    """Whether a result tells the user of one of these limits."""
+    """Whether a result's output mentions one of these limits, which must be keys of ``WORDS``."""
     text = said(result)
     return any(words in text for limit in limits for words in WORDS[limit])

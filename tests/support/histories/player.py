@@ -1,8 +1,14 @@
-"""Plays and shrinks histories of any kind.
+"""Plays histories, and shrinks a failing history to the parts that cause the failure.
 
-A history is a line of text: the settings of the first installation, and then actions. An action is
-a method's name and its words. A fault is an AssertionError. Its first line is the *kind* of the
-fault, and its note is the history so far.
+A *history* is a test scenario in one line of text: the settings of the first installation, a colon,
+and the actions. Each action is the name of a method followed by its arguments:
+
+    replicas=1 named=0: write 0 a; replicas 3; repair
+
+A failed check, or *fault*, is an AssertionError, to which we attach the history so far as a note.
+Most of a random history has nothing to do with its fault, so we remove one action or setting at a
+time for as long as the same *kind* of fault occurs. The kind is the first line of the error
+message, which therefore must not contain details that vary.
 """
 
 import io
@@ -18,7 +24,7 @@ class Playable(Protocol):
     """The actions of one kind of histories."""
 
     def play(self, action: str) -> None:
-        """Does an action, and judges the result."""
+        """Performs an action and checks the outcome. Raises AssertionError on a fault."""
 
 
 AnyActions = TypeVar("AnyActions", bound=Playable)
@@ -26,15 +32,21 @@ AnyActions = TypeVar("AnyActions", bound=Playable)
 
 @dataclass(frozen=True)
 class Player(Generic[AnyActions]):
-    """``install`` takes the settings. The two other functions make up a random history."""
+    """Plays, generates and shrinks one kind of histories."""
 
     install: Callable[[dict[str, int]], AbstractContextManager[AnyActions]]
+    """Creates a cluster from a history's settings, and yields the actions for that cluster."""
     choose_settings: Callable[[random.Random], str]
+    """Returns the settings of a random history."""
     choose_actions: Callable[[AnyActions, random.Random], Iterable[str]]
+    """Yields the actions of a random history."""
 
     @contextmanager
     def after(self, history: str, chance: random.Random | None = None) -> Iterator[AnyActions]:
-        """Plays a history, which ``chance`` continues, and keeps its cluster for the block."""
+        """Plays a history, and keeps its cluster alive for the ``with`` block.
+
+        If ``chance`` is given, random actions follow the given ones.
+        """
         settings, given = _split(history)
         done = list[str]()
         random.seed(0)  # the pauses of the program are random
@@ -49,17 +61,18 @@ class Player(Generic[AnyActions]):
             raise
 
     def play(self, history: str) -> None:
-        """Raises the first fault of a history."""
+        """Plays a history. Raises AssertionError at the first fault."""
         with self.after(history):
             pass
 
     def play_random(self, chance: random.Random) -> None:
-        """Raises the first fault of a random history."""
+        """Plays a random history. Raises AssertionError at the first fault."""
         with self.after(self.choose_settings(chance), chance):
             pass
 
     def play_and_shrink(self, chance: random.Random) -> None:
-        """Like ``play_random``, but shows only the shortest history with the same fault."""
+        """Plays a random history. If it fails, shrinks it, and prints and raises only what the
+        shrunk history produces."""
         try:
             with redirect_stdout(io.StringIO()):
                 self.play_random(chance)
@@ -78,7 +91,8 @@ class Player(Generic[AnyActions]):
         return ""
 
     def shrink(self, history: str, kind: str) -> str:
-        """Returns a history with a fault of the same kind, in which each part is needed."""
+        """Removes actions and settings until removing any further one would lose this kind of
+        fault."""
         for shorter in _without_one_part(history):
             if self.find_fault(shorter) == kind:
                 return self.shrink(shorter, kind)
@@ -86,12 +100,12 @@ class Player(Generic[AnyActions]):
 
 
 def kind_of(fault: AssertionError) -> str:
-    """Returns the words that faults of one kind have in common."""
+    """Returns the first line of a fault's message, which is the same for all faults of a kind."""
     return str(fault).partition("\n")[0]
 
 
 def parse_settings(words: Iterable[str]) -> dict[str, int]:
-    """Returns the values of words such as ``named=0``."""
+    """Parses words such as ``named=0`` into a dictionary such as ``{"named": 0}``."""
     return {name: int(value) for name, _, value in (word.partition("=") for word in words)}
 
 
@@ -101,12 +115,12 @@ def pod_of(number: str) -> str:
 
 
 def choose_one(chance: random.Random, weights: Mapping[str, float]) -> str:
-    """Returns one of the keys."""
+    """Returns a random key, using the values as weights."""
     return chance.choices([*weights], [*weights.values()])[0]
 
 
 def choose_some(chance: random.Random, shares: Mapping[str, float]) -> list[str]:
-    """Returns each key with its probability."""
+    """Returns a random subset of the keys, using each value as its key's probability."""
     return [word for word, share in shares.items() if chance.random() < share]
 
 

@@ -1,4 +1,14 @@
-"""Runs the commands of a history, and judges each result as a user would."""
+"""Runs couchdiscover's commands in a history, and checks each result as a user would.
+
+A random history has no expected output to compare with, so we check rules that hold for all
+histories. A command must not send a harmful write (see ``guard.py``), or hide documents that
+clients could read before. After exit code 0, the pods must also form one cluster that serves all
+stored documents, and an immediate second ``run`` must change nothing, unless the first one said
+that it left work undone.
+
+The documented limitations in ``limits.py`` are the exceptions. For example, a pod may become Ready
+without some documents if its output warns that it could not verify its copies.
+"""
 
 import math
 import re
@@ -14,7 +24,7 @@ from tests.support.promises import Promises
 from tests.support.runs import run
 
 SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
-"""With these limits, the pods do not have the same databases."""
+"""The limits under which the pods may have different databases."""
 
 UNREADABLE = (
     Limit.RENAMED_VOLUME,
@@ -22,20 +32,24 @@ UNREADABLE = (
     Limit.READY_WITH_A_WARNING,
     Limit.NO_WAIT_FOR_COPIES,
 )
-"""With these limits, clients can miss documents."""
+"""The limits under which clients may be unable to read some documents."""
 
 
 class Referee:
-    """Its methods raise AssertionError. The first line is the same for faults of one kind."""
+    """Runs commands, and raises AssertionError if a result breaks a rule.
+
+    The error's first line is the same for all faults of one kind, which shrinking relies on.
+    """
 
     def __init__(self, cluster: Cluster, clients: Clients) -> None:
         self._cluster, self._clients = cluster, clients
         self.logs = dict[str, Result]()
-        """How the last run in each pod has ended."""
+        """The result of the last initContainer or hook in each pod."""
         self.last: Result | None = None
         """The last result that the operator has seen."""
         self.limits = set[Limit]()
-        """The limits that apply because of what has happened, whatever a result says."""
+        """The limits that the history has really triggered, regardless of what the output
+        claims."""
 
     def run_in_pod(self, pod: str, seconds: float = math.inf) -> bool:
         """Runs the initContainer or the hook. Returns whether it has succeeded."""
@@ -45,14 +59,17 @@ class Referee:
         return has_succeeded
 
     def run_job(self, command: str) -> Result:
-        """Runs a command for the whole StatefulSet."""
+        """Runs a command in a Job, and checks all pods if it succeeds."""
         result = self.command(command)
         self._judge(result, None)
         return result
 
     def command(self, command: str, pod: str | None = None, seconds: float = math.inf) -> Result:
-        """Runs a command, and stops it if it still waits after these seconds. It must send no
-        harmful write, and hide no document. ``run`` itself checks the promises."""
+        """Runs a command, and interrupts it if it is still waiting after ``seconds``.
+
+        The command must not send a harmful write or hide a document. The helper ``runs.run`` also
+        checks the rules in ``promises.py``.
+        """
         cluster, clients = self._cluster, self._clients
         served = {other: clients.served(other) for other in cluster.ready_pods}
         guard = Guard(cluster)
@@ -70,11 +87,13 @@ class Referee:
         return result
 
     def expect(self, is_true: object, fault: str, result: Result, detail: str = "") -> None:
-        """Raises AssertionError if a result has a fault."""
+        """Raises an AssertionError that describes the fault and the result, unless ``is_true``."""
         kind = f"{fault}: {result.json['command']} ends with {result.code}"
         assert is_true, f"{kind}\n{said(result)}\n{detail}"
 
     def _variables(self, pod: str | None) -> dict[str, str]:
+        """Returns the environment variables for a command in a pod, or in a Job if ``pod`` is
+        None."""
         cluster = self._cluster
         template = cluster.templates[pod] if pod else cluster.template
         variables = {
@@ -90,7 +109,7 @@ class Referee:
         return variables
 
     def _excused_sessions(self) -> AbstractContextManager[object]:
-        """``Limit.NEW_SECRET``"""
+        """Disables the check of sessions while the pods' secrets differ (``Limit.NEW_SECRET``)."""
         secrets = {self._cluster.templates[pod].secret for pod in self._cluster.existing}
         if len(secrets) < 2:
             return nullcontext()
@@ -99,7 +118,7 @@ class Referee:
     # --- after exit code 0 ---
 
     def _judge(self, result: Result, pod: str | None) -> None:
-        """The admitted pods must be one service, unless the result names a limit."""
+        """After exit code 0, checks that the pods act as one cluster, unless a limit excuses it."""
         if result.code != 0 or self._are_separate(result):
             return
         for passed_over in _passed_over_pods(result):
@@ -115,12 +134,17 @@ class Referee:
             self._judge_members(result, self._admitted_pods())
 
     def _are_separate(self, result: Result) -> bool:
-        """A result that names two clusters counts only if the history has really made two."""
+        """Whether the result reports a limit under which the pods need not be one cluster.
+
+        A report of two clusters is accepted only if the history has done something that causes two.
+        """
         has_two_clusters = bool(self.limits & CAUSES_OF_TWO_CLUSTERS)
         is_told = has_two_clusters and names(result, [Limit.TWO_CLUSTERS])
         return is_told or names(result, [Limit.FIRST_POD_ALONE])
 
     def _judge_node(self, result: Result, pod: str) -> None:
+        """Checks that a pod lists all stored databases and serves their documents, or is
+        excused."""
         clients = self._clients
         self.expect(self._cluster.is_running(pod), "not running", result)
         stored = clients.stored()
@@ -144,7 +168,8 @@ class Referee:
         return names(result, [Limit.PEERS_DOWN]) and bool(self._limit_while_down(pod, databases))
 
     def _limit_while_down(self, pod: str, databases: set[str]) -> Limit | None:
-        """Returns why a pod may lack the databases of pods that are down."""
+        """Returns the limit that allows a pod to lack the databases of pods that are down, if
+        any."""
         cluster, with_data = self._cluster, self._clients.pods_with_data()
         members = cluster.node(pod).members
         peers = {other for other in cluster.pods if cluster.name_of(other) in members}
@@ -160,12 +185,13 @@ class Referee:
         return None
 
     def _admitted_pods(self) -> list[str]:
-        """Returns the Ready pods whose runs have named no limit."""
+        """Returns the Ready pods whose run reported no limit in ``SEPARATE`` or ``UNREADABLE``."""
         logs = self.logs
         ready = (pod for pod in self._cluster.ready_pods if pod in logs)
         return [pod for pod in ready if not names(logs[pod], SEPARATE + UNREADABLE)]
 
     def _judge_members(self, result: Result, pods: list[str]) -> None:
+        """Checks that each of these pods lists all of them as members."""
         wanted = {self._cluster.node(pod).name for pod in pods}
         for pod in pods:
             members = self._clients.ask(pod, "GET", "/_membership")["cluster_nodes"]
@@ -173,7 +199,8 @@ class Referee:
             self.expect(is_one_cluster, "separate nodes", result)
 
     def judge_new_users(self, result: Result) -> None:
-        """After a Job's exit code 0, each new user must get a database."""
+        """After a successful Job, checks that new users get a database if all pods are configured
+        with ``couch_peruser``."""
         cluster, clients = self._cluster, self._clients
         if not all(cluster.templates[pod].peruser for pod in cluster.pods):
             return
@@ -194,7 +221,7 @@ def _has_left_work(result: Result) -> bool:
 
 
 def _passed_over_pods(result: Result) -> list[str]:
-    """Returns the pods that a result names because of ``Limit.PASSED_OVER``."""
+    """Returns the pods that, according to a warning, are Ready outside the cluster."""
     words = WORDS[Limit.PASSED_OVER][0]
     warnings = (text for text in result.json["warnings"] if words in text)
     return re.findall(r"couchdb-\d", " ".join(warnings))

@@ -1,4 +1,9 @@
-"""A verified volume is an ordinary one: no later run may treat it as lost again."""
+"""Once a lost volume has been refilled and verified, no later run may treat it as lost again.
+
+Otherwise an ordinary restart would put the node into maintenance mode, or a second refill would
+undo newer writes. The last two tests confirm that ``Promises``, the check after each command,
+notices wrong values on a refilled volume.
+"""
 
 import pytest
 

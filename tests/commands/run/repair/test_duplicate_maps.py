@@ -1,7 +1,8 @@
-"""Revisions of a shard map with the same content need no operator, neither now nor later.
+"""Conflicting revisions of a shard map with the same content must never need an operator.
 
 CouchDB writes such duplicates if a client reuses the name of a deleted database while a node has
-not received the deletion yet.
+not received the deletion yet. ``run`` deletes them, and no other command may turn one into a real
+conflict.
 """
 
 import pytest

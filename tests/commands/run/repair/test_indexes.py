@@ -1,7 +1,7 @@
-"""A refilled node stays in maintenance mode until its views are built.
+"""A node whose lost volume was refilled stays in maintenance mode until its views are built.
 
-What could go wrong: a view answers with too few rows, a broken index keeps the pod out, a sound
-index is called broken, or writes lack a majority for the sake of an index.
+What could go wrong: a view returns too few rows, a broken index keeps the pod from becoming Ready,
+a sound index is reported as broken, or writes lack a majority because the node waits for an index.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,9 @@
-"""Lost volumes and absent members: no document is lost, hidden or restored by mistake."""
+"""``run`` after volumes were lost, or while members are absent.
+
+A node on a new volume looks like a new node, and an absent member may hold databases that no
+running node knows. These tests guard against forming a second cluster, and against losing, hiding
+or restoring documents by mistake.
+"""
 
 import pytest
 
@@ -150,7 +155,7 @@ def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox: Ma
 
 
 def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox: Make) -> None:
-    """CouchDB 3.4 and 3.3 still push shard maps: the node looks finished, but has no data."""
+    """CouchDB 3.3 and 3.4 still send it shard maps, so it looks finished but has no data."""
     sandbox = make_cluster(make_sandbox, version="3.4.3")
     sandbox.stop("couchdb-2")
     remove_member(sandbox, "couchdb-0", sandbox.nodes["couchdb-2"].name)

@@ -1,10 +1,16 @@
-"""What the histories of scaling check, and their only excuses."""
+"""The faults that the scaling histories detect, and the documented limitations that they accept.
+
+The histories avoid or tolerate some situations that couchdiscover cannot handle, such as a purge
+during a move. So that this hides nothing from users, each such exception is an ``Excuse`` that
+quotes our documentation, and the code that makes the exception refers to it by name.
+"""
 
 from enum import Enum, StrEnum
 
 
 class Fault(StrEnum):
-    """The checks. tests/slow/test_scaling_histories.py plants each of these faults."""
+    """A failed check. To prove that each check works, tests/slow/test_scaling_histories.py provokes
+    each of these faults on purpose."""
 
     WRITE_LOST = "a write is lost or hidden"
     DOCUMENT_BACK = "a deleted document is back"
@@ -38,12 +44,13 @@ class Fault(StrEnum):
 
 
 def expect(is_true: object, fault: Fault, *details: object) -> None:
-    """Raises the fault unless something is true."""
+    """Raises AssertionError unless ``is_true``. The fault is the first line of its message."""
     assert is_true, "\n".join(map(str, [fault, *details]))
 
 
 class Excuse(Enum):
-    """What the histories leave out or accept. Each value quotes a line of our pages."""
+    """A situation that the histories avoid or accept. The value is a quote from our
+    documentation."""
 
     PURGE_DURING_MOVE = "avoid purges during a move"
     PURGE_BETWEEN_RUNS = "deleted and then purged between a killed run and the next"

@@ -1,4 +1,4 @@
-"""What must be true of the cluster itself. ``ledger.py`` judges the data."""
+"""Checks the members, shard maps and readiness in a scaling history. ``ledger.py`` checks data."""
 
 from collections import Counter
 from collections.abc import Collection
@@ -9,18 +9,20 @@ from tests.support.histories.scaling.ledger import TENANTS
 from tests.support.histories.scaling.release import Release
 
 SMALLEST_SHARE = 0.4
-"""Of the usual number of copies in a pod's zone: ``Excuse.UNEVEN``."""
+"""The fraction of its zone's average number of copies that a new pod must at least store. It is
+below 1 because the placement need not be perfectly even (``Excuse.UNEVEN``)."""
 
 
 def judge_ready_pods(cluster: Release) -> None:
-    """With the initContainer, the first Ready pod lists all other Ready pods."""
+    """With the initContainer, checks that the first Ready pod lists all Ready pods as members."""
     nodes = [*map(cluster.node, cluster.ready_pods)] if cluster.template.init else []
     for node in nodes:
         expect(node.name in nodes[0].members, Fault.READY_OUTSIDE, node.name)
 
 
 def judge_success(cluster: Release, new_pods: Collection[str]) -> None:
-    """After exit code 0, no trace of a move is left, and the new pods have their share."""
+    """After exit code 0, checks that no trace of a move is left, and that ``new_pods`` store their
+    share of the copies."""
     nodes = {pod: cluster.node(pod) for pod in cluster.pods}
     names, first = {node.name for node in nodes.values()}, nodes["couchdb-0"]
     expect(not cluster.cordoned_pods, Fault.STAYS_CORDONED, cluster.cordoned_pods)
@@ -28,7 +30,7 @@ def judge_success(cluster: Release, new_pods: Collection[str]) -> None:
     for shards in first.volume.maps():
         is_moving = "couchdiscover" in first.dbs.docs[shards.name].winner.body
         expect(not is_moving, Fault.MOVE_STAYS, shards)
-        # A tenant's database can be younger than the command's last look.
+        # A tenant's database may have been created after the command's last check.
         fewest = 1 if shards.name in TENANTS else min(cluster.template.n, len(names))
         for owners in shards.by_range.values():
             expect({*owners} <= names, Fault.REMOVED_POD_MAPPED, shards)
