@@ -203,6 +203,7 @@ def test_a_node_that_has_only_its_own_revision_can_join(make_sandbox: Make) -> N
 
 
 @pytest.mark.moves
+@pytest.mark.slow
 def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox: Make) -> None:
     """One database with a duplicate is deleted, and the other one is moved."""
     sandbox = form_cluster(real_sandbox(4, ini={"chttpd_auth": {"iterations": "10"}}))

@@ -188,6 +188,7 @@ def test_an_error_of_sync_shards_is_still_reported(make_sandbox: Make) -> None:
     run(sandbox, "--timeout=10s", pod=POD).expect(4, "badarg")
 
 
+@pytest.mark.slow
 def test_couchdb_completes_abandoned_requests_beside_a_frozen_peer(real_sandbox: Make) -> None:
     sandbox = with_databases(real_sandbox)
     paths, peer = shard_paths(sandbox), sandbox.nodes[PEER]
