@@ -18,10 +18,14 @@ _PBKDF2 = re.compile(
 """Matches a PBKDF2 hash with fewer than ten million rounds, which bounds the time of a check.
 CouchDB's default of 600,000 rounds takes 0.1 s."""
 
+_HASH_PREFIXES = ("-hashed-", "-pbkdf2")
+"""The prefixes by which CouchDB recognizes an administrator's entry as a hash
+(src/couch/src/couch_auth_cache.erl, ``get_admin``)."""
+
 
 def is_plain_password(text: str) -> bool:
     """Whether an administrator's entry is a password that CouchDB has not hashed yet."""
-    return bool(text) and not text.startswith(("-hashed-", "-pbkdf2"))
+    return bool(text) and not text.startswith(_HASH_PREFIXES)
 
 
 def is_known_hash(text: str) -> bool:
