@@ -27,12 +27,12 @@ class FailureLog(Struct):
         if isinstance(failure, ErrorAnswer):
             is_informative = failure.status != 404
         else:
-            # `cuts_short`: the deadline has passed, so the request got almost no time.
-            is_informative = not self.deadline.cuts_short
+            # `has_run_out`: the deadline has passed, so the request got almost no time.
+            is_informative = not self.deadline.has_run_out
         if is_informative:
-            self.keep(Failure.to_ask(pod, failure))
+            self.note_unavailable(Failure.of_request(pod, failure))
 
-    def keep(self, failure: Failure) -> None:
+    def note_unavailable(self, failure: Failure) -> None:
         """Remembers a failure that has made a node unavailable, even a 404."""
         self._last = failure
 

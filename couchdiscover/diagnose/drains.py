@@ -25,7 +25,7 @@ def is_drained(observation: Observation, node: Node) -> bool:
     if observation.maps.where(lambda layout: layout.moving is not None):
         return False  # some shard map still records an unfinished move
     # The old files whose documents were all found in other copies.
-    shared = observation.copies.unmapped.shared
+    shared = observation.copies.unmapped.redundant
     return all(
         Copy(node.name, file) in shared or file.database in observation.deleted
         for file in node.files

@@ -86,7 +86,7 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     nodes = observation.joined_nodes  # the members, and the nodes that this run adds
     if not any(node.finished for node in nodes):
         return SettingsDifferences()
-    secrets = {node.pod: node.config.identity.get(SECRET) for node in nodes}
+    secrets = {node.pod: node.config.fingerprints.get(SECRET) for node in nodes}
     # True if the container sets COUCHDB_SECRET, or if we may not read whether it does.
     from_environment = observation.topology.secret_intended
     is_uuid_lost = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
@@ -151,10 +151,10 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
     The repairs have no ``keys`` yet, so that the caller can merge those of several settings.
     """
     members = _prior_members(observation, group)
-    if not any(key in node.config.identity for node in members):
+    if not any(key in node.config.fingerprints for node in members):
         members = group  # only joining nodes have a value
     preferred_source = observation.policy.sync_settings_from
-    lacking = {node.pod for node in group if key not in node.config.identity}
+    lacking = {node.pod for node in group if key not in node.config.fingerprints}
     # The source is chosen in this order: a node with the kept UUID if that must be restored, the
     # pod that the user named, the majority, and the longest-running node. A named pod without a
     # UUID has none to offer, so it is ignored for that key.
@@ -169,8 +169,8 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
         source = _longest_running(members, key)
     if source is None:
         return []
-    value = source.config.identity[key]
-    differing = (node for node in group if node.config.identity.get(key) != value)
+    value = source.config.fingerprints[key]
+    differing = (node for node in group if node.config.fingerprints.get(key) != value)
     return [Repair(node.pod, source.pod, (), agreed) for node in differing]
 
 
@@ -203,17 +203,19 @@ def _agreed_source(members: Sequence[Node], key: str, preferred_source: str | No
     Returns None if the named node is not among ``members`` or lacks the setting, or if no value is
     shared by more than half of the members.
     """
-    candidates = [node for node in members if key in node.config.identity]
+    candidates = [node for node in members if key in node.config.fingerprints]
     if preferred_source is not None:
         return next((node for node in candidates if node.pod == preferred_source), None)
-    counts = Counter(node.config.identity[key] for node in candidates)
-    winners = (node for node in candidates if 2 * counts[node.config.identity[key]] > len(members))
+    counts = Counter(node.config.fingerprints[key] for node in candidates)
+    winners = (
+        node for node in candidates if 2 * counts[node.config.fingerprints[key]] > len(members)
+    )
     return next(winners, None)
 
 
 def _longest_running(members: Sequence[Node], key: str) -> Node | None:
     """Returns the longest-running node that has this setting. In a tie, the first node wins."""
-    candidates = [node for node in members if key in node.config.identity]
+    candidates = [node for node in members if key in node.config.fingerprints]
     longest = max((node.uptime for node in candidates), default=0.0)
     return next((node for node in candidates if longest - node.uptime < TIE_SECONDS), None)
 
@@ -238,8 +240,8 @@ def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str,
     found = {}
     for key in sorted({key for node in nodes for key in node.config.hashes}):
         user = key.partition("/")[2]
-        if user != own_user and len({node.config.identity.get(key) for node in nodes}) > 1:
-            lacking = [node.pod for node in nodes if key not in node.config.identity]
+        if user != own_user and len({node.config.fingerprints.get(key) for node in nodes}) > 1:
+            lacking = [node.pod for node in nodes if key not in node.config.fingerprints]
             found[user] = f"missing on {join_names(lacking)}" if lacking else "different hashes"
     return found
 
@@ -285,14 +287,14 @@ def _needs_kept_uuid(observation: Observation) -> bool:
     if not kept_uuid(observation):
         return False
     members = _prior_members(observation, observation.joined_nodes)
-    with_uuid = [node for node in members if UUID in node.config.identity]
-    lacking = {node.pod for node in members if UUID not in node.config.identity}
+    with_uuid = [node for node in members if UUID in node.config.fingerprints]
+    lacking = {node.pod for node in members if UUID not in node.config.fingerprints}
     source = observation.policy.sync_settings_from
     if source is not None and source not in lacking:
         return False  # the user's choice wins
     if len(with_uuid) == 1:
         return len(members) > 1 and with_uuid[0].uptime < ESTABLISHED_SECONDS
-    uuids = {node.config.identity[UUID] for node in with_uuid}
+    uuids = {node.config.fingerprints[UUID] for node in with_uuid}
     return len(uuids) == len(with_uuid)  # all differ, or no node has one
 
 
@@ -335,7 +337,7 @@ def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
     replications start within seconds, and make the node generate a new UUID. And with a single
     node, we cannot tell a newly generated UUID from a configured one.
     """
-    is_single = not observation.expects_several and len(observation.listed) == 1
+    is_single = not observation.expects_several and len(observation.all_members) == 1
     if not (is_single or observation.has_replications) or not uuid_seems_generated(observation):
         return {}
     uuid = uuid_to_keep(observation) if any(node.finished for node in observation.nodes) else ""

@@ -9,7 +9,7 @@ import math
 
 from couchdiscover.cluster.observation import Observation
 
-KEEP_SECONDS = 2.0
+RENEWAL_CHECK_SECONDS = 2.0
 """How often ``Session.sleep`` wakes up to renew the lock, in seconds."""
 
 
@@ -31,7 +31,7 @@ class Lock:
         """
         return False
 
-    def keep(self) -> None:
+    def renew_if_due(self) -> None:
         """Renews the lock. Called during pauses, and by any thread before it queries a node."""
 
     def confirm(self) -> None:

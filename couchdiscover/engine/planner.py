@@ -50,7 +50,7 @@ class Planner(ABC, Generic[OwnStep]):
     def plan(self, observation: Observation) -> Verdict[OwnStep]:
         """Returns the verdict for an observation. On CouchFailure, the loop waits and retries."""
 
-    def first_steps(self, observation: Observation) -> Sequence[OwnStep]:
+    def protective_steps(self, observation: Observation) -> Sequence[OwnStep]:
         """Returns steps that protect clients, and so cannot wait for the rest of the observation.
 
         For example, a node that has lost its volume must enter maintenance mode before clients read
@@ -59,7 +59,7 @@ class Planner(ABC, Generic[OwnStep]):
         """
         return ()
 
-    def urgent_steps(self, observation: Observation) -> Sequence[OwnStep]:
+    def recording_steps(self, observation: Observation) -> Sequence[OwnStep]:
         """Returns steps that record facts for later runs, and are applied whatever the verdict.
 
         They cannot be left until the command succeeds, because a run that fails or is stopped is
@@ -74,7 +74,7 @@ class Planner(ABC, Generic[OwnStep]):
         """
         return None
 
-    def settings_without(self, step: Step) -> Settings | None:
+    def settings_to_skip(self, step: Step) -> Settings | None:
         """Returns settings under which ``step`` is not planned, or None if it cannot be skipped.
 
         The loop calls this when a step keeps failing or has no effect, and continues with the

@@ -4,15 +4,15 @@ The planner returns a step for as long as its effect is not visible. That can me
 failed, that the change has not spread to all nodes yet, or that CouchDB accepted the request but
 did nothing. So we record every attempt and pause before the next one. If a step of a verdict has
 been tried ``TRIES`` times and the last attempt succeeded without an effect, the command ends,
-unless the planner can do without the step (``Planner.settings_without``).
+unless the planner can do without the step (``Planner.settings_to_skip``).
 
 Steps come from four sources:
 
 | source | when they are applied | after a failure |
 |---|---|---|
 | ``Apply.steps`` | as the verdict of an observation | retried until the deadline |
-| ``Planner.first_steps`` | within each observation, before its slow part | planned again |
-| ``Planner.urgent_steps`` | after each observation, whatever the verdict | a warning |
+| ``Planner.protective_steps`` | within each observation, before its slow part | planned again |
+| ``Planner.recording_steps`` | after each observation, whatever the verdict | a warning |
 | ``Done.closing`` | after the command has succeeded | a warning |
 
 After SIGTERM or SIGINT, no further step begins.
@@ -115,7 +115,7 @@ class StepRunner(Generic[OwnStep]):
         does not help. A step that failed is left to be retried until the deadline.
         """
         reason = failure or f"{step.pod} accepted it {TRIES} times, but nothing changed"
-        if (settings := self._planner.settings_without(step)) is not None:
+        if (settings := self._planner.settings_to_skip(step)) is not None:
             self._session.settings = settings
             self._session.warn([failed_to(step, reason)])
         elif not failure:
@@ -133,17 +133,17 @@ class StepRunner(Generic[OwnStep]):
         for outcome in self._outcomes(verdict.steps):
             self._record(outcome)
 
-    def apply_first(self, observation: Observation) -> bool:
-        """Applies ``Planner.first_steps``, and returns whether there were any."""
-        steps = [] if self._session.deadline.passed else self._planner.first_steps(observation)
+    def apply_protective_steps(self, observation: Observation) -> bool:
+        """Applies ``Planner.protective_steps``, and returns whether there were any."""
+        steps = [] if self._session.deadline.passed else self._planner.protective_steps(observation)
         for outcome in self._outcomes(steps, observation) if steps else ():
             self._record(outcome)
         return bool(steps)
 
-    def apply_urgent(self) -> None:
+    def apply_recording_steps(self) -> None:
         """Applies the urgent steps that this run has not tried yet."""
         if (observation := self._session.history.observation) is not None:
-            wanted = self._planner.urgent_steps(observation)
+            wanted = self._planner.recording_steps(observation)
             self.try_once([step for step in wanted if step not in self._tried_urgent])
             self._tried_urgent.update(wanted)
 
@@ -168,7 +168,8 @@ class StepRunner(Generic[OwnStep]):
         failed, too. Otherwise they would look new, and the whole stage would be retried without a
         pause.
         """
-        # Only ``apply_first`` passes an observation: an unfinished one, not yet in the history.
+        # Only ``apply_protective_steps`` passes an observation: an unfinished one, not yet in the
+        # history.
         observation = observation or self._session.history.observation
         assert observation is not None, "steps are planned from an observation"  # noqa: S101
         reported, failure, status = set[Step](), "", 0

@@ -12,7 +12,7 @@ and report those.
 This module only checks the deadline. ``watchdog.py`` sets it.
 
 An *observation* is one reading of all nodes, a *verdict* is what the command decides from it, and a
-*step* is one change to the cluster. ``deadline.cuts_short`` means that the deadline has passed, so
+*step* is one change to the cluster. ``deadline.has_run_out`` means that the deadline has passed, so
 that requests get almost no time. It is never true for a command that may not wait.
 ``failures.take()`` returns and forgets the last failed request.
 """
@@ -100,7 +100,7 @@ class Waiting:
             self._last_wait = None
             if last is not None and (last.step == step or step.completes_work):
                 self._failed_step = None
-        elif not self._session.deadline.cuts_short:  # otherwise the step had too little time
+        elif not self._session.deadline.has_run_out:  # otherwise the step had too little time
             self._session.failures.take()  # discarded: the step's own failure is more specific
             self._count_rejection(_failure_of(outcome))
             if last is not None and last.failure == outcome.failure:
@@ -126,14 +126,14 @@ class Waiting:
         self, verdict: Verdict[OwnStep], planner: Planner[OwnStep]
     ) -> Verdict[OwnStep]:
         """Replaces a ``Wait`` or ``Confirm`` with a final verdict if no time is left for it."""
-        if isinstance(verdict, Wait) and self.is_over(verdict):
+        if isinstance(verdict, Wait) and self.has_timed_out(verdict):
             return self._give_up(planner, verdict)
         if isinstance(verdict, Confirm) and is_too_late_to_confirm(self._session):
             wait = Wait(reason=NOT_CONFIRMED, failure=self._session.failures.take())
             return planner.at_timeout(wait) or Refuse(not_confirmed(wait))
         return verdict
 
-    def is_over(self, wait: Wait) -> bool:
+    def has_timed_out(self, wait: Wait) -> bool:
         """Reports the wait's progress, and then returns whether the deadline has passed."""
         if wait.progress is not None:
             self._watchdog.report(wait.progress)
@@ -212,7 +212,7 @@ class Waiting:
         while (wait := poll()) is not None:
             yield wait
             # After the deadline, a poll has too little time to reproduce the failure, so keep it.
-            earlier = failure if deadline.cuts_short else None
+            earlier = failure if deadline.has_run_out else None
             latest = self._session.failures.take()
             self._count_rejection(latest)
             failure = latest or earlier
@@ -250,11 +250,11 @@ def ask_kubernetes(session: Session, request: Callable[[], Answer]) -> Answer:
             return request()
         except NotReadyYet as missing:
             # The last request gets hardly any time, so its failure says nothing about the API.
-            is_cut_short = isinstance(missing, ApiUnavailable) and session.deadline.cuts_short
+            is_cut_short = isinstance(missing, ApiUnavailable) and session.deadline.has_run_out
             if reason is None or not is_cut_short:
                 reason = missing
         wait = wait_for(reason)
-        if not waiting.is_over(wait):
+        if not waiting.has_timed_out(wait):
             waiting.wait(wait)
         elif isinstance(reason, DeniedForNow):
             raise reason.denial
@@ -290,7 +290,7 @@ def is_too_late_to_confirm(session: Session) -> bool:
     """Whether no time is left for a second observation."""
     deadline = session.deadline
     # Without waiting (a dry run or ``--timeout 0``), the deadline has passed from the start.
-    return deadline.passed if deadline.allows_waiting else has_looked_too_long(session)
+    return deadline.passed if deadline.allows_waiting else has_observed_too_long(session)
 
 
 def not_confirmed(wait: Wait) -> TimedOut:
@@ -298,7 +298,7 @@ def not_confirmed(wait: Wait) -> TimedOut:
     return TimedOut(f"{wait.describe('', 'Timed out:')}. Run the command again.")
 
 
-def has_looked_too_long(session: Session) -> bool:
+def has_observed_too_long(session: Session) -> bool:
     """Whether a command without a deadline should stop observing and give up.
 
     The time starts again whenever more shard copies have been verified, because reading the copies

@@ -98,7 +98,7 @@ class _Forward:
             return time.monotonic() - self.started_at >= LISTEN_SECONDS
         return self._port is None or self.silences >= SILENCES
 
-    def entrance(self) -> Address:
+    def local_address(self) -> Address:
         """Waits until kubectl listens, and returns the local address. Raises OSError or Denied."""
         self._has_result.wait(self.started_at + LISTEN_SECONDS - time.monotonic())
         if (port := self._port) is not None:
@@ -155,14 +155,14 @@ class PortForwards(Route):
         self._mutex = threading.Lock()
         self._is_closed = False
 
-    def entrance(self, pod: str, address: Address) -> Address:
+    def local_address(self, pod: str, address: Address) -> Address:
         with self._mutex:
             if self._is_closed:
                 raise OSError(errno.ENOTCONN, "the run has ended")
             forward = self._forwards.get(pod)
             if forward is None or self._needs_restart(forward, address):
                 forward = self._start(pod, address)
-        return forward.entrance()
+        return forward.local_address()
 
     @staticmethod
     def _needs_restart(forward: _Forward, address: Address) -> bool:

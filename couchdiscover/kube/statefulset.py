@@ -45,14 +45,14 @@ class StatefulSet(Object):
     status: Status = Status()
 
     @property
-    def created_pods(self) -> int | None:
+    def created_count(self) -> int | None:
         """The number of existing pods, None until the controller has counted them."""
         return None if self.status.observed_generation is None else self.status.replicas
 
     @property
     def has_no_ready_pod(self) -> bool:
         """Whether the controller has counted the pods, and none is Ready."""
-        return self.created_pods is not None and not self.status.ready_replicas
+        return self.created_count is not None and not self.status.ready_replicas
 
     @property
     def may_have_terminating_pods(self) -> bool:
@@ -116,7 +116,7 @@ class StatefulSet(Object):
         if strategy.type != "RollingUpdate" or strategy.rolling_update.get("partition"):
             return False
         revisions_differ = status.update_revision not in ("", status.current_revision)
-        return self.outdated or (revisions_differ and self.created_pods is not None)
+        return self.outdated or (revisions_differ and self.created_count is not None)
 
     @property
     def age(self) -> float | None:
@@ -180,7 +180,7 @@ class StatefulSet(Object):
             )
         return others
 
-    def runs_before(self, container: Container) -> str | None:
+    def blocking_init_container(self, container: Container) -> str | None:
         """Returns the name of an initContainer that runs couchdiscover before ``container`` starts.
 
         Such an initContainer would wait for CouchDB forever. Returns None if there is none, for

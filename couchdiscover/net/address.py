@@ -23,7 +23,7 @@ class Route:
     port-forward`` instead. A route may be used from any thread.
     """
 
-    def entrance(self, pod: str, address: Address) -> Address:
+    def local_address(self, pod: str, address: Address) -> Address:
         """Returns the address to connect to in order to reach ``address`` on this pod.
 
         Raises OSError if the pod is unreachable at the moment, and Denied if waiting cannot help.

@@ -65,7 +65,7 @@ class Deadline:
         return self.seconds_left <= 0
 
     @property
-    def cuts_short(self) -> bool:
+    def has_run_out(self) -> bool:
         """Whether requests now get almost no time, so that their failures mean nothing."""
         return self.allows_waiting and self.passed
 

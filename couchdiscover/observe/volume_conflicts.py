@@ -35,7 +35,7 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
         maps_by_owner,
         lambda owner: owner.name,
         lambda reader, owner: unknown_revisions(reader, maps_by_owner[owner]),
-    ).complete()
+    ).or_raise()
     conflicts = {}
     for node, older, owner in differences:
         latest = observation.maps[older.database]

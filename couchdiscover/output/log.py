@@ -65,7 +65,7 @@ class Output(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Writes one record, or holds it back."""
-        if self._is_holding and hasattr(record, "can_wait"):  # see introduce and warn_early
+        if self._is_holding and hasattr(record, "can_wait"):  # see introduce and log_result_warning
             self._held.append(record)
             return
         if record.levelno == logging.INFO:
@@ -93,7 +93,7 @@ def introduce(text: str) -> None:
     LOGGER.info(text, extra={"can_wait": True})
 
 
-def warn_early(text: str) -> None:
+def log_result_warning(text: str) -> None:
     """Logs a warning that is also part of the result.
 
     On a terminal, it is held back like an introduction, so that a quick run does not show it twice.

@@ -40,7 +40,7 @@ def test_ctrl_c_stops_a_scale_down(
 
     A ``finally`` block removes them.
     """
-    monkeypatch.setattr(observe, "FEW", -1)
+    monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     sandbox, failures = with_data(make_sandbox, 4), [Wire(reset=True)] * clean_up_fails
 
     def answer(_pod: str, request: Request) -> Wire | None:

@@ -39,7 +39,7 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
         member(
             n,
             *(other for other in ordinals if other != n),
-            identity=identity,
+            fingerprints=identity,
             uptime=uptimes[n] if uptimes else 100.0,
         )
         for n, identity in enumerate(identities)
@@ -86,7 +86,10 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
             id="only new nodes have a secret",
         ),
         pytest.param(
-            [node(0, 1), node(1, 0, identity={SECRET: "t"})], {}, [], id="the setup is not finished"
+            [node(0, 1), node(1, 0, fingerprints={SECRET: "t"})],
+            {},
+            [],
+            id="the setup is not finished",
         ),
         pytest.param(
             members({}, {}, {UUID: "v"}),
@@ -126,13 +129,13 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
             id="the scheme does not matter for the secret",
         ),
         pytest.param(
-            [member(0, 1), member(1, 0, identity={ADMIN: OLD}, version="3.3.3")],
+            [member(0, 1), member(1, 0, fingerprints={ADMIN: OLD}, version="3.3.3")],
             {"sync_settings_from": "couchdb-0"},
             [],
             id="3.3 gets no new hash from the named source",
         ),
         pytest.param(
-            [member(0, 1), member(1, 0, identity={ADMIN: OTHER}, has_former_credentials=True)],
+            [member(0, 1), member(1, 0, fingerprints={ADMIN: OTHER}, has_former_credentials=True)],
             {},
             [],
             id="a node with the former password gets no hash",

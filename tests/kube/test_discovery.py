@@ -157,7 +157,7 @@ def init(*command: str) -> Object:
             {"secret_intended": False},
             id="an optional secret is missing",
         ),
-        pytest.param(rolling({}), {"rollout": True, "created_pods": 3}, id="a rollout"),
+        pytest.param(rolling({}), {"rollout": True, "created_count": 3}, id="a rollout"),
         pytest.param(
             rolling({"rollingUpdate": {"partition": 1}}),
             {"rollout": False},
@@ -165,7 +165,7 @@ def init(*command: str) -> Object:
         ),
         pytest.param(
             rolling({}, observedGeneration=None),
-            {"rollout": False, "created_pods": None},
+            {"rollout": False, "created_count": None},
             id="no observed generation",
         ),
         pytest.param(
@@ -335,7 +335,7 @@ def only_endpoints(kubernetes: Environment, name: str) -> Object:
 
 
 @pytest.mark.parametrize(
-    ("name", "unpublished"),
+    ("name", "hides_unready_pods"),
     [
         ("endpoints-2-init-running", False),
         ("endpoints-5-all-ready", False),
@@ -344,12 +344,12 @@ def only_endpoints(kubernetes: Environment, name: str) -> Object:
     ],
 )
 def test_endpoints_if_slices_are_forbidden(
-    kubernetes: Environment, name: str, unpublished: bool
+    kubernetes: Environment, name: str, hides_unready_pods: bool
 ) -> None:
     only_endpoints(kubernetes, name)
     assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
     topology = kubernetes.discover().topology()
-    assert (topology.warnings, topology.unpublished) == ((), unpublished)
+    assert (topology.warnings, topology.hides_unready_pods) == ((), hides_unready_pods)
     assert not any(pod.may_be_unlisted for pod in topology.expected)
 
 

@@ -115,14 +115,14 @@ def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(
     route = forward.PortForwards("db", None, None, os.environ | laptop.environment)
     old, new = Address("10.0.0.1", 5984), Address("10.0.0.2", 5984)
     try:
-        assert route.entrance("a", old) == route.entrance("a", old)
-        route.entrance("a", new)
+        assert route.local_address("a", old) == route.local_address("a", old)
+        route.local_address("a", new)
         for _ in range(forward.SILENCES):
             assert len(laptop.calls) == 2
             route.note("a", has_answered=False)
-            route.entrance("a", new)
+            route.local_address("a", new)
         assert (len(laptop.calls), len(laptop.children)) == (3, 1)
     finally:
         route.close()
     with pytest.raises(OSError, match="has ended"):
-        route.entrance("a", new)
+        route.local_address("a", new)

@@ -21,5 +21,5 @@ from tests.support.observations import observation
 def test_the_advice_says_why_a_pod_does_not_exist(
     starts_in_order: bool, created: int, ready: int, advice: str
 ) -> None:
-    seen = observation(starts_in_order=starts_in_order, created_pods=created, ready_pods=ready)
+    seen = observation(starts_in_order=starts_in_order, created_count=created, ready_count=ready)
     assert advice in seen.topology.absent_because("couchdb-2")

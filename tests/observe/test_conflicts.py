@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Unaware
 from couchdiscover.couch.shards import ShardMap, VolumeMarker
-from couchdiscover.observe.join_conflicts import find_join_conflicts
+from couchdiscover.observe.join_conflicts import with_join_conflicts
 from couchdiscover.observe.volume_conflicts import find_volume_conflicts
 from tests.support.observations import DEAD, database, name, node, observation
 from tests.support.scripted import ScriptedNodes, error, knowing
@@ -35,12 +35,12 @@ def test_two_members_of_which_one_does_not_list_the_other(
         overdue_members=frozenset({Unaware("couchdb-1", "couchdb-0")}),
     )
     answers = {f"couchdb-0 {REVS_DIFF}": knowing("1-a"), REVS_DIFF: knowing(*known_to_second)}
-    assert find_join_conflicts(ScriptedNodes(seen, answers).readers).join_conflicts == conflicts
+    assert with_join_conflicts(ScriptedNodes(seen, answers).readers).join_conflicts == conflicts
 
 
 def test_a_node_that_cannot_be_compared_is_neither_joined_nor_refused() -> None:
     seen = observation(node(0, maps=[ORDERS]), node(1, maps=[SHOP]), size=2)
-    found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: error(500, "timeout")}).readers)
+    found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: error(500, "timeout")}).readers)
     assert [available.pod for available in found.nodes] == ["couchdb-0"]
     assert ([*found.unavailable], found.join_conflicts) == (["couchdb-1"], {})
 
@@ -65,7 +65,7 @@ def with_empty_users(ordinal: int, holder: int | str) -> Node:
 )
 def test_which_empty_databases_are_duplicates(nodes: list[Node], pods: list[int]) -> None:
     seen = observation(*nodes, size=len(nodes))
-    found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing()}).readers)
+    found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing()}).readers)
     assert found.duplicate_system_databases == {
         f"couchdb-{ordinal}": ("_users",) for ordinal in pods
     }
@@ -73,8 +73,8 @@ def test_which_empty_databases_are_duplicates(nodes: list[Node], pods: list[int]
 
 
 def test_a_node_that_has_deleted_a_database_of_the_cluster_must_not_join() -> None:
-    seen = observation(node(0, maps=[ORDERS]), node(1, edits=2), size=2)
-    found = find_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing("1-a")}).readers)
+    seen = observation(node(0, maps=[ORDERS]), node(1, dbs_seq=2), size=2)
+    found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing("1-a")}).readers)
     assert found.join_conflicts == {"couchdb-1": "deleted databases of the cluster: orders"}
 
 

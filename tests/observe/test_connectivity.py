@@ -24,7 +24,9 @@ COOKIE = "use the same Erlang cookie"
         pytest.param([API_HOST, POD_HOST], {}, COOKIE, id="a wrong cookie is not blamed on DNS"),
         pytest.param([], {}, COOKIE, id="outside Kubernetes no name resolves"),
         pytest.param([], {"lacks_cookie": True}, "no Erlang cookie", id="no cookie"),
-        pytest.param([], {"unpublished": True}, "publishNotReadyAddresses", id="hidden pods"),
+        pytest.param(
+            [], {"hides_unready_pods": True}, "publishNotReadyAddresses", id="hidden pods"
+        ),
         pytest.param([], {"service_problem": "no Service"}, "no Service", id="no Service"),
     ],
 )
@@ -69,7 +71,7 @@ def test_which_connections_are_tried(own_pod: int | None, tried: list[set[str]])
         member(1, 0, connected=names(1)),
         member(2, 0, 1, connected=names(0, 2)),
         own_pod=own_pod,
-        unpublished=True,
+        hides_unready_pods=True,
     )
     answers = {
         f"GET /_node/{peer}/_config/cluster": error(412, "nodedown")

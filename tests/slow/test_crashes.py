@@ -141,7 +141,7 @@ def test_killed_after_every_write(
     make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if "CouchDB copies" in name:
-        monkeypatch.setattr(observe, "FEW", -1)
+        monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     prepare, command, own_pod = CASES[name]
     moves = not command.startswith(("run", "adopt"))
     at = 0

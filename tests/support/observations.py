@@ -51,13 +51,13 @@ def node(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **chan
     """A node that lists ``others`` as members, and is connected to all of them except ``DEAD``.
 
     With only an ordinal, it is a fresh node. It stores the files that ``maps`` assign to it.
-    ``changes`` override fields of ``Node``. In addition, ``identity`` overrides entries of
+    ``changes`` override fields of ``Node``. In addition, ``fingerprints`` overrides entries of
     ``SAME``, where None removes a setting, and ``zones`` becomes the node's ``member_settings``.
     """
     own = changes.get("name", name(ordinal))
     members = {own} | {name(each) if isinstance(each, int) else each for each in others}
     maps = tuple(maps)
-    identity = SAME | changes.pop("identity", {})
+    fingerprints = SAME | changes.pop("fingerprints", {})
     known: dict[str, Any] = {
         "pod": f"couchdb-{ordinal}",
         "address": Address(f"10.0.0.{ordinal}", 5984),
@@ -66,13 +66,13 @@ def node(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **chan
         "state": SetupState.ENABLED,
         "connected": frozenset(members) - {DEAD},
         "members": frozenset(members),
-        "config": Config({key: value for key, value in identity.items() if value}),
+        "config": Config({key: value for key, value in fingerprints.items() if value}),
         "uptime": 100.0,
         "up": "ok",
         "files": frozenset(each.file(RANGE) for each in maps if own in each.names),
         "maps": {each.database: each for each in maps},
         "uuid": f"{ordinal}",
-        "edits": len(maps),
+        "dbs_seq": len(maps),
     }
     if "zones" in changes:
         changes["member_settings"] = MemberSettings(changes.pop("zones"))

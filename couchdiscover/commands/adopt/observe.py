@@ -18,7 +18,7 @@ def count_replications(readers: Readers, database: str) -> int:
     def starting(reader: NodeReader, file: ShardFile) -> set[str]:
         return {
             row.id
-            for row in reader.rows_of(path_of(file))
+            for row in reader.rows_at(path_of(file))
             if row.doc
             and {"source", "target"} <= row.doc.keys()
             and row.doc.get("_replication_state") not in ("completed", "failed")
@@ -29,4 +29,4 @@ def count_replications(readers: Readers, database: str) -> int:
         for node in readers.observation.nodes
         for file in node.files.of_database(database)
     ]
-    return len(set[str]().union(*readers.ask_copies(copies, starting).complete().values()))
+    return len(set[str]().union(*readers.ask_copies(copies, starting).or_raise().values()))

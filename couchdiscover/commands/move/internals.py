@@ -20,9 +20,9 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 
 from couchdiscover.cluster.copy_states import checkpoint_name
-from couchdiscover.couch.answers import LAST_SEQ, PURGES_CHECKPOINT, Document
+from couchdiscover.couch.answers import PURGES_CHECKPOINT, UNREACHABLE_SEQ, Document
 from couchdiscover.couch.shards import (
-    GHOST,
+    PLACEHOLDER_SUFFIX,
     Copy,
     FileInfo,
     NewCopies,
@@ -78,7 +78,7 @@ def _placeholder(kind: str, names: Iterable[str]) -> str:
     A redirect applies to all files of a node, so files may only share a placeholder if they involve
     the same nodes.
     """
-    return f"{kind}{zlib.crc32(' '.join(names).encode())}{GHOST}"
+    return f"{kind}{zlib.crc32(' '.join(names).encode())}{PLACEHOLDER_SUFFIX}"
 
 
 def fill_placeholder(source: str, target: str) -> str:
@@ -97,7 +97,8 @@ def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
     majorities stay as they are.
     """
     has_new_copy = any(
-        not (entry.target.endswith(GHOST) or entry.drops) for entry in new_copies.values()
+        not (entry.target.endswith(PLACEHOLDER_SUFFIX) or entry.drops)
+        for entry in new_copies.values()
     )
     return has_new_copy and range_ not in new_copies and overlap(range_, QUORUM_RANGE)
 
@@ -139,7 +140,7 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
             placeholder = _quorum_placeholder(names)
             # `to` maps each node to the node that receives its replication.
             to = dict(zip(owners, owners[1:] + owners[:1], strict=True))
-        elif entry and entry.source in owners and entry.target.endswith(GHOST):
+        elif entry and entry.source in owners and entry.target.endswith(PLACEHOLDER_SUFFIX):
             placeholder = entry.target
             to = {name: entry.source for name in owners if name != entry.source}
             # The entry names only the placeholder, so we find the real target by its hash.
@@ -161,11 +162,11 @@ def checkpoints_to_itself(copy: Copy, info: FileInfo) -> dict[str, Document]:
     purges.
     """
     return {
-        checkpoint_name(info, info): {"seq": LAST_SEQ, "history": {}},
+        checkpoint_name(info, info): {"seq": UNREACHABLE_SEQ, "history": {}},
         f"{PURGES_CHECKPOINT}{info.uuid}-{info.uuid}": {
             "type": "internal_replication",
             "updated_on": 0,
-            "purge_seq": LAST_SEQ,
+            "purge_seq": UNREACHABLE_SEQ,
             "source": copy.node,
             "target": copy.node,
             "range": [int(bound, 16) for bound in copy.file.range.split("-")],

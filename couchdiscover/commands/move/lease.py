@@ -32,7 +32,7 @@ from couchdiscover.commands.move.goals import CancelDrain, Drain, Goal, chosen_p
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.engine.lock import KEEP_SECONDS, Lock
+from couchdiscover.engine.lock import RENEWAL_CHECK_SECONDS, Lock
 from couchdiscover.engine.session import Session
 from couchdiscover.errors import Incomplete, NotReadyYet
 from couchdiscover.net.deadline import Deadline
@@ -105,7 +105,7 @@ class _State(Enum):
 class _Busy(NotReadyYet):
     """Another run holds the lease, so the loop should try again shortly."""
 
-    retry_after = KEEP_SECONDS
+    retry_after = RENEWAL_CHECK_SECONDS
 
 
 @contextlib.contextmanager
@@ -170,12 +170,12 @@ class Lease(Lock):
             self._acquire(lease_node)
         return True
 
-    def keep(self) -> None:
+    def renew_if_due(self) -> None:
         """Renews the lease if that is due. A failed request is left for the next ``confirm`` to
         detect."""
         if self._stop_message is not None:
             raise Incomplete(self._stop_message)
-        is_due = self._state.is_held and self._clock.now() - self._tried_at >= KEEP_SECONDS
+        is_due = self._state.is_held and self._clock.now() - self._tried_at >= RENEWAL_CHECK_SECONDS
         # If another thread is using the connection, leave the renewal to a later call.
         if is_due and self._mutex.acquire(blocking=False):
             try:
@@ -198,7 +198,7 @@ class Lease(Lock):
 
     def confirm_if_due(self) -> None:
         """Confirms the lease unless it was just renewed. Steps call this between their requests."""
-        if not self._state.is_held or self._clock.now() - self._renewed_at >= KEEP_SECONDS:
+        if not self._state.is_held or self._clock.now() - self._renewed_at >= RENEWAL_CHECK_SECONDS:
             self.confirm()
 
     def release(self) -> None:
@@ -207,7 +207,7 @@ class Lease(Lock):
         Failures are ignored, because the lease then expires by itself.
         """
         lease_node, self._lease_node = self._lease_node, None
-        if lease_node is None or not self._mutex.acquire(timeout=KEEP_SECONDS):
+        if lease_node is None or not self._mutex.acquire(timeout=RENEWAL_CHECK_SECONDS):
             return
         try:
             with contextlib.suppress(CouchFailure):

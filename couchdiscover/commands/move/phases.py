@@ -276,7 +276,7 @@ def without_old_copies(
     exist, but all of these stay if some range is stored on no other node. A copy is dropped without
     a replacement only while its node is ``cordoned``, so that cancelling a drain keeps the copy.
     """
-    others_suffice = shard_map.count_copies(shard_map.names.difference(dead_names))
+    others_suffice = shard_map.min_copies(shard_map.names.difference(dead_names))
     removed = dead_names if others_suffice else ()
     by_range = {
         range_: [name for name in names if name not in removed]
@@ -299,4 +299,4 @@ def _has_dead_names(observation: Observation, shard_map: ShardMap) -> bool:
     """Whether a shard map lists nodes that do not exist, while available nodes store every
     range."""
     has_dead = not shard_map.names.isdisjoint(observation.dead_names)
-    return has_dead and shard_map.count_copies(observation.available_names) > 0
+    return has_dead and shard_map.min_copies(observation.available_names) > 0

@@ -133,7 +133,7 @@ class InitialSync:
                 position.expected[push] = behind[push]
                 position.note(push, readings, is_late=is_late)
 
-    def files_beyond(
+    def uncovered_files(
         self, readers: Readers, targets: Collection[str], not_yet_read: FileSet
     ) -> Iterator[ShardFile]:
         """Yields the files in ``not_yet_read`` that no expected push covers.

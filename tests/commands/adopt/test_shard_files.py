@@ -97,7 +97,7 @@ def test_an_empty_half_next_to_more_documents_than_are_compared(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without ``--wait``, ``check`` needs the checkpoint of a synchronization."""
-    monkeypatch.setattr(comparison, "REVISIONS", 3)
+    monkeypatch.setattr(comparison, "REVISIONS_PAGE", 3)
     monkeypatch.setattr(comparison, "PAGES", 2)
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/big?q=1")
@@ -393,7 +393,7 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(
         assert any("no other copy" in warning for warning in ended.json["warnings"])
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
     assert count(sandbox, name) == {1}
-    monkeypatch.setattr(comparison, "REVISIONS", 1)  # it compares the documents in many parts
+    monkeypatch.setattr(comparison, "REVISIONS_PAGE", 1)  # it compares the documents in many parts
     documents = [
         (path, document)
         for path, file in files_of(sandbox, "couchdb-0", name).items()

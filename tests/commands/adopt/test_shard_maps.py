@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from couchdiscover.commands.adopt.shard_maps import MapCase, decide_on_map, new_ranges
-from couchdiscover.couch.answers import update_document
+from couchdiscover.couch.answers import edited_map_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
 
 HERE = ("a@now", "b@now", "c@now")
@@ -139,9 +139,9 @@ def test_editing_a_map_keeps_its_other_fields(shard_map: ShardMap) -> None:
     It also keeps ``by_node`` consistent with ``by_range``, or CouchDB would refuse the document.
     """
     before = {"_id": "db", "_rev": "1-a", "_conflicts": [], "props": {"partitioned": True}}
-    after = update_document(before, shard_map.by_range)
+    after = edited_map_document(before, shard_map.by_range)
     assert after is not None
     assert (after["_id"], after["_rev"], after["props"]) == ("db", "1-a", {"partitioned": True})
     pairs = {(name, range_) for range_, names in after["by_range"].items() for name in names}
     assert pairs == {(name, r) for name, ranges in after["by_node"].items() for r in ranges}
-    assert update_document(after, shard_map.by_range) is None
+    assert edited_map_document(after, shard_map.by_range) is None

@@ -15,7 +15,7 @@ from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from couchdiscover.observe.copies.indexes import (
     BUILD_RETRY_SECONDS,
     BUILD_START_SECONDS,
-    INDEX_SECONDS,
+    INDEXER_DELAY,
 )
 from couchdiscover.output.log import LOGGER
 from couchdiscover_sandbox.http import Request, Response
@@ -70,7 +70,7 @@ def test_the_waits_overlap_and_stay_as_long(make_sandbox: Make) -> None:
     timeline = Timeline(sandbox := indexed(make_sandbox))
     assert run(sandbox, *DRAIN).code == 0
     for name in NAMES:
-        assert timeline.named[name] - timeline.filled[name] >= INDEX_SECONDS
+        assert timeline.named[name] - timeline.filled[name] >= INDEXER_DELAY
         assert timeline.finished[name] - max(timeline.named.values()) >= REQUEST_SECONDS
     assert timeline.now() - max(timeline.finished.values()) >= REQUEST_SECONDS
     assert max(timeline.filled.values()) < min(timeline.named[name] for name in NAMES)
@@ -95,7 +95,7 @@ def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox: Make) -> 
 
     intercept(sandbox, build)
     assert run(sandbox, *DRAIN).code == 0
-    assert min(timeline.named[name] for name in NAMES) - INDEX_SECONDS >= ends_at > 0
+    assert min(timeline.named[name] for name in NAMES) - INDEXER_DELAY >= ends_at > 0
 
 
 def opened(request: Request, design: str = "_design/app") -> Response | None:
@@ -114,7 +114,7 @@ def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
     timeline = Timeline(sandbox := indexed(make_sandbox))
     design = "_design/other" if case == "another design document" else "_design/app"
     if case == "pushed":
-        monkeypatch.setattr(observe, "FEW", -1)
+        monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     if case == "too many":
         monkeypatch.setattr(indexes, "INDEX_CHANNELS", 1)
     for name in NAMES if case == "search index" else ():
@@ -124,7 +124,7 @@ def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
     assert run(sandbox, *DRAIN).code == 0
     waited = max(timeline.named.values()) - began
     assert waited >= BUILD_START_SECONDS
-    assert (waited < INDEX_SECONDS) is (case == "built")
+    assert (waited < INDEXER_DELAY) is (case == "built")
 
 
 @pytest.mark.parametrize("case", ["complete", "began earlier", "failed"])
@@ -132,7 +132,7 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
     """An earlier build covers only a part, and CouchDB begins the next one up to a minute later."""
-    monkeypatch.setattr(observe, "FEW", -1)
+    monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     timeline = Timeline(sandbox := indexed(make_sandbox))
     began = timeline.now()
     first, last = began + (0 if case == "began earlier" else 30), began + 45
@@ -150,13 +150,13 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     assert run(sandbox, *DRAIN).code == 0
     waited = max(timeline.named.values()) - last
     assert min(timeline.named[name] for name in NAMES) - last >= BUILD_RETRY_SECONDS
-    assert (waited < INDEX_SECONDS) is (case == "complete")
+    assert (waited < INDEXER_DELAY) is (case == "complete")
 
 
 def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("couchdiscover.commands.move.apply.pushes.REVISIONS", 2)
+    monkeypatch.setattr("couchdiscover.commands.move.apply.pushes.REVISIONS_PAGE", 2)
     timeline, synced = Timeline(sandbox := indexed(make_sandbox)), set[str]()
 
     def note(pod: str, request: Request) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import requests
 
-from couchdiscover.commands.move.observe import FEW
+from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from tests.support.guard import random_for
 from tests.support.moves import send_slowly
 from tests.support.nodes import Make, ask, create_database_on, send_request
@@ -39,7 +39,7 @@ The old copy has left the shard map."""
 STRICT = 6
 """The number of documents in databases that would refuse one of them now."""
 
-SIZES = (5, FEW + 10, STRICT, FEW + 10, 30)
+SIZES = (5, TINY_FILE_DOCUMENTS + 10, STRICT, TINY_FILE_DOCUMENTS + 10, 30)
 """The numbers of documents in the databases. CouchDB fills the copies of those with many."""
 
 REFUSE = "function (doc) { if (doc._id == 'd1') throw({forbidden: 'no longer valid'}) }"

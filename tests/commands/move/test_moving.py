@@ -40,10 +40,10 @@ THREE = {"couchdb-0", "couchdb-1", "couchdb-2"}
 pytestmark = pytest.mark.slow  # each takes seconds. test_clock.py has a drain for the usual tests
 
 
-@pytest.fixture(params=[observe.FEW, -1], ids=["small", "large"], autouse=True)
+@pytest.fixture(params=[observe.TINY_FILE_DOCUMENTS, -1], ids=["small", "large"], autouse=True)
 def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs each test twice: couchdiscover copies small files itself, and CouchDB the others."""
-    monkeypatch.setattr(observe, "FEW", request.param)
+    monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", request.param)
 
 
 def grown(make: Make, **options: object) -> Sandbox:
@@ -430,7 +430,7 @@ def test_where_copies_are_stuck_is_said_in_time(
 
     It must not name only the other member, which was down at first.
     """
-    monkeypatch.setattr(observe, "FEW", -1)
+    monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     sandbox = grown(make_sandbox)
     sandbox.stop("couchdb-1")
     sandbox.pause_replication("couchdb-3")
@@ -676,7 +676,7 @@ def test_progress_is_shown_before_all_copies_are_filled(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The copies for one of two new nodes do not arrive."""
-    monkeypatch.setattr(observe, "FEW", -1)
+    monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     sandbox = form_cluster(make_sandbox(3))
     for number in range(5):  # before the scale-up, so that both new nodes certainly need copies
         create_documents(sandbox, "couchdb-0", f"orders-{number}")

@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover.commands.move import observe
-from couchdiscover.couch.shards import GHOST
+from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX
 from couchdiscover_sandbox.couchdb.volume import checkpoint_id
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.nodes import Make, ask, intercept, put
@@ -25,7 +25,7 @@ OLD = "3.3.3"
 @pytest.fixture(autouse=True)
 def large_files(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets CouchDB push all files."""
-    monkeypatch.setattr(observe, "FEW", -1)
+    monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
 
 
 def grown(make: Make, nodes: int, query: str, version: str = OLD) -> Sandbox:
@@ -48,7 +48,7 @@ def pushes_to_placeholders(sandbox: Sandbox) -> dict[str, bool]:
     assert document is not None
     moves, pushes = document.winner.body.get("couchdiscover", {}).get("moves", {}), {}
     for range_, names in shards.by_range.items():
-        for placeholder in (name for name in names if name.endswith(GHOST)):
+        for placeholder in (name for name in names if name.endswith(PLACEHOLDER_SUFFIX)):
             for name in nodes.keys() & names:
                 to = nodes[name].config.get("mem3.redirects", placeholder)
                 file = nodes[name].volume.shards[shards.path(range_)]

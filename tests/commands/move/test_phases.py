@@ -13,8 +13,8 @@ from couchdiscover.commands.move.phases import (
     find_begun_moves,
     without_old_copies,
 )
-from couchdiscover.couch.answers import shard_map_of, update_document
-from couchdiscover.couch.shards import GHOST, NewCopy, ShardMap
+from couchdiscover.couch.answers import edited_map_document, shard_map_of
+from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX, NewCopy, ShardMap
 from tests.support.observations import RANGE, cluster, database, name, names, observation
 
 PURGE_LIMIT = 1000
@@ -43,7 +43,7 @@ UNKNOWN_FORMAT_VERSION = 2
     ("new_copy", "to_restart", "seconds", "uptime", "phase", "stages"),
     [
         pytest.param(
-            replace(MOVING, target=f"fill1{GHOST}"),
+            replace(MOVING, target=f"fill1{PLACEHOLDER_SUFFIX}"),
             names(0),
             JUST_CHANGED,
             LONG_RUNNING,
@@ -159,7 +159,7 @@ def test_the_phase_and_remaining_stages_follow_from_time_and_uptime(
 
 
 def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
-    document = update_document({"_id": "orders"}, {RANGE: [name(0), name(1)]}, {RANGE: MOVING})
+    document = edited_map_document({"_id": "orders"}, {RANGE: [name(0), name(1)]}, {RANGE: MOVING})
     assert document is not None
     fields = {
         "source": name(0),
@@ -175,7 +175,7 @@ def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
 
 def test_a_move_in_an_unknown_format_removes_no_copy() -> None:
     owners = {RANGE: [name(0), name(1)]}
-    document = update_document({"_id": "orders"}, owners, {RANGE: MOVING})
+    document = edited_map_document({"_id": "orders"}, owners, {RANGE: MOVING})
     assert document is not None
     document["couchdiscover"]["version"] = UNKNOWN_FORMAT_VERSION
     assert without_old_copies(shard_map_of(document)).by_range == owners

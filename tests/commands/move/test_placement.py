@@ -14,7 +14,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from couchdiscover.commands.move.phases import rounds_of
-from couchdiscover.commands.move.placement import EMPTY_COPY, WORTH, Rules, plan_moves
+from couchdiscover.commands.move.placement import (
+    EMPTY_COPY,
+    MOVED_PER_BALANCED_BYTE,
+    Rules,
+    plan_moves,
+)
 from couchdiscover.commands.move.steps import Move
 from couchdiscover.couch.shards import ShardFile, ShardMap
 from couchdiscover.diagnose.finders import NOTABLE_BYTES
@@ -47,7 +52,7 @@ def rank(loads: Iterable[float], moved: float, tolerance: float) -> tuple[bool, 
     mean = sum(loads) / len(loads)
     over = sum(max(0, load - mean * (1 + tolerance)) for load in loads)
     under = sum(max(0, mean * (1 - tolerance) - load) for load in loads)
-    return over + under > NOTABLE_BYTES, moved + WORTH * max(over, under)
+    return over + under > NOTABLE_BYTES, moved + MOVED_PER_BALANCED_BYTE * max(over, under)
 
 
 def least(

@@ -217,7 +217,7 @@ def test_a_full_volume_stops_the_move(
         files[path] = File()
     before = {*files}
     if case != "small":
-        monkeypatch.setattr(observe, "FEW", -1)
+        monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
         sandbox.pause_replication("couchdb-3")
     guard = fill_volume(sandbox, "couchdb-3", lambda: len(files) > len(before))
     ended = run(sandbox, "drain", "--pod=couchdb-2")

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 import pytest
 import requests
 
-from couchdiscover.commands.move.observe import FEW
+from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from tests.support.fork_server import PAUSES
 from tests.support.guard import DRAWS, random_for
 from tests.support.moves import send_slowly
@@ -25,7 +25,7 @@ from tests.support.sandbox import Sandbox
 pytestmark = pytest.mark.slow
 
 DATABASES = [f"db-{number}" for number in range(16)]
-BULK = FEW + 10
+BULK = TINY_FILE_DOCUMENTS + 10
 """The number of documents in each database at the start."""
 KILLS = 5 * DRAWS
 """How often each of the two commands is killed."""

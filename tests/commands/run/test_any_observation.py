@@ -18,7 +18,7 @@ from couchdiscover.cluster.nodes import SECRET, Config, MaintenanceOwner, Member
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.adopt.plan import AdoptionRecord, remaining_adoption
 from couchdiscover.commands.run.plan import plan_statefulset, remaining_stages
-from couchdiscover.commands.run.readiness import may_start
+from couchdiscover.commands.run.readiness import decide_readiness
 from couchdiscover.commands.run.steps import (
     AddNode,
     EnableCluster,
@@ -84,7 +84,7 @@ class World:
                 *(others if each.listing else ()),
                 maps=[database(title, n, *others, revision=revision) for title in titles],
                 state=SetupState.FINISHED if each.group in finished else each.state,
-                identity={SECRET: each.secret},
+                fingerprints={SECRET: each.secret},
                 connected=names(n, *others),
             )
 
@@ -119,7 +119,7 @@ class World:
             case SetSessionSecret():
                 identity = {SECRET: "new"}
             case SyncSettings():
-                given = self.nodes[step.source].config.identity
+                given = self.nodes[step.source].config.fingerprints
                 identity = {key: given[key] for key in step.subjects}
             case AddNode():
                 self.added[own].add(step.pod)
@@ -127,7 +127,7 @@ class World:
             case FinishCluster():
                 system = [database(title, *found.members) for title in SYSTEM]
                 found = replace(found, state=SetupState.FINISHED, maps=found.maps.with_maps(system))
-        config = Config({**found.config.identity, **identity})
+        config = Config({**found.config.fingerprints, **identity})
         self.nodes[step.pod] = replace(found, config=config)
 
     def wait(self) -> None:
@@ -188,7 +188,7 @@ def test_the_stages_end(
         quiet += 1
         for own in [int(each.pod[-1]) for each in world.up] if by_pod else [None]:
             seen = world.seen(own)
-            verdict = plan_statefulset(seen) if own is None else may_start(seen)
+            verdict = plan_statefulset(seen) if own is None else decide_readiness(seen)
             assert not (isinstance(verdict, Done) and verdict.verified and seen.missing_maps)
             role = Role.RUN if own is None else Role.POD
             refused |= any(problem.effect.forbids_writes for problem in find_problems(seen, role))
@@ -245,7 +245,7 @@ NODE = facts(
     volume_marker=VOLUME_MARKERS,
     traces=[(Trace(DEAD, "0", "2026"), Trace(name(0), "1"))],
     empty_system_databases=[frozenset({"_users"})],
-    unreadable=[("orders",)],
+    unopenable=[("orders",)],
     member_settings=[MemberSettings({name(0): "a"})],
 )
 LOOK = facts(

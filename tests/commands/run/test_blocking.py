@@ -7,7 +7,7 @@ hook kills it, so advising a Job there would leave the operator stuck.
 import pytest
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.commands.run.readiness import may_start
+from couchdiscover.commands.run.readiness import decide_readiness
 from couchdiscover.engine.verdicts import Confirm, Refuse
 from tests.support.observations import DEAD, RANGE, database, member, node, observation
 
@@ -81,7 +81,7 @@ AGAIN = "Create the StatefulSet again (--cascade=orphan)"
 def test_a_blocked_pod_advises_a_way_to_adopt_that_fits_its_setup(
     seen: Observation, advice: str
 ) -> None:
-    verdict = may_start(seen)
+    verdict = decide_readiness(seen)
     assert isinstance(verdict, Refuse)
     assert str(verdict.error).partition("Delete nothing. ")[2] == advice
 
@@ -94,4 +94,4 @@ def test_a_renamed_pod_looks_again_while_shard_maps_differ() -> None:
         own_pod=0,
         join_conflicts={"couchdb-2": "has its own"},
     )
-    assert isinstance(may_start(seen), Confirm)
+    assert isinstance(decide_readiness(seen), Confirm)

@@ -53,7 +53,7 @@ def test_a_damaged_file_is_named(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, damaged: str, missed: int
 ) -> None:
     """If more than one page of writes is missing, no comparison reads the file."""
-    monkeypatch.setattr(comparison, "REVISIONS", 10)
+    monkeypatch.setattr(comparison, "REVISIONS_PAGE", 10)
     sandbox = form_cluster(make_sandbox(3))
     database = create_database_on(sandbox, {sandbox.nodes[p].name for p in ("couchdb-1", POD)})
     sandbox.network.skip(60)  # otherwise the pod could also miss the design document of `_users`
@@ -158,12 +158,12 @@ def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sand
 def test_each_timeout_goes_through_may_start(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, kind: type, timeout: str
 ) -> None:
-    def may_start(_seen: object, timed_out: Wait | None = None) -> object:
+    def decide_readiness(_seen: object, timed_out: Wait | None = None) -> object:
         endless = Wait(reason="Never.") if kind is Wait else Confirm(("always new",))
         return Done("It was asked.") if timed_out else endless
 
     sandbox = form_cluster(make_sandbox(1))
-    monkeypatch.setattr(command, "may_start", may_start)
+    monkeypatch.setattr(command, "decide_readiness", decide_readiness)
     ended = run(sandbox, f"--timeout={timeout}", pod="couchdb-0")
     ended.expect(0, last_line="It was asked.")
 

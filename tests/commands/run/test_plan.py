@@ -79,12 +79,12 @@ def in_words(stage: Stage[Step]) -> str:
             id="all have joined",
         ),
         pytest.param(
-            observation(node(0, 1), node(1, 0, identity=OLD), size=2),
+            observation(node(0, 1), node(1, 0, fingerprints=OLD), size=2),
             ["finish_cluster on pod 1"],
             id="one node has the old identity",
         ),
         pytest.param(
-            observation(node(0, 1, identity={SECRET: None}), node(1, 0), size=2),
+            observation(node(0, 1, fingerprints={SECRET: None}), node(1, 0), size=2),
             ["set_session_secret on pod 0, finish_cluster on pod 0"],
             id="no session secret",
         ),
@@ -104,7 +104,7 @@ def in_words(stage: Stage[Step]) -> str:
             id="a single node among several counts as enabled",
         ),
         pytest.param(
-            observation(node(0, identity={SECRET: None}), size=1),
+            observation(node(0, fingerprints={SECRET: None}), size=1),
             ["finish_cluster on pod 0"],
             id="the only node needs no session secret",
         ),
@@ -221,64 +221,66 @@ def in_words(stage: Stage[Step]) -> str:
         ),
         # identity
         pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, identity=OLD | {SECRET: "t"})),
+            observation(ONE, TWO, member(2, 0, 1, fingerprints=OLD | {SECRET: "t"})),
             ["sync_settings on pod 2 from pod 0"],
             id="another secret",
         ),
         pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), rollout=True),
+            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), rollout=True),
             ["wait", "sync_settings on pod 2 from pod 0"],
             id="another secret during a rollout",
         ),
         pytest.param(
-            observation(*cluster(0, 1, identity={SECRET: None}), size=2),
+            observation(*cluster(0, 1, fingerprints={SECRET: None}), size=2),
             ["set_session_secret on pod 0", "sync_settings on pod 1 from pod 0"],
             id="no member has a secret",
         ),
         pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), sync_settings=False),
+            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), sync_settings=False),
             [],
             id="another secret with --no-sync-settings",
         ),
         pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), own_pod=2, rollout=True),
+            observation(
+                ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=2, rollout=True
+            ),
             ["sync_settings on pod 2 from pod 0"],
             id="a pod does not wait for the rollout, which waits for it",
         ),
         pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: "t"}), own_pod=0),
+            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=0),
             [],
             id="a pod leaves the secret of another pod",
         ),
         pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, identity={SECRET: None}), own_pod=0),
+            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: None}), own_pod=0),
             ["sync_settings on pod 2 from pod 0"],
             id="a pod gives a secret to a pod that has none",
         ),
         # databases
         pytest.param(
-            observation(*cluster(0, 1, unreadable=("orders",)), size=2),
+            observation(*cluster(0, 1, unopenable=("orders",)), size=2),
             ["create_database on pod 0"],
             id="a missing database",
         ),
         pytest.param(
-            observation(*cluster(0, 1, unreadable=("orders",), maps=[ORDERS]), size=2),
+            observation(*cluster(0, 1, unopenable=("orders",), maps=[ORDERS]), size=2),
             [],
             id="an unreadable database",
         ),
         pytest.param(
-            observation(member(0, unreadable=("orders",), files=[ORDERS.file(RANGE)]), size=1),
+            observation(member(0, unopenable=("orders",), files=[ORDERS.file(RANGE)]), size=1),
             [],
             id="a new database would hide files without a shard map",
         ),
         pytest.param(
-            observation(*cluster(0, 1, unreadable=("orders",)), own_pod=0),
+            observation(*cluster(0, 1, unopenable=("orders",)), own_pod=0),
             ["create_database on pod 0"],
             id="a missing database while a pod is silent",
         ),
         pytest.param(
             observation(
-                *cluster(0, 1, 2, unreadable=("orders",), connected=names(0, 1))[:2], own_pod=0
+                *cluster(0, 1, 2, unopenable=("orders",), connected=names(0, 1))[:2], own_pod=0
             ),
             [],
             id="a missing database while a member is disconnected",
@@ -385,8 +387,10 @@ def test_which_members_get_a_zone(nodes: list[Node], size: int, pods: list[str])
     ("second", "secret_intended", "copies_settings"),
     [
         pytest.param(node(1, 0), True, True, id="new nodes with one configured secret"),
-        pytest.param(node(1, 0, identity={SECRET: "t"}), False, True, id="generated secrets"),
-        pytest.param(node(1, 0, identity={SECRET: "t"}), True, False, id="a new configured secret"),
+        pytest.param(node(1, 0, fingerprints={SECRET: "t"}), False, True, id="generated secrets"),
+        pytest.param(
+            node(1, 0, fingerprints={SECRET: "t"}), True, False, id="a new configured secret"
+        ),
         pytest.param(node(1, 0, has_former_credentials=True), False, False, id="a new password"),
         pytest.param(
             node(1, 0, maps=[database("_users", 1)]), False, False, id="only _replicator is lost"
@@ -409,17 +413,22 @@ def test_finishing_undoes_no_change_of_the_settings(
 @pytest.mark.parametrize(
     ("second", "source", "replaced"),
     [
-        pytest.param(member(1, 0, 2, identity={SECRET: "t"}), None, (SECRET,), id="its own secret"),
-        pytest.param(member(1, 0, 2, identity={SECRET: None}), None, (), id="it has no secret"),
-        pytest.param(node(1, 0, 2, identity={SECRET: "t"}), None, (), id="a new member"),
         pytest.param(
-            member(1, 0, 2, identity={SECRET: "t"}), "couchdb-0", (), id="--sync-settings-from"
+            member(1, 0, 2, fingerprints={SECRET: "t"}), None, (SECRET,), id="its own secret"
+        ),
+        pytest.param(member(1, 0, 2, fingerprints={SECRET: None}), None, (), id="it has no secret"),
+        pytest.param(node(1, 0, 2, fingerprints={SECRET: "t"}), None, (), id="a new member"),
+        pytest.param(
+            member(1, 0, 2, fingerprints={SECRET: "t"}), "couchdb-0", (), id="--sync-settings-from"
         ),
         pytest.param(
-            member(1, 0, 2, identity={UUID: "v"}), None, (), id="this run can have made the UUID"
+            member(1, 0, 2, fingerprints={UUID: "v"}),
+            None,
+            (),
+            id="this run can have made the UUID",
         ),
         pytest.param(
-            member(1, 0, 2, identity={UUID: "v"}, volume_marker=marker(server_uuid="u")),
+            member(1, 0, 2, fingerprints={UUID: "v"}, volume_marker=marker(server_uuid="u")),
             None,
             (UUID,),
             id="the UUID of a verified member",
@@ -446,7 +455,7 @@ def test_a_file_that_could_have_documents_of_its_own_delays_the_success() -> Non
     assert isinstance(plan_statefulset(replace(seen, copies=Copies(unmapped=unmapped))), Confirm)
 
 
-JOINED = [*cluster(0, 1, 2)[:2], member(2, 0, 1, identity={SECRET: "other"})]
+JOINED = [*cluster(0, 1, 2)[:2], member(2, 0, 1, fingerprints={SECRET: "other"})]
 CUT_OFF = [replace(JOINED[0], connected=names(0, 1)), *JOINED[1:]]
 UNFINISHED = [*JOINED[:2], replace(JOINED[2], state=SetupState.ENABLED, maps=node(2).maps)]
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 import pytest
 import requests
 
-from couchdiscover.commands.move.observe import FEW
+from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from couchdiscover_sandbox.real import RealNode
 from tests.support.nodes import Make, ask, put, send_request
 from tests.support.runs import form_cluster, run, start
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.moves]
 FIRST = "couchdb-0"
 JOBS = [f"job-{number}" for number in range(4)]
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
-BULK = 4 * (FEW + 100)
+BULK = 4 * (TINY_FILE_DOCUMENTS + 100)
 """So many documents that CouchDB pushes even a quarter. couchdiscover copies small files itself."""
 RETRY_SECONDS = 5
 """Seconds after which CouchDB repeats a failed push."""
@@ -255,9 +255,9 @@ def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> N
     """Most lack the design document. A read through the new node usually gets its own copies."""
     sandbox, view = form_cluster(real_sandbox(3)), "/small/_design/by/_view/all"
     put(sandbox, FIRST, "/small?q=8")
-    documents = [{"_id": "_design/by", **VIEW}, *({} for _ in range(FEW))]
+    documents = [{"_id": "_design/by", **VIEW}, *({} for _ in range(TINY_FILE_DOCUMENTS))]
     ask(sandbox, FIRST, "/small/_bulk_docs", "POST", {"docs": documents})
-    wait_until(lambda: ask(sandbox, FIRST, f"{view}?limit=0")["total_rows"] == FEW)
+    wait_until(lambda: ask(sandbox, FIRST, f"{view}?limit=0")["total_rows"] == TINY_FILE_DOCUMENTS)
     time.sleep(RETRY_SECONDS)
     sandbox.scale(4)
     form_cluster(sandbox)
@@ -267,7 +267,7 @@ def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> N
     # Without a flush, the counter is up to 10 s old, and null on a node that has just started.
     counter = "/_node/_local/_stats/couchdb/mrview/map_doc?flush=true"
     mapped = ask(sandbox, "couchdb-3", counter)["value"]
-    assert mapped >= own * FEW / 8 * 0.8 > 0
+    assert mapped >= own * TINY_FILE_DOCUMENTS / 8 * 0.8 > 0
     ended = process.wait(900)
     seconds_left = [int(left) for left in re.findall(r"indexes: (\d+) s left", ended.err)]
     assert ended.code == 0

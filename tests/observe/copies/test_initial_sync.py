@@ -168,5 +168,5 @@ def test_files_from_the_last_expected_push_on_must_be_read(
     sync = expect(InitialSync(0), nodes, push_of(expected))
     unread = FileSet(shard_map.file(RANGE) for shard_map in MAPS.values())
     assert [
-        file.database for file in sync.files_beyond(nodes.readers, TARGETS, unread)
+        file.database for file in sync.uncovered_files(nodes.readers, TARGETS, unread)
     ] == uncovered

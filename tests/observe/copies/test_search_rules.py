@@ -38,7 +38,7 @@ def three(maps: Iterable[ShardMap], *, ready_pods: int = 2, **changes: Any) -> F
         node(1, 0, 2, maps=maps),
         node(2, 0, 1, maps=maps),
     )
-    nodes = FakeNodes(observation(*records, own_pod=2, ready_pods=ready_pods))
+    nodes = FakeNodes(observation(*records, own_pod=2, ready_count=ready_pods))
     for ordinal, record in enumerate(records):
         for file in record.files:
             nodes[ordinal].files[file].documents.append("old")

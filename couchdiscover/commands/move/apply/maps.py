@@ -14,8 +14,11 @@ from functools import partial
 
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.internals import MapChange
-from couchdiscover.commands.run.repair.apply.listeners import announce_edits, restart_peruser
-from couchdiscover.couch.answers import CouchFailure, Document, shard_map_of, update_document
+from couchdiscover.commands.run.repair.apply.listeners import (
+    record_pending_restart,
+    restart_peruser,
+)
+from couchdiscover.couch.answers import CouchFailure, Document, edited_map_document, shard_map_of
 from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.missing_maps import RING_SECONDS
@@ -42,7 +45,7 @@ def edit_maps(
     # `couch_peruser` creates a database for each new user. If the users database is among these, we
     # first leave a note on the nodes that run it, so that a later run restarts it if we are killed.
     with_changed_copies = filter(partial(_changes_copies, context), documents)
-    peruser_nodes = announce_edits(context.readers, with_changed_copies)
+    peruser_nodes = record_pending_restart(context.readers, with_changed_copies)
     # Nodes apply changes in order, so a node that uses the last map uses all of them.
     *others, last = documents
     try:
@@ -101,8 +104,8 @@ def _changed_documents(
         # Lets `find_revived` recognize a deletion that conflicts with this edit.
         context.map_edits.add(shard_map)
         changed = change(shard_map)
-        # `update_document` returns None if nothing would change.
-        if updated := update_document(document, changed.by_range, changed.moving):
+        # `edited_map_document` returns None if nothing would change.
+        if updated := edited_map_document(document, changed.by_range, changed.moving):
             documents.append(updated)
     return documents
 
@@ -112,7 +115,7 @@ def _wait_until_replicated(context: MoveContext, databases: Sequence[str]) -> No
 
     def find_behind(names: Collection[str]) -> list[str]:
         answers = readers.ask_nodes({first, *names}, lambda node: node.map_versions(databases))
-        versions = answers.complete()
+        versions = answers.or_raise()
         # The edits were written on the first node, so its versions are the ones to reach.
         return [name for name in names if versions[name] != versions[first]]
 
@@ -124,7 +127,7 @@ def _put_and_wait_until_used(context: MoveContext, document: Document) -> None:
     wanted = {range_: sorted(names) for range_, names in document["by_range"].items()}
 
     def find_behind(names: Collection[str]) -> list[str]:
-        used = context.readers.ask_nodes(names, lambda node: node.shards(database)).complete()
+        used = context.readers.ask_nodes(names, lambda node: node.shards(database)).or_raise()
         return [name for name in names if used[name] != wanted]
 
     _fill_shard_caches(context, database)
@@ -139,7 +142,7 @@ def _fill_shard_caches(context: MoveContext, database: str) -> None:
     changes, so the new map shows up there only after all earlier edits have been applied.
     """
     names = context.observation.available_names
-    context.readers.ask_nodes(names, lambda node: node.shards(database)).complete()
+    context.readers.ask_nodes(names, lambda node: node.shards(database)).or_raise()
 
 
 def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:

@@ -68,6 +68,6 @@ def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redi
         )
 
     to_itself = [copy for copy, redirect in redirects.items() if redirect.to == redirect.node]
-    context.readers.ask(to_itself, lambda copy: copy.node, put_checkpoints).complete()
+    context.readers.ask(to_itself, lambda copy: copy.node, put_checkpoints).or_raise()
     distinct = dict.fromkeys(redirects.values())
-    context.readers.ask(distinct, lambda redirect: redirect.node, put_redirect).complete()
+    context.readers.ask(distinct, lambda redirect: redirect.node, put_redirect).or_raise()

@@ -32,7 +32,7 @@ def restart(context: MoveContext, name: str) -> None:
     """
     writer = context.writer(name)
     # The update sequence of the node's `_dbs`, which tells which shard maps the restart covers.
-    seq = next(node.edits for node in context.observation.nodes if node.name == name)
+    seq = next(node.dbs_seq for node in context.observation.nodes if node.name == name)
     with ExitStack() as after_failure:
         # This is 0 if the pod cannot be taken out of the Service.
         if seconds := seconds_to_leave(context.observation.topology):

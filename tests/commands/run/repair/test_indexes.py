@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover.observe.copies import refill_indexes
-from couchdiscover.observe.copies.indexes import INDEX_SECONDS
+from couchdiscover.observe.copies.indexes import INDEXER_DELAY
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.nodes import Make, ask, intercept, put, stop_pods
 from tests.support.orders import FIRST, POD, SECOND, file_on, with_orders
@@ -55,7 +55,7 @@ def test_the_maintenance_mode_ends_after_the_build(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The build takes longer than the wait for an indexer that does nothing."""
-    monkeypatch.setattr(refill_indexes, "INDEX_SECONDS", 3.0)
+    monkeypatch.setattr(refill_indexes, "INDEXER_DELAY", 3.0)
     modes = list[str | None]()
 
     def build(_second: int) -> tuple[int, int] | None:
@@ -104,7 +104,7 @@ def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> 
     sandbox = lose_indexed_volume(make_sandbox, lambda _: None)
     intercept(sandbox, lambda _, request: Wire(reset=True) if "_active" in request.path else None)
     for pod in (SECOND, None):
-        run(sandbox, f"--timeout={INDEX_SECONDS + 5}s", pod=pod).expect(4, "indexes")
+        run(sandbox, f"--timeout={INDEXER_DELAY + 5}s", pod=pod).expect(4, "indexes")
     assert sandbox.node(SECOND).maintenance == "true"
 
 

@@ -22,7 +22,7 @@ from couchdiscover.observe.config import config_of
 from couchdiscover.observe.readers import Readers
 
 
-def announce_edits(readers: Readers, shard_maps: Iterable[Document]) -> Collection[str]:
+def record_pending_restart(readers: Readers, shard_maps: Iterable[Document]) -> Collection[str]:
     """Notes on the nodes that ``couch_peruser`` must restart once these shard maps are written.
 
     Call this before writing the maps. The note is kept in each node's memory, so that a later run
@@ -43,7 +43,7 @@ def restart_peruser(writer: NodeWriter) -> None:
 
     Any write to its settings has that effect, even with an unchanged value
     (src/couch_peruser/src/couch_peruser.erl, ``update_config``). This also clears the note of
-    ``announce_edits``.
+    ``record_pending_restart``.
     """
     if config_of(writer.config()).peruser == "true":
         writer.set_in_memory("couch_peruser", "enable", "true")
@@ -67,4 +67,4 @@ def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
 
     readers.ask_copies(
         (copy for copy in copies if is_replicator(copy.file.database)), wake
-    ).complete()
+    ).or_raise()

@@ -75,9 +75,9 @@ def correct_purge_checkpoints(
     """Corrects the checkpoints in these copies whose target is not a member, or is about to be
     ``removed``. Raises CouchFailure."""
     observation = readers.observation
-    members = (observation.listed | observation.available_names).difference(removed)
+    members = (observation.all_members | observation.available_names).difference(removed)
     correct = partial(_correct_file, members=members, new_names=volumes.new_names(observation))
-    readers.ask_copies(copies, correct).complete()
+    readers.ask_copies(copies, correct).or_raise()
 
 
 def _correct_file(

@@ -45,7 +45,7 @@ def request_pushes(
         "is unreachable. Continuing without waiting for CouchDB's responses."
     )
     for sent, database in enumerate(remaining):
-        if readers.pool.deadline.cuts_short:  # the deadline has passed, so requests would fail
+        if readers.pool.deadline.has_run_out:  # the deadline has passed, so requests would fail
             raise CouchFailure("no time is left for the remaining databases")
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
