@@ -37,6 +37,7 @@ def demo(
             help="Rehearse with these manifests: YAML files, folders, or - for standard input",
         ),
     ] = None,
+    # An option takes only one value, so in `--manifest a b`, the file b arrives as an argument.
     more: Annotated[list[str] | None, typer.Argument(metavar="[FILE]...", hidden=True)] = None,
     statefulset: Annotated[
         str | None,
@@ -92,7 +93,9 @@ def demo(
     from couchdiscover_sandbox.rehearsal import DEFAULT_TIMEOUT, rehearse
 
     files = [*(manifest or ()), *(more or ())]
-    if files and not manifest and files[0] in SCENARIOS and not Path(files[0]).exists():
+    # Reject `demo restore` with a hint to use --scenario, unless there is a file of that name.
+    starts_with_scenario = files and not manifest and files[0] in SCENARIOS
+    if starts_with_scenario and not Path(files[0]).exists():
         raise InvalidConfig(
             f"The scenario is an option. Run `couchdiscover demo --scenario {files[0]}`, and keep "
             "any other options."
@@ -110,21 +113,22 @@ def demo(
             statefulset,
             namespace,
             timeout=DEFAULT_TIMEOUT if timeout is None else timeout,
-            find_obstacle=_find_obstacle,
+            find_obstacle=_why_pods_cannot_start,
         )
     except SandboxError as error:
         raise InvalidConfig(str(error)) from None
 
 
-def _find_obstacle(
-    statefulset: Mapping[str, object], name: str, variables: Mapping[str, str]
+def _why_pods_cannot_start(
+    statefulset: Mapping[str, object], container_name: str, variables: Mapping[str, str]
 ) -> str:
-    """Returns why the StatefulSet's pods cannot start, in the same words as ``run``, or "".
+    """Returns why the StatefulSet's pods cannot start, in the words of ``run``, or "" if they can.
 
-    ``name`` is the name of CouchDB's container, and ``variables`` is that container's environment.
+    ``variables`` is the environment of CouchDB's container.
     """
+    # Imported here because every command loads this module, even for `--help`.
     from couchdiscover.kube.objects import parse
     from couchdiscover.kube.statefulset import StatefulSet
 
     parsed = parse(statefulset, StatefulSet)
-    return parsed.obstacle(parsed.container(name), variables.get)
+    return parsed.obstacle(parsed.container(container_name), variables.get)

@@ -1,8 +1,11 @@
 """Defines each command-line option once, so that several commands can share it.
 
-Each option sets the field of the same name in ``Settings`` or ``Outputs``, and takes its type and
-default from that field. For example, ``option("dry_run", …)`` defines ``--dry-run``, which sets
-``Settings.dry_run``. ``app.py`` lists which options each command accepts.
+Each option sets one field of ``Settings`` or ``Outputs``, and takes its type and default from that
+field. For example, ``option("dry_run", …)`` defines ``--dry-run``, which sets ``Settings.dry_run``.
+A flag can also be named differently: ``option("purpose", …, "--for")`` defines ``--for``.
+
+Start at ``option``. The rest of the file is a list of definitions, and ``app.py`` says which of
+them each command accepts.
 """
 
 import inspect
@@ -71,10 +74,17 @@ def option(
     """Defines the option for the field ``name``, as a function parameter that typer can read.
 
     ``text`` is the help text, and ``details`` are passed to ``typer.Option``. By default, the flag
-    is derived from ``name``, and the environment variable from the flag. ``envvar=None`` means that
-    no variable can set the option. A field with several values becomes a repeatable option.
+    is derived from ``name``, and the environment variable from the flag. A field with several
+    values becomes a repeatable option.
+
+    ``envvar=None`` means that no variable can set the option. That is mostly used for decisions
+    about a single invocation, such as ``--replicas`` or ``--accept-data-loss``, which a variable
+    would apply to every later command as well.
     """
     kind, default = _FIELDS[name].type, _FIELDS[name].default
+    # A default of None below means "not given". `_settings_of` in app.py drops such values, so that
+    # the field's own default applies, and `show_default` has to repeat it for the help.
+    # `_settings_of` also converts the list of a repeatable option to the field's tuple or mapping.
     if get_origin(kind) in (tuple, Mapping):
         kind, default = list[str] | None, None
     elif "parser" in details:  # typer would also run the default through the parser

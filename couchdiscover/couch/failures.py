@@ -13,27 +13,28 @@ from couchdiscover.net.deadline import Deadline
 class FailureLog(Struct):
     """The last failed request to any node, even if its caller continued without the response.
 
-    Any thread may write to it.
+    Any thread may write to it. There is no lock, because losing a failure in a race only makes a
+    timeout message less specific.
     """
 
     deadline: Deadline
     _last: Failure | None = None
 
     def note(self, pod: str, failure: CouchFailure) -> None:
-        """Remembers a failure, unless it is a 404, or a missing response after the run's deadline.
+        """Remembers a failed request if it could explain a timeout.
 
-        Callers expect 404s, and a request that had no time left says nothing about the node.
+        A 404 cannot, because callers expect those. Neither can a missing response after the run's
+        deadline, because that request had almost no time.
         """
         if isinstance(failure, ErrorAnswer):
             is_informative = failure.status != 404
         else:
-            # `has_run_out`: the deadline has passed, so the request got almost no time.
             is_informative = not self.deadline.has_run_out
         if is_informative:
-            self.note_unavailable(Failure.of_request(pod, failure))
+            self._last = Failure.of_request(pod, failure)
 
     def note_unavailable(self, failure: Failure) -> None:
-        """Remembers a failure that has made a node unavailable, even a 404."""
+        """Remembers why a node is treated as unavailable. Unlike ``note``, this accepts a 404."""
         self._last = failure
 
     def take(self) -> Failure | None:

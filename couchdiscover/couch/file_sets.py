@@ -2,13 +2,16 @@
 
 We constantly ask questions such as "which files should this node store, but does not?". With
 ordinary sets, each node would need an object for every file. Instead, these sets store a compressed
-bitmap of database numbers (``catalog.py``) for each range, so that ``&``, ``|`` and ``-`` of two
-such sets take microseconds.
+bitmap of database numbers for each range, so that ``&``, ``|`` and ``-`` of two such sets take
+microseconds. Iterating still creates an object for each item, so combine sets first and iterate
+last.
 
-Iterating still creates an object for each item, so combine sets first and iterate last.
+The process-wide ``CATALOG`` assigns one *database number* to each pair of a name and a suffix, the
+creation time in a file's name. A database that was deleted and created again thus has two numbers.
 
-A *copy* is a shard file on one particular node, and a *transfer* is a pair of copies in which the
-target should receive the source's documents. An *observation* is one reading of the whole cluster.
+Start with ``FileSet``, on which the rest is built. ``FileGroup`` and ``group_by_answers`` classify
+many files at once. ``CopySet`` holds *copies*, which are files on particular nodes, and
+``TransferSet`` holds pairs of copies in which the target should receive the source's documents.
 """
 
 from collections import defaultdict
@@ -23,10 +26,14 @@ from couchdiscover.couch.shards import SHARD_PATH, Copy, ShardFile, Transfer
 
 GroupAnswers = TypeVar("GroupAnswers")
 
+_EMPTY = BitMap()
+"""The empty bitmap, shared by all ranges without files. It must never be modified."""
+
 
 def names_of(numbers: Iterable[int]) -> list[str]:
     """Returns the sorted names of the databases with these numbers, without repeats."""
     names = sorted(map(CATALOG.name, numbers))
+    # Several numbers can share a name. After sorting, such repeats are neighbours.
     return [name for index, name in enumerate(names) if not index or name != names[index - 1]]
 
 
@@ -38,7 +45,7 @@ def file_of(number: int, range_: str) -> ShardFile:
 class FileSet(MutableSet[ShardFile]):
     """A set of shard files, stored as one bitmap of database numbers for each range.
 
-    Do not modify a set that belongs to an observation, because other code shares it.
+    Do not modify a set from an observation (a reading of the cluster): other code shares it.
     """
 
     def __init__(self, files: Iterable[ShardFile] = ()) -> None:
@@ -67,14 +74,17 @@ class FileSet(MutableSet[ShardFile]):
 
     def numbers(self, range_: str) -> BitMap:
         """Returns the numbers of the databases with a file of this range. Do not modify them."""
-        return self._by_range.get(range_, _NONE)
+        return self._by_range.get(range_, _EMPTY)
 
     def without_numbers(self, numbers: BitMap) -> "FileSet":
         """Returns the files of all databases except those with these numbers."""
         return FileSet.of_numbers({range_: own - numbers for range_, own in self._by_range.items()})
 
     def without_databases_of(self, other: "FileSet") -> "FileSet":
-        """Returns the files whose database has no file with the same suffix in the other set."""
+        """Returns the files of the databases that do not occur in ``other``, in any range.
+
+        A database with the same name but another suffix counts as a different database.
+        """
         return self.without_numbers(other.all_numbers)
 
     def with_numbers(self, numbers: BitMap) -> "FileSet":
@@ -89,7 +99,7 @@ class FileSet(MutableSet[ShardFile]):
     @property
     def all_numbers(self) -> BitMap:
         """The numbers of the databases with any file."""
-        return BitMap.union(_NONE, *self._by_range.values())
+        return BitMap.union(_EMPTY, *self._by_range.values())
 
     @property
     def databases(self) -> list[str]:
@@ -99,8 +109,7 @@ class FileSet(MutableSet[ShardFile]):
     @property
     def sharded(self) -> "FileSet":
         """The files that have a range, which excludes node-local databases such as ``_dbs``."""
-        # Node-local databases are stored under the empty range, which we replace with nothing.
-        return FileSet.of_numbers({**self._by_range, "": _NONE})
+        return FileSet.of_numbers({range_: own for range_, own in self._by_range.items() if range_})
 
     def of_database(self, name: str) -> list[ShardFile]:
         """Returns the sorted files of the databases with this name, whatever their suffix."""
@@ -140,9 +149,8 @@ class FileSet(MutableSet[ShardFile]):
     def discard(self, value: ShardFile) -> None:
         """Removes a file if the set has it."""
         if value in self:
-            self._writable_numbers(value.range).discard(
-                CATALOG.register(value.database, value.suffix)
-            )
+            number = CATALOG.register(value.database, value.suffix)
+            self._writable_numbers(value.range).discard(number)
 
     def update(self, files: Iterable[ShardFile]) -> None:
         """Adds files."""
@@ -185,21 +193,17 @@ class FileSet(MutableSet[ShardFile]):
         return self.difference(other)
 
 
-_NONE = BitMap()
-"""The empty bitmap, shared by all ranges without files. It must never be modified."""
-
-
 class FileGroup:
-    """Files of one range that stand in for a single file, so that they can be tested all at once.
+    """Files of one range that are tested all at once, with one representative standing in for all.
 
-    Each test returns the result for one representative, ``file``, and drops the files with a
-    different result from the group. The files that remain have therefore had the same result in
-    every test so far. See ``group_by_answers``.
+    The tests ``is_in`` and ``is_true`` *shrink the group*: each returns the result for the
+    representative, ``file``, and drops the files with a different result. The files that remain
+    have therefore had the same result in every test so far. See ``group_by_answers``.
     """
 
     def __init__(self, numbers: BitMap, range_: str) -> None:
-        self._numbers, self._first = numbers, numbers.min()
-        self.file = file_of(self._first, range_)
+        self._numbers, self._representative = numbers, numbers.min()
+        self.file = file_of(self._representative, range_)
 
     @classmethod
     def of(cls, file: ShardFile) -> "FileGroup":
@@ -212,21 +216,21 @@ class FileGroup:
         return FileSet.of_numbers({self.file.range: self._numbers})
 
     def is_in(self, files: FileSet, range_: str | None = None) -> bool:
-        """Tests whether ``files`` contains the representative.
+        """Tests whether ``files`` contains the representative, and shrinks the group.
 
         With ``range_``, it looks for that range of the same database instead.
         """
-        return self._is_among(files.numbers(self.file.range if range_ is None else range_))
+        return self._narrow_by(files.numbers(self.file.range if range_ is None else range_))
 
     def is_true(self, predicate: Callable[[ShardFile], object]) -> bool:
-        """Tests an arbitrary predicate. This is slow, because it is called for each file."""
+        """Tests any predicate, and shrinks the group. Slow, because it is called for each file."""
         range_ = self.file.range
-        return self._is_among(BitMap(n for n in self._numbers if predicate(file_of(n, range_))))
+        return self._narrow_by(BitMap(n for n in self._numbers if predicate(file_of(n, range_))))
 
-    def _is_among(self, numbers: BitMap) -> bool:
+    def _narrow_by(self, numbers: BitMap) -> bool:
         # Keep only the files on the same side of `numbers` as the representative.
-        answer = self._first in numbers
-        self._numbers = self._numbers & numbers if answer else self._numbers - numbers
+        answer = self._representative in numbers
+        self._numbers = (self._numbers & numbers) if answer else (self._numbers - numbers)
         return answer
 
 
@@ -244,7 +248,8 @@ def group_by_answers(
         untested = files.numbers(range_)
         while untested:
             group = FileGroup(untested, range_)
-            answers, with_same_answers = ask(group), group.files
+            answers = ask(group)  # shrinks the group, so it must come first
+            with_same_answers = group.files
             yield answers, with_same_answers
             untested = untested - with_same_answers.numbers(range_)
 
@@ -253,7 +258,7 @@ class FrozenFileSet(AbstractSet[ShardFile]):
     """An immutable set of shard files that iterates in sorted order.
 
     It is meant for steps, the planned changes to the cluster. Steps must be hashable, and they must
-    be small because a run keeps all of them.
+    be small because a run keeps all of them. Equality comes from ``AbstractSet``.
     """
 
     def __init__(self, files: Iterable[ShardFile]) -> None:

@@ -1,10 +1,15 @@
 """Stores the shard maps of many databases in little memory.
 
 A cluster can have a hundred thousand shard maps, but most of them differ only in the database's
-name, suffix and revision. We call the rest, mainly the nodes of each range, the *layout*. For
-example, if all databases have the same two ranges on the same three nodes, there is one layout.
+name, the revision, and the suffix (the creation time in the names of its files). We call the rest
+the *layout*: the nodes of each range, any unfinished moves of copies, and whether the document has
+conflicts. For example, if all databases have the same two ranges on the same three nodes, there is
+one layout.
 
-``ShardMaps`` stores each layout once, with a bitmap of the databases that use it (``catalog.py``).
+``ShardMaps`` stores each layout once, with a bitmap of the databases that use it. In that bitmap, a
+database is a number, which the process-wide ``CATALOG`` assigns to each pair of name and suffix.
+``_put`` takes a shard map apart in this way, and ``_map`` puts it together again.
+
 Prefer ``where`` or ``groups`` to iterating, because they examine each layout only once.
 """
 
@@ -31,7 +36,10 @@ class MapGroup(Struct, frozen=True):
 
 
 class ShardMaps(Mapping[str, ShardMap]):
-    """Shard maps by database, sorted by name. Each access creates a new ``ShardMap`` object."""
+    """Shard maps by database, sorted by name. Each access creates a new ``ShardMap`` object.
+
+    The collection never changes once it is built, which is why its properties can be cached.
+    """
 
     def __init__(self, maps: Iterable[ShardMap] = ()) -> None:
         """If several maps belong to the same database name, the last one wins."""
@@ -39,8 +47,8 @@ class ShardMaps(Mapping[str, ShardMap]):
         self._groups = list[MapGroup]()
         self._group_indexes = dict[Hashable, int]()  # each layout's position in `_groups`
         # These two arrays are indexed by the database's number in the catalog.
-        self._group_of = array("I")
-        self._revision_of = array("I")
+        self._group_of = array("I")  # a position in `_groups`
+        self._revision_of = array("I")  # the catalog's number for the revision
         for shard_map in maps:
             self._put(shard_map)
 
@@ -67,8 +75,8 @@ class ShardMaps(Mapping[str, ShardMap]):
     def differences(self, other: "ShardMaps") -> list[str]:
         """Returns the sorted databases whose shard maps could differ, or exist on one side only.
 
-        This can include equal maps, because one revision can have several numbers
-        (``Catalog.register_revision``).
+        For speed, we compare the numbers that the catalog has given to the revisions. The same
+        revision can have received two numbers, so the result can include maps that are equal.
         """
         if other is self:
             return []
@@ -87,6 +95,7 @@ class ShardMaps(Mapping[str, ShardMap]):
                 yield own
 
     def _put(self, shard_map: ShardMap) -> None:
+        """Adds a shard map. Call it only while building a collection, before anyone reads it."""
         # Remove any map of the same name. It has another number if the database was re-created.
         for former in CATALOG.numbers(shard_map.database):
             if former in self._numbers:
@@ -109,6 +118,7 @@ class ShardMaps(Mapping[str, ShardMap]):
         by_range, conflicting, moving = shard_map.by_range, shard_map.conflicting, shard_map.moving
         has_duplicates = shard_map.has_duplicates
         moves = None if moving is None else tuple(moving.items())
+        # A new field of `ShardMap` must be added to this key, to the layout below, and to `_map`.
         key = (*by_range.items(), conflicting, has_duplicates, moves)
         index = self._group_indexes.setdefault(key, len(self._groups))
         if index == len(self._groups):  # the layout is new
@@ -166,7 +176,9 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     def split_by_layout(self, files: FileSet) -> Iterator[FileSet]:
         """Yields ``files`` in one set for each layout, omitting the files without a shard map."""
-        for group in self.groups if files else ():
+        if not files:
+            return
+        for group in self.groups:
             yield files.with_numbers(group.numbers)
 
     def where(self, is_wanted: Callable[[ShardMap], object]) -> list[str]:
@@ -175,7 +187,10 @@ class ShardMaps(Mapping[str, ShardMap]):
         return names_of(BitMap.union(BitMap(), *wanted))
 
     def files_where(self, is_wanted: Callable[[Sequence[str]], object]) -> FileSet:
-        """Returns the files of the ranges whose list of node names satisfies ``is_wanted``."""
+        """Returns the files of the ranges whose list of node names satisfies ``is_wanted``.
+
+        Unlike in ``where``, the predicate sees one range at a time, and not the whole layout.
+        """
         files = FileSet()
         for group in self.groups:
             ranges = (range_ for range_, names in group.layout.by_range.items() if is_wanted(names))

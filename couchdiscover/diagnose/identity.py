@@ -1,10 +1,11 @@
 """Finds shared settings that differ between members, and decides which node's value to copy.
 
 All members must have the same administrator password hashes, ``[couchdb] uuid`` and session secret.
-Otherwise a session from one node fails on the next, and replications lose their checkpoints. But
-CouchDB does not replicate its configuration, and a restarted container of the official image hashes
-the password anew, while its UUID and secret are either missing or come from the environment. Such
-differences are routine, so they never stop a command.
+These *shared settings* are the identity that the cluster shows to its clients: if they differ, a
+session from one node fails on the next, and replications lose their checkpoints. But CouchDB does
+not replicate its configuration, and a restarted container of the official image hashes the password
+anew, while its UUID and secret are either missing or come from the environment. Such differences
+are routine, so they never stop a command.
 
 For example, after couchdb-2 restarts, couchdb-0 and couchdb-1 still agree. ``compare_settings``
 then returns a ``Repair`` that copies their values to couchdb-2. Without a majority, the node that
@@ -18,7 +19,12 @@ has run longest is the source. There are three exceptions:
   *volume marker*, a local document on each volume, and we restore this *kept UUID*
   (docs/design/how-it-works.md, "The UUID").
 
-This module only computes, and sends no requests.
+Start at ``compare_settings``. For each setting, it calls ``_groups_that_share`` to find the nodes
+that can exchange it, and ``_repairs`` to choose the source within each group. The two later
+sections cover the other administrators and the kept UUID.
+
+We compare *fingerprints*, which are digests of the values, so no secret passes through this module.
+It only computes, and sends no requests.
 """
 
 from collections import Counter, defaultdict
@@ -41,7 +47,7 @@ ESTABLISHED_SECONDS = 3600.0
 """If only one node has a UUID, and has run for this long, its UUID wins over the kept UUID, because
 the user could have set it, and replications use it by now."""
 
-READS_ALL_HASHES = (3, 4)
+FIRST_RELEASE_WITH_ALL_SCHEMES = (3, 4)
 """The first CouchDB release that understands every scheme of password hash."""
 
 LOCAL_SETTINGS = "/opt/couchdb/etc/local.d"
@@ -67,13 +73,14 @@ class SettingsDifferences(Struct, frozen=True):
 
     repairs: tuple[Repair, ...] = ()
     """The differences that copying a value resolves."""
-    intended: tuple[str, ...] = ()
+    with_differing_env_secrets: tuple[str, ...] = ()
     """All compared pods if their session secrets differ but come from the environment, in which
     case we leave the secrets alone. Otherwise empty."""
     secretless: bool = False
     """Whether there are several nodes, and none of them has a session secret."""
     without_uuid: tuple[str, ...] = ()
-    """The pods that need the kept UUID from the volume markers, because no node has it any more."""
+    """All compared pods if the kept UUID must be restored from the volume markers, because no node
+    has it any more. That includes pods that have generated another UUID. Otherwise empty."""
 
 
 @lru_cache(2)
@@ -87,13 +94,14 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     if not any(node.finished for node in nodes):
         return SettingsDifferences()
     secrets = {node.pod: node.config.fingerprints.get(SECRET) for node in nodes}
-    # True if the container sets COUCHDB_SECRET, or if we may not read whether it does.
+    # The container sets COUCHDB_SECRET. We also assume so if we may not read whether it does.
     from_environment = observation.topology.secret_intended
-    is_uuid_lost = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
+    is_only_in_markers = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
     keys = _shared_keys(observation)
-    if is_uuid_lost:
+    if is_only_in_markers:
         keys.remove(UUID)  # there is no node to copy it from
-    # Merge the settings that go from the same source to the same pod into one repair.
+    # Merge the settings that go from the same source to the same pod into one repair. A repair
+    # without `keys` describes just that direction, so it serves as the key for merging.
     keys_by_repair: dict[Repair, list[str]] = {}
     for key in sorted(keys):
         for group in _groups_that_share(observation, key):
@@ -104,9 +112,9 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
         repairs=tuple(
             replace(repair, keys=tuple(keys_by_repair[repair])) for repair in sorted(keys_by_repair)
         ),
-        intended=tuple(secrets) if from_environment and secrets_differ else (),
+        with_differing_env_secrets=tuple(secrets) if from_environment and secrets_differ else (),
         secretless=len(nodes) > 1 and not any(secrets.values()),
-        without_uuid=tuple(node.pod for node in nodes) if is_uuid_lost else (),
+        without_uuid=tuple(node.pod for node in nodes) if is_only_in_markers else (),
     )
 
 
@@ -130,14 +138,14 @@ def _groups_that_share(observation: Observation, key: str) -> Iterable[Sequence[
     nodes = observation.joined_nodes
     if not key.startswith("admins/"):
         return [nodes]
-    sharing = _with_present_credentials(nodes)
+    sharing = _with_current_credentials(nodes)
     has_named_source = observation.policy.sync_settings_from is not None
-    if has_named_source and all(node.release >= READS_ALL_HASHES for node in nodes):
+    if has_named_source and all(node.release >= FIRST_RELEASE_WITH_ALL_SCHEMES for node in nodes):
         return [sharing]
     return _groups_by_scheme(sharing, key)
 
 
-def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
+def _with_current_credentials(nodes: Iterable[Node]) -> list[Node]:
     """Leaves out the nodes that still use the previous credentials during a password rotation.
 
     We copy no hash to or from such a node, so that only its restart changes its password.
@@ -148,6 +156,13 @@ def _with_present_credentials(nodes: Iterable[Node]) -> list[Node]:
 def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[Repair]:
     """Chooses the source for one setting, and returns a repair for each node that differs from it.
 
+    The source is the first of these that applies:
+
+    1. A node that still has the kept UUID, if that UUID must be restored.
+    2. The pod that the user has named.
+    3. A node with the majority's value.
+    4. The node that has run longest.
+
     The repairs have no ``keys`` yet, so that the caller can merge those of several settings.
     """
     members = _prior_members(observation, group)
@@ -155,14 +170,12 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
         members = group  # only joining nodes have a value
     preferred_source = observation.policy.sync_settings_from
     lacking = {node.pod for node in group if key not in node.config.fingerprints}
-    # The source is chosen in this order: a node with the kept UUID if that must be restored, the
-    # pod that the user named, the majority, and the longest-running node. A named pod without a
-    # UUID has none to offer, so it is ignored for that key.
     if key == UUID and preferred_source in lacking:
-        preferred_source = None
-    source = _agreed_source(members, key, preferred_source)
+        preferred_source = None  # a named pod without a UUID has none to offer
     if key == UUID and _needs_kept_uuid(observation):
         source = _node_with_kept_uuid(observation)
+    else:
+        source = _agreed_source(members, key, preferred_source)
     agreed = source is not None
     # If the user named a pod that we cannot use, we copy nothing instead of guessing.
     if source is None and preferred_source is None:
@@ -191,7 +204,7 @@ def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:
     for node in nodes:
         hashes = node.config.hashes
         any_hash = next(iter(hashes.values()), "")
-        # Each fingerprint in `hashes` begins with the scheme and its iterations, then a space.
+        # The fingerprint of a hash begins with the scheme and its iterations, then a space.
         scheme, _, _ = (hashes.get(key) or any_hash).partition(" ")
         groups[scheme].append(node)
     return groups.values()
@@ -206,11 +219,9 @@ def _agreed_source(members: Sequence[Node], key: str, preferred_source: str | No
     candidates = [node for node in members if key in node.config.fingerprints]
     if preferred_source is not None:
         return next((node for node in candidates if node.pod == preferred_source), None)
-    counts = Counter(node.config.fingerprints[key] for node in candidates)
-    winners = (
-        node for node in candidates if 2 * counts[node.config.fingerprints[key]] > len(members)
-    )
-    return next(winners, None)
+    values = {node: node.config.fingerprints[key] for node in candidates}
+    votes = Counter(values.values())
+    return next((node for node in candidates if 2 * votes[values[node]] > len(members)), None)
 
 
 def _longest_running(members: Sequence[Node], key: str) -> Node | None:
@@ -224,12 +235,13 @@ def _longest_running(members: Sequence[Node], key: str) -> Node | None:
 
 
 def differing_administrators(observation: Observation) -> Mapping[str, str]:
-    """Applies ``compare_administrators`` to the members that have finished the cluster setup.
+    """Returns the other administrators that differ between the members of a finished cluster.
 
-    Skips the nodes that still use the previous credentials.
+    This selects the nodes for ``compare_administrators``. It skips nodes that still use the
+    previous credentials, because a password rotation has yet to reach them.
     """
     members = [node for node in observation.joined_nodes if node.finished]
-    return compare_administrators(_with_present_credentials(members), observation.user)
+    return compare_administrators(_with_current_credentials(members), observation.user)
 
 
 def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str, str]:
@@ -257,6 +269,7 @@ def kept_uuid(observation: Observation) -> str:
     members = _prior_members(observation, observation.joined_nodes)
     markers = [node.volume_marker for node in members if node.volume_marker and node.kept_uuid]
     counts = Counter(marker.server_uuid for marker in markers)
+    # Tuples sort by their first field first: the marker's time, and then the UUID's frequency.
     ranked = [(marker.at, counts[marker.server_uuid], marker.server_uuid) for marker in markers]
     return max(ranked)[-1] if ranked else ""
 
@@ -278,11 +291,8 @@ def _needs_kept_uuid(observation: Observation) -> bool:
     """Whether the nodes have lost their UUID, so that the kept UUID should be restored.
 
     A UUID that the user has configured would be the same on each node, whereas generated UUIDs all
-    differ. So we treat the UUID as lost if no two nodes share one, with these exceptions:
-
-    * The user has named a source, and that node is not known to lack a UUID.
-    * Only one node has a UUID, and it has run for ``ESTABLISHED_SECONDS``.
-    * The only member has a UUID, because we cannot tell whether it generated that UUID.
+    differ. So we treat the UUID as lost if no two nodes share one. For example, after a restart of
+    all three pods, two have generated different UUIDs, and the third has none yet.
     """
     if not kept_uuid(observation):
         return False
@@ -291,8 +301,10 @@ def _needs_kept_uuid(observation: Observation) -> bool:
     lacking = {node.pod for node in members if UUID not in node.config.fingerprints}
     source = observation.policy.sync_settings_from
     if source is not None and source not in lacking:
-        return False  # the user's choice wins
+        return False  # the user's choice wins, unless we can see that this pod has no UUID
     if len(with_uuid) == 1:
+        # A lone UUID could be generated or configured. We leave it alone if there is no other
+        # member to compare with, or if it has been in use for long.
         return len(members) > 1 and with_uuid[0].uptime < ESTABLISHED_SECONDS
     uuids = {node.config.fingerprints[UUID] for node in with_uuid}
     return len(uuids) == len(with_uuid)  # all differ, or no node has one
@@ -308,7 +320,8 @@ def changed_uuids(observation: Observation) -> Mapping[str, str]:
     """Returns ``{kept UUID: ""}`` if all nodes now agree on a different UUID, and otherwise ``{}``.
 
     This is reported even if the user has named the source, because that node could also have
-    generated its UUID after a restart. The result has the form that ``problems.py`` expects.
+    generated its UUID after a restart. The result is a mapping because this is a finder for the
+    table in ``problems.py``, whose results map each subject of a message to a detail.
     """
     kept, nodes = kept_uuid(observation), observation.joined_nodes
     present = {node.config.uuid for node in nodes}
@@ -326,6 +339,7 @@ def uuid_seems_generated(observation: Observation) -> bool:
     topology = observation.topology
     if topology.volume(LOCAL_SETTINGS).persistent is not False:
         return False
+    # A mount such as /opt/couchdb/etc/default.d could hold an ini file with the UUID.
     may_be_configured = any("etc" in path.split("/") for path in topology.volumes)
     return not may_be_configured or any(node.lacked_uuid for node in observation.nodes)
 

@@ -8,10 +8,9 @@ We combine both sources into one score, the ``Spread``. ``check`` and the moves 
 so that they agree on what an improvement is. For example, if no placement is set, a range with
 copies in the zones a, a and b scores higher once one copy has moved from zone a to zone c.
 
-The *owners* of a range are the nodes that store a copy of it. A node is *cordoned* if a drain has
-marked it to get no new databases, so no copy should move there.
-
-This module only computes, and sends no requests.
+Start at ``Domains``, which scores the *owners* of a range (the nodes that store a copy of it) and
+finds the best moves. ``concentrated_databases`` and ``misplaced_databases`` use it to report
+problems. This module only computes, and sends no requests.
 """
 
 import re
@@ -60,7 +59,7 @@ class Swap(NamedTuple):
 
     def applied_to(self, owners: NodeNames) -> NodeNames:
         """Returns the nodes that store the range after this swap."""
-        return owners - {self.source} | {self.target}
+        return (owners - {self.source}) | {self.target}
 
 
 class Domains(Struct, frozen=True, eq=False):
@@ -69,10 +68,12 @@ class Domains(Struct, frozen=True, eq=False):
     places: Mapping[str, Place] = {}
     """Where Kubernetes runs each node, by node name. Nodes in unknown places share one domain."""
     zones: Mapping[str, str] = {}
-    """The zone that ``_nodes`` assigns to each node, by node name. Used only for ``placement``."""
+    """CouchDB's own zone for each node, from ``_nodes``, by node name. It is used only for
+    ``placement``, and can differ from the Kubernetes zone in ``places``."""
     placement: Mapping[str, int] = {}
     """How many copies ``[cluster] placement`` wants in each zone."""
     _spreads: dict[NodeNames, Spread] = field(default_factory=dict)
+    """The cache of ``spread``, because many ranges have the same owners."""
 
     def spread(self, owners: NodeNames) -> Spread:
         """Returns the score of a range whose copies are on these nodes."""
@@ -86,7 +87,10 @@ class Domains(Struct, frozen=True, eq=False):
         return self._spreads[owners]
 
     def placed(self, names: Iterable[str]) -> int:
-        """Returns how many of the copies that ``placement`` asks for these nodes would provide."""
+        """Counts the copies that would be where ``placement`` wants them, with one on each node.
+
+        For example, with the placement a:2,b:1, three nodes in zone a provide only 2 such copies.
+        """
         counts = Counter(self.zones.get(name, "") for name in names)
         return sum(min(counts[zone], wanted) for zone, wanted in self.placement.items())
 
@@ -102,7 +106,7 @@ class Domains(Struct, frozen=True, eq=False):
         spreads = {swap: self.spread(swap.applied_to(owners)) for swap in swaps}
         present = self.spread(owners)
         best = max(spreads.values(), default=present)
-        return [swap for swap in spreads if spreads[swap] == best > present]
+        return [swap for swap in spreads if spreads[swap] == best and best > present]
 
 
 def parse_placement(text: str) -> dict[str, int]:
@@ -116,13 +120,13 @@ def parse_placement(text: str) -> dict[str, int]:
 
 
 def domains_of(observation: Observation) -> Domains:
-    """Returns the domains of the available nodes."""
+    """Returns the domains of the available nodes, of which there must be at least one."""
     places = {pod.name: pod.place for pod in observation.topology.expected}
-    node = observation.nodes[0]
-    placement = parse_placement(node.config.placement)
+    first = observation.nodes[0]
+    placement = parse_placement(first.config.placement)
     return Domains(
         {node.name: places.get(node.pod, Place()) for node in observation.nodes},
-        node.member_settings.zones if placement and node.member_settings else {},
+        first.member_settings.zones if placement and first.member_settings else {},
         placement,
     )
 
@@ -148,20 +152,22 @@ def concentrated_databases(observation: Observation) -> dict[str, str]:
     if observation.unavailable or len({pod.place for pod in observation.topology.expected}) < 2:
         return {}
     domains = domains_of(observation)
+    # No copy should move to a *cordoned* node, which a drain has marked to get no new databases.
     targets = sorted(observation.available_names - observation.cordoned)
 
     # Names the place that has most of these copies, if the best swap would reduce their number.
-    def majority(owners: NodeNames) -> str:
+    def crowded_place(owners: NodeNames) -> str:
         swaps = domains.best_swaps(owners, owners.intersection(targets), targets)
         if not swaps or not owners <= observation.available_names:
             return ""
-        return _ended_majority(domains, owners, swaps[0].applied_to(owners))
+        return _describe_reduced_majority(domains, owners, swaps[0].applied_to(owners))
 
     # The first such place among a shard map's ranges, or "" if there is none.
-    def first_majority(layout: ShardMap) -> str:
-        return next(filter(None, map(majority, map(frozenset, layout.by_range.values()))), "")
+    def first_crowded_place(shard_map: ShardMap) -> str:
+        places = (crowded_place(frozenset(owners)) for owners in shard_map.by_range.values())
+        return next((place for place in places if place), "")
 
-    return _describe_movable(observation, first_majority)
+    return _describe_movable(observation, first_crowded_place)
 
 
 def misplaced_databases(observation: Observation) -> dict[str, str]:
@@ -175,8 +181,8 @@ def misplaced_databases(observation: Observation) -> dict[str, str]:
     domains = domains_of(observation)
     possible = domains.placed(observation.available_names - observation.cordoned)
 
-    def shortfall(layout: ShardMap) -> str:
-        fewest = min(map(domains.placed, layout.by_range.values()), default=possible)
+    def shortfall(shard_map: ShardMap) -> str:
+        fewest = min(map(domains.placed, shard_map.by_range.values()), default=possible)
         return f"{fewest} of {possible} copies" if fewest < possible else ""
 
     return _describe_movable(observation, shortfall)
@@ -187,20 +193,25 @@ def _describe_movable(
 ) -> dict[str, str]:
     """Maps each database to its flaw, skipping those that have none, are moving or are pinned."""
     maps, pinned = observation.maps, pinned_databases(observation)
-    found = maps.where(lambda layout: not layout.moving and flaw_of(layout))
+    found = maps.where(lambda shard_map: not shard_map.moving and flaw_of(shard_map))
     return {name: flaw_of(maps[name]) for name in found if name not in pinned}
 
 
-def _ended_majority(domains: Domains, before: NodeNames, after: NodeNames) -> str:
+def _describe_reduced_majority(domains: Domains, before: NodeNames, after: NodeNames) -> str:
     """Names the zone or Kubernetes node whose majority of the copies a swap reduces, or else ""."""
     old, new = ([domains.places[name] for name in owners] for owners in (before, after))
-    for kind, key in (
-        ("zone", lambda place: place.zone),
-        ("Kubernetes node", lambda place: place.kubernetes_node),
-    ):
-        ((name, count),) = Counter(map(key, old)).most_common(1)
-        # The fullest place must be known, hold more than half of the copies, and after the swap, no
-        # place may hold as many.
-        if name and 2 * count > len(old) and max(Counter(map(key, new)).values()) < count:
-            return f"{kind} {name}"
-    return ""
+    if zone := _reduced_majority([p.zone for p in old], [p.zone for p in new]):
+        return f"zone {zone}"
+    host = _reduced_majority([p.kubernetes_node for p in old], [p.kubernetes_node for p in new])
+    return f"Kubernetes node {host}" if host else ""
+
+
+def _reduced_majority(before: list[str], after: list[str]) -> str:
+    """Returns the place with more than half of the copies, if no place has as many afterwards.
+
+    Each list has the place of each copy. For example, a, a, b before and a, b, c after give "a".
+    Otherwise, or if the place is unknown, the result is "".
+    """
+    fullest, count = Counter(before).most_common(1)[0]
+    is_reduced = max(Counter(after).values()) < count
+    return fullest if 2 * count > len(before) and is_reduced else ""

@@ -1,12 +1,11 @@
-"""What the table of nodes says about each pod: its status and its shard copies. Pure.
+"""Chooses the status and counts the shard copies that the table of nodes shows for each pod.
 
 Commands read different amounts. For example, ``check`` reads which nodes are being drained, while
 the ``run`` of a starting pod usually does not, and compares only a sample of its own node's copies.
-The table sends no request of its own, so these functions claim only what the observation contains.
+The table sends no request of its own, so these functions claim only what the observation (the
+command's last reading of the cluster) contains.
 
-A node is *cordoned* if a drain has marked it to get no new databases. It is *refilling* while we
-keep it in maintenance mode after a lost volume, and *leaving* once a drain has begun to take its
-pod out of the Service.
+The entry points are ``status_of`` and ``count_copies_of``.
 """
 
 from msgspec import Struct
@@ -32,7 +31,12 @@ class CopyCounts(Struct, frozen=True):
 
 
 def status_of(observation: Observation, pod: str) -> NodeStatus:
-    """Returns the status of an expected pod. If several apply, the first one wins."""
+    """Returns the status of an expected pod.
+
+    If several apply, the one that comes first in the enum ``NodeStatus`` wins. ``applies`` below
+    lists them in that same order. For example, a node that is both in maintenance mode and behind
+    is shown as ``MAINTENANCE``.
+    """
     node = observation.node(pod)
     if node is None:
         return _status_without_node(observation, pod)
@@ -41,26 +45,30 @@ def status_of(observation: Observation, pod: str) -> NodeStatus:
     has_damaged_copies = bool(copies.files_on(node.name, CopyState.UNREADABLE, CopyState.LOST))
     has_lost_volume = node.name in lost_volumes(observation)
     has_copies = bool(observation.mapped_on(node.name))
+    # A drain *cordons* a node, so that it gets no new databases. For the status, it is enough that
+    # any one node knows of the cordon.
     is_cordoned = any(other.knows_as_cordoned(node.name) for other in observation.nodes)
-    # Without the cordon, a drained node looks like a new one. Unlisted files could hold data.
-    is_known_empty = node.member_settings is not None and not (is_cordoned or node.has_databases)
+    # A node without copies could be new, or drained, or have data in files that no shard map lists.
+    # We can rule out a drain only if this command has read the cordons.
+    has_read_cordons = node.member_settings is not None
+    is_known_empty = has_read_cordons and not is_cordoned and not node.has_databases
     is_out_of_service = node.is_in_maintenance or node.up in ("maintenance_mode", "nolb")
     applies = {
         NodeStatus.RENAMED: pod in renamed_pods(observation),
         NodeStatus.NOT_JOINED: not _has_joined(observation, node),
         NodeStatus.REFILLING: node.is_refilling or (has_lost_volume and is_behind),
+        # If a drain is taking the pod out of the Service (`is_leaving`), we show the drain instead.
         NodeStatus.MAINTENANCE: is_out_of_service and not node.is_leaving,
-        NodeStatus.DISCONNECTED: bool(node.members & observation.available_names - node.connected),
+        NodeStatus.DISCONNECTED: not (node.members & observation.available_names) <= node.connected,
         NodeStatus.DAMAGED: has_damaged_copies,
         NodeStatus.BEING_DRAINED: node.is_leaving
         or (is_cordoned and _drain_has_work(observation, node)),
         NodeStatus.DRAINED: is_drained(observation, node),
         NodeStatus.CATCHING_UP: is_behind or bool(observation.missing_maps.get(pod)),
         NodeStatus.NOT_READY: node.up != "ok" or pod in observation.topology.unready_pods,
-        NodeStatus.NO_DATA: not has_copies and is_known_empty,
-        NodeStatus.NO_COPIES: not has_copies,
+        NodeStatus.NO_DATA: not has_copies and is_known_empty,  # as after a scale-up
+        NodeStatus.NO_COPIES: not has_copies,  # but not known to be empty or drained
     }
-    # The precedence is the order of the enum `NodeStatus`, not that of this dictionary.
     return next((status for status in NodeStatus if applies.get(status)), NodeStatus.SERVING)
 
 
@@ -71,7 +79,7 @@ def _status_without_node(observation: Observation, pod: str) -> NodeStatus:
     if unavailable.refusal is not None or unavailable.kind is Unavailability.DENIED:
         return NodeStatus.LOGIN_FAILED
     if unavailable.kind in (Unavailability.TOO_OLD, Unavailability.ROLLED_BACK):
-        return NodeStatus.TOO_OLD
+        return NodeStatus.TOO_OLD  # for us or, after a rollback, for the files on its volume
     if not expected.addresses:
         return NodeStatus.NO_ADDRESS
     # Call a node unreachable only if we tried to reach it, and it did not respond at all.
@@ -87,19 +95,24 @@ def _has_joined(observation: Observation, node: Node) -> bool:
     the node, and a removed node that returns with its old volume is listed by none of them.
     """
     cluster = observation.cluster_of(node)
+    # `existing_clusters` has the largest first, and leaves out new nodes without peers or data.
     largest = next(iter(observation.existing_clusters), cluster)
     if cluster is not largest or not cluster.finished:
         return False
     peers = [other for other in cluster.nodes if other is not node and not other.is_standalone]
-    # A node that lists only itself has joined only if it is a whole cluster of one.
+    # A node that lists only itself has joined only if it is a whole cluster of one. It must then
+    # have data or other members (`cluster.exists`), or be the only expected pod.
     if node.is_standalone:
         return node.finished and not peers and (cluster.exists or not observation.expects_several)
     return not peers or any(node.name in peer.members for peer in peers)
 
 
 def _drain_has_work(observation: Observation, node: Node) -> bool:
-    """Whether the drain of a cordoned node is known to be unfinished. If neither this nor
-    ``is_drained`` is true, for example because a peer is down, the status claims neither."""
+    """Whether the drain of a cordoned node is known to be unfinished.
+
+    This is not the opposite of ``is_drained``. While a peer is down, for example, both can be
+    false, and the status then claims neither.
+    """
     return (
         node.name not in observation.cordoned  # some nodes have not learned of the cordon
         or bool(observation.mapped_on(node.name))
@@ -111,9 +124,11 @@ def _drain_has_work(observation: Observation, node: Node) -> bool:
 def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
     """Counts the shard copies of a pod. For an unavailable pod, its peers' shard maps are used."""
     node = observation.node(pod)
+    # An unavailable pod cannot report its node name, so we use the member names that match it.
     listed = [name for name, owner in observation.pod_by_name.items() if owner == pod]
     names = [node.name] if node else listed
-    # A new or emptied node lacks shard maps that the unavailable nodes could have.
+    # The total is right only if we have seen all shard maps. While nodes are unavailable, that
+    # takes an established node, because a new or emptied node could still lack some maps.
     has_all_maps = not observation.unavailable or any(
         other.has_seen_setup and other.maps and not other.is_refilling
         for other in observation.nodes
@@ -125,4 +140,5 @@ def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
     verified = sum(copies.tally.verified_by_node.get(name, 0) for name in names)
     behind = sum(len(copies.files_on(name, CopyState.INCOMPLETE)) for name in names)
     # "0 behind" would be misleading if the node has copies, but we have compared none of them.
-    return CopyCounts(total, verified, behind if verified or behind or not total else None)
+    none_compared = total > 0 and verified == 0 and behind == 0
+    return CopyCounts(total, verified, None if none_compared else behind)

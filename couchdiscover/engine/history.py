@@ -23,10 +23,11 @@ from couchdiscover.output.report import PlanSummary
 
 
 class Attempts(Struct, frozen=True):
-    """The record of all attempts to apply one step."""
+    """What we remember about the attempts to apply one step. ``runner.py`` maintains it."""
 
     count: int = 0
-    """How often the step was tried. Reset to 0 when the loop applies a stage without this step."""
+    """How often the step was tried in a row. It is reset to 0 when the command applies a plan that
+    no longer contains this step."""
     last_at: float = -math.inf
     """When the last attempt ended, in seconds on the program's clock."""
     failure: str = ""
@@ -36,7 +37,10 @@ class Attempts(Struct, frozen=True):
 
 
 class History(Struct):
-    """What a command has seen and done so far. A field is None until its value is known."""
+    """What a command has seen and done so far. A field is None until its value is known.
+
+    msgspec gives each instance its own copy of the empty ``dict`` and ``list`` defaults.
+    """
 
     command: str | None
     """The command's name, None if the command line is invalid."""
@@ -56,7 +60,7 @@ class History(Struct):
     attempts: dict[Step, Attempts] = {}
     """The steps that were tried, ordered by their latest attempt."""
     warnings: list[str] = []
-    """The warnings for the final report, without duplicates."""
+    """The warnings for the final report. ``Session.warn`` adds them, and skips duplicates."""
     awaits_run: bool = False
     """Whether the last verdict was ``WaitForRun``: the cluster needs ``couchdiscover run``."""
     success: Done[Step] | None = None
@@ -75,7 +79,7 @@ class History(Struct):
 
     @property
     def completed(self) -> list[Step]:
-        """The steps that have changed something."""
+        """The steps that have changed something, even if a later attempt failed."""
         return [step for step, attempts in self.attempts.items() if attempts.changed]
 
     def public_names(self) -> Iterator[str]:

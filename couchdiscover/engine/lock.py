@@ -10,7 +10,8 @@ import math
 from couchdiscover.cluster.observation import Observation
 
 RENEWAL_CHECK_SECONDS = 2.0
-"""How often ``Session.sleep`` wakes up to renew the lock, in seconds."""
+"""How often ``Session.sleep`` wakes up to renew the lock, in seconds. The lease of a move is
+renewed at the same interval, which must stay well below its lifetime (``LEASE_SECONDS``)."""
 
 
 class Lock:
@@ -21,13 +22,16 @@ class Lock:
     """
 
     taken_at = -math.inf
-    """The time on the program's clock since which no other run has held the lock."""
+    """From this time on (on the program's clock), no other run has held the lock. Minus infinity
+    means that no other holder is known."""
 
     def take(self, observation: Observation) -> bool:
         """Acquires the lock unless this run holds it. Returns whether it was newly acquired.
 
-        If so, the caller must observe again, because another run could have changed the cluster
-        during ``observation``.
+        True means that the caller must observe again, because another run could have changed the
+        cluster during ``observation``. If another run holds the lock, this raises NotReadyYet, and
+        the loop waits. False does not prove that we hold the lock, because the node that stores it
+        can be unavailable. Only ``confirm`` proves that.
         """
         return False
 

@@ -1,8 +1,9 @@
 """The interfaces that a command implements for the loop: a planner and an applier.
 
-The *planner* looks at an observation of the cluster and decides what to do, and the *applier*
-carries out the steps that the planner has chosen. Because only the applier writes, a dry run can
-use the same planner as a real run, and simply leave out the applier (``loop.inspect``).
+The *planner* looks at an observation (one reading of the cluster) and returns a *verdict*: apply
+some steps, wait, succeed or fail. The *applier* carries out the steps that the planner has chosen.
+Because only the applier writes, a dry run can use the same planner as a real run, and simply leave
+out the applier (``loop.inspect``).
 """
 
 from abc import ABC, abstractmethod
@@ -26,6 +27,11 @@ class Planner(ABC, Generic[OwnStep]):
 
     A planner may query the nodes, log warnings and add to the history, but it never writes to the
     cluster. Instead, it returns the changes that it wants as steps, which the loop applies.
+
+    The loop begins by logging ``announce`` and ``describe_pods``. In each round, it then calls
+    ``protective_steps``, ``read_more``, ``plan`` and ``recording_steps``, in this order. The
+    read-only loop (``loop.inspect``) skips the first and the last of these.
+    ``settings_to_skip`` and ``at_timeout`` are only called when the command is stuck.
     """
 
     depth: ClassVar[Depth] = Depth.NEW_VOLUMES
@@ -36,7 +42,10 @@ class Planner(ABC, Generic[OwnStep]):
 
     @abstractmethod
     def announce(self, nodes: str, statefulset: str) -> str:
-        """Returns the log's first line, given "3 nodes" and "StatefulSet default/couchdb", say."""
+        """Returns the log's first line.
+
+        The arguments are phrases, such as "3 nodes" and "StatefulSet default/couchdb".
+        """
 
     def describe_pods(self, topology: Topology) -> str:
         """Returns the log's second line, which is logged before any node is queried, or ""."""
@@ -62,8 +71,9 @@ class Planner(ABC, Generic[OwnStep]):
     def recording_steps(self, observation: Observation) -> Sequence[OwnStep]:
         """Returns steps that record facts for later runs, and are applied whatever the verdict.
 
-        They cannot be left until the command succeeds, because a run that fails or is stopped is
-        often followed by a rollback. Each step is tried only once.
+        For example, ``run`` marks the volumes that an older version of CouchDB cannot read. That
+        cannot be left until the command succeeds, because a failed run is often followed by a
+        rollback of the upgrade, which is when the mark is needed. Each step is tried only once.
         """
         return ()
 
@@ -94,5 +104,5 @@ class Waiter(Protocol):
 
 
 Applier = Callable[[Sequence[OwnStep], Observation, Waiter], Iterable[Outcome]]
-"""A function that applies the steps of one stage and yields an outcome for each. If it raises
+"""A function that applies the steps of one verdict and yields an outcome for each. If it raises
 CouchFailure, all steps without an outcome are treated as failed."""

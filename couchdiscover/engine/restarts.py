@@ -17,7 +17,7 @@ EXPECTED_SECONDS = 60.0
 """Seconds after which the log shows why a restarted node does not respond. A shorter time would
 alarm users on slow machines, and a longer one would hide a node that cannot start."""
 
-TASK = "to finish restarting"
+RESTART_PHRASE = "to finish restarting"
 """Completes the sentence "Waiting for couchdb-2 …"."""
 
 
@@ -57,7 +57,8 @@ class OwnRestarts:
         # Hide a failed request to the restarting pod. If it was the whole reason, name the restart.
         if (failure := wait.failure) is not None and failure.action == Failure.asking(pod):
             is_only_reason = wait.reason == failure.reason
-            wait = Wait({pod: TASK}) if is_only_reason else replace(wait, failure=None)
+            wait = Wait({pod: RESTART_PHRASE}) if is_only_reason else replace(wait, failure=None)
+        # ``pods`` has a phrase for each awaited pod. "to answer" begins that of a silent node.
         if wait.pods.get(pod, "").startswith("to answer"):
-            wait = replace(wait, pods={**wait.pods, pod: TASK})
+            wait = replace(wait, pods={**wait.pods, pod: RESTART_PHRASE})
         return wait

@@ -1,4 +1,8 @@
-"""Applies a planner's steps, and decides when to retry a step and when to give up on it.
+"""Applies a command's *steps* (changes to the cluster), and decides when to retry or give up.
+
+After each *observation* (a reading of all nodes), the command's *planner* returns a *verdict*, such
+as "apply these steps". The steps of one verdict form a *stage*, and the command's *applier* sends
+their requests. ``StepRunner`` stands between the two.
 
 The planner returns a step for as long as its effect is not visible. That can mean that the request
 failed, that the change has not spread to all nodes yet, or that CouchDB accepted the request but
@@ -8,18 +12,15 @@ unless the planner can do without the step (``Planner.settings_to_skip``).
 
 Steps come from four sources:
 
-| source | when they are applied | after a failure |
-|---|---|---|
-| ``Apply.steps`` | as the verdict of an observation | retried until the deadline |
-| ``Planner.protective_steps`` | within each observation, before its slow part | planned again |
-| ``Planner.recording_steps`` | after each observation, whatever the verdict | a warning |
-| ``Done.closing`` | after the command has succeeded | a warning |
+| source | example | when it is applied | after a failure |
+|---|---|---|---|
+| ``Apply.steps`` | add a node | as a verdict | retried until the deadline |
+| ``Planner.protective_steps`` | start maintenance mode | early in an observation | planned again |
+| ``Planner.recording_steps`` | write a marker | after each observation | a warning |
+| ``Done.closing`` | mark volumes as verified | after the success | a warning |
 
-After SIGTERM or SIGINT, no further step begins.
-
-A *step* is one change to the cluster. A command's *planner* chooses the steps, in a *verdict* on
-each *observation* (a reading of all nodes), and its *applier* sends the requests. The steps of one
-verdict form a *stage*.
+For a verdict, the loop calls ``delay_if_just_tried`` and then ``apply``. All steps go through
+``_run_applier``. After SIGTERM or SIGINT, no further step begins.
 """
 
 from collections import Counter
@@ -66,17 +67,24 @@ class StepRunner(Generic[OwnStep]):
         self._applier = applier
         self._waiting = waiting
         self._attempts = session.history.attempts
+        """The attempts of each step. ``_record`` adds to them, and ``apply`` resets the counts."""
         self._completed_by_kind = Counter[str]()
+        """How many steps of each kind have changed something, to limit the log. Never reset."""
         self._logged_in_stage = set[str]()
-        self._tried_urgent = set[Step]()
+        """The lines that were logged since ``apply`` began the current stage."""
+        self._tried_recording_steps = set[Step]()
 
     def delay_if_just_tried(self, verdict: Verdict[OwnStep]) -> Verdict[OwnStep]:
-        """Replaces an ``Apply`` with a ``Wait`` if it is too early to retry, or no time is left."""
+        """Replaces an ``Apply`` with a ``Wait`` if it is too early to retry, or no time is left.
+
+        This is also where we give up on a step, which can raise Incomplete or change the session's
+        settings (``_skip_or_give_up``).
+        """
         if isinstance(verdict, Apply):
-            return self._reason_to_wait(verdict.steps) or verdict
+            return self._check_attempts(verdict.steps) or verdict
         return verdict
 
-    def _reason_to_wait(self, steps: Sequence[Step]) -> Wait | None:
+    def _check_attempts(self, steps: Sequence[Step]) -> Wait | None:
         """Returns why these steps cannot be applied now, or None if at least one of them is due.
 
         Raises Incomplete if a step has been applied ``TRIES`` times without any effect.
@@ -86,6 +94,7 @@ class StepRunner(Generic[OwnStep]):
             return self._wait_after_last_try(steps)
         attempts = self._attempts.get(due, Attempts())
         if attempts.count >= TRIES:
+            # New settings only affect the next plan, so even a skipped step is applied once more.
             self._skip_or_give_up(due, attempts.failure)
         if self._session.deadline.passed:
             return Wait(reason=f"No time is left to {due.describe().action}.")
@@ -94,7 +103,8 @@ class StepRunner(Generic[OwnStep]):
     def _is_due(self, step: Step) -> bool:
         """Whether a step is new, or the pause after its last attempt is over.
 
-        After failures, the pause grows with each attempt: 0.4, 1.6, 3.6 and then 5 seconds.
+        After failures, the pause grows with each attempt: 0.4, 1.6, 3.6 and then 5 seconds. So
+        a brief glitch costs little time, and a lasting failure causes few requests.
         """
         # A new step counts as last tried infinitely long ago, so it is always due.
         attempts = self._attempts.get(step, Attempts())
@@ -130,22 +140,22 @@ class StepRunner(Generic[OwnStep]):
             # The step is no longer planned, so its attempts start from zero if it is needed again.
             self._attempts[step] = replace(self._attempts[step], count=0)
         self._logged_in_stage.clear()
-        for outcome in self._outcomes(verdict.steps):
+        for outcome in self._run_applier(verdict.steps):
             self._record(outcome)
 
     def apply_protective_steps(self, observation: Observation) -> bool:
         """Applies ``Planner.protective_steps``, and returns whether there were any."""
         steps = [] if self._session.deadline.passed else self._planner.protective_steps(observation)
-        for outcome in self._outcomes(steps, observation) if steps else ():
+        for outcome in self._run_applier(steps, observation) if steps else ():
             self._record(outcome)
         return bool(steps)
 
     def apply_recording_steps(self) -> None:
-        """Applies the urgent steps that this run has not tried yet."""
+        """Applies those ``Planner.recording_steps`` that this run has not tried yet."""
         if (observation := self._session.history.observation) is not None:
             wanted = self._planner.recording_steps(observation)
-            self.try_once([step for step in wanted if step not in self._tried_urgent])
-            self._tried_urgent.update(wanted)
+            self.try_once([step for step in wanted if step not in self._tried_recording_steps])
+            self._tried_recording_steps.update(wanted)
 
     def try_once(self, steps: Sequence[OwnStep]) -> None:
         """Applies optional steps, whose failure only causes a warning.
@@ -153,13 +163,13 @@ class StepRunner(Generic[OwnStep]):
         Does nothing with ``--timeout 0``, which forbids changes.
         """
         if steps and self._session.deadline.allows_waiting:
-            failed = [outcome for outcome in self._outcomes(steps) if outcome.failure]
+            failed = [outcome for outcome in self._run_applier(steps) if outcome.failure]
             self._session.warn(
                 f"{failed_to(outcome.step, outcome.failure)} The next run tries again."
                 for outcome in failed
             )
 
-    def _outcomes(
+    def _run_applier(
         self, steps: Sequence[OwnStep], observation: Observation | None = None
     ) -> Iterator[Outcome]:
         """Runs the applier and yields the outcome of each step.
@@ -196,23 +206,24 @@ class StepRunner(Generic[OwnStep]):
         Raises Incomplete if the step has failed for good.
         """
         step, failure = outcome.step, outcome.failure
-        previous = self._attempts.pop(step, Attempts())  # re-inserted below, to keep the order
+        # Re-inserting moves the step to the end, so the final report lists steps by last attempt.
+        previous = self._attempts.pop(step, Attempts())
         changed = previous.changed or outcome.result is StepResult.CHANGED
         now = self._session.runtime.clock.now()
         self._attempts[step] = Attempts(previous.count + 1, now, failure, changed)
-        self._session.watchdog.note_step(outcome)
+        self._session.watchdog.note_step(outcome)  # can restart the timeout
         if step.restarts_node and not failure:
             self._session.restarts.note(step.pod)  # so that the log expects the node's outage
-        self._waiting.note_outcome(outcome)
+        self._waiting.note_outcome(outcome)  # so that a timeout message can cite a failure
         if outcome.result is StepResult.FAILED_FOR_GOOD:
             raise Incomplete(failed_to(step, failure))
         if not failure:
             # The step adds what later plans of this run must know about it.
             self._session.memory = step.remember(self._session.memory)
         if outcome.result is StepResult.CHANGED:
-            self._log_once(step)
+            self._log_completed(step)
 
-    def _log_once(self, step: Step) -> None:
+    def _log_completed(self, step: Step) -> None:
         """Logs a completed step, up to ``STEP_LINES`` times for each kind of step.
 
         Steps on different nodes can have the same description, which is logged only once per stage.

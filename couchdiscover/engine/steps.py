@@ -21,7 +21,10 @@ from couchdiscover.output.listing import counted, describe_size, join_names
 
 
 class Verb(Enum):
-    """The verb with which a step's description begins. The value is its past tense."""
+    """The verb with which a step's description begins.
+
+    Users see both the member's name, as the present tense, and its value, as the past tense.
+    """
 
     ADD = "added"
     COPY = "copied"
@@ -87,7 +90,16 @@ _STEP_WORDS = _StepWords()
 
 
 class Step(Struct, frozen=True):
-    """One change to the cluster. Subclasses add fields, and set the class variables below."""
+    """One change to the cluster. Subclasses add fields, and set the class variables below.
+
+    For example, this step is logged as "Updated 3 shard maps.":
+
+        class UpdateShardMaps(Step, frozen=True):
+            key = "update_shard_maps"
+            words = Verb.UPDATE, "{0.databases:shard map}"
+            subject_fields = ("databases",)
+            databases: tuple[str, ...]
+    """
 
     key: ClassVar[str]
     """The name of this kind of step in the JSON output (docs/reference/output.md)."""
@@ -99,10 +111,12 @@ class Step(Struct, frozen=True):
     subject_fields: ClassVar[tuple[str, ...]] = ()
     """The names of the fields whose values ``subjects`` lists."""
     completes_work: ClassVar[bool] = False
-    """Whether this step's success restarts the timeout and lets repeated work count as progress
-    again (``watchdog.py``). This allows a move to take any number of steps without timing out."""
+    """Set this if the step's success finishes a piece of work, such as one round of a shard move.
+    The timeout then starts afresh (``watchdog.py``), so that a command can take any number of such
+    steps."""
     is_irreversible: ClassVar[bool] = False
-    """Whether the verdict's warnings are logged before this step, instead of only at the end."""
+    """Set this if the step cannot be undone. The plan's warnings are then logged before it, instead
+    of only at the end."""
     restarts_node: ClassVar[bool] = False
     """Whether the pod's node is expected to be unavailable afterwards (``restarts.py``)."""
 
@@ -129,7 +143,11 @@ class Step(Struct, frozen=True):
         return subjects
 
     def remember(self, memory: Memory) -> Memory:
-        """Returns ``memory``, updated with what later plans must know after this step's success."""
+        """Returns ``memory``, updated with what later plans must know after this step's success.
+
+        ``Memory`` is an immutable record of what this run has done, which each observation carries.
+        The caller stores the result.
+        """
         return memory
 
 

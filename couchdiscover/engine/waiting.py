@@ -1,7 +1,7 @@
-"""Pauses between observations, logs what a command is waiting for, and explains timeouts.
+"""Pauses while a command waits, logs what it is waiting for, and explains timeouts.
 
-The loop observes the cluster several times a second, so logging every wait would flood the log. We
-log a wait when its reason changes, and otherwise once a minute.
+A command reads the cluster several times a second (each reading is an *observation*), so logging
+every wait would flood the log. We log a wait when its reason changes, and otherwise once a minute.
 
 A timeout is harder to explain than it seems, because requests get almost no time near the deadline.
 The last observation can therefore fail for reasons that have nothing to do with the real obstacle.
@@ -9,12 +9,16 @@ For example, after five minutes of waiting for couchdb-2, the last request to th
 times out, although the API is healthy. So we remember the previous wait and the last real failure,
 and report those.
 
-This module only checks the deadline. ``watchdog.py`` sets it.
+There are three ways to wait:
 
-An *observation* is one reading of all nodes, a *verdict* is what the command decides from it, and a
-*step* is one change to the cluster. ``deadline.has_run_out`` means that the deadline has passed, so
-that requests get almost no time. It is never true for a command that may not wait.
-``failures.take()`` returns and forgets the last failed request.
+* Between two observations, ``loop.py`` calls ``Waiting.end_if_timed_out`` and then
+  ``Waiting.wait``.
+* Within a *step* (one change to the cluster, such as copying a shard), the code that applies the
+  step calls ``Waiting.until_done``.
+* Work outside the loop that needs only Kubernetes is retried by ``ask_kubernetes``.
+
+The last section helps commands that may not wait at all, such as a dry run, to give up. This module
+only checks the deadline, which ``watchdog.py`` sets.
 """
 
 import math
@@ -53,10 +57,15 @@ node within 0.3 s, long enough to send at most three requests per second to an u
 is random, so that pods do not send their requests at the same moments."""
 
 SPREAD_SECONDS = 2.0
-"""How long we allow for a change on one node to reach the others, even on busy machines."""
+"""How long we allow for a change on one node to reach the others, even on busy machines.
+
+It also serves as the general length of a transient state: shorter waits within a step are not
+logged, and a dry run pauses this long before its second try.
+"""
 
 RETRY_SECONDS = 2.0
-"""Seconds to wait after a request to CouchDB has failed."""
+"""Seconds that callers pause after a request to CouchDB has failed. A shorter pause would add load
+to a struggling node, and a longer one would delay the recovery."""
 
 CONFIRMATION_SECONDS = 30.0
 """How long a command without a deadline keeps observing if consecutive observations disagree. A
@@ -79,9 +88,13 @@ class Waiting:
         self._session = session
         self._watchdog = session.watchdog
         self._last_wait: Wait | None = None
-        self._failed_step: Outcome | None = None
+        """The latest wait or failed step, which a timeout reports and ``_log`` does not repeat. Set
+        by ``_log`` and by a failed step, and cleared by a successful step."""
+        self._failed_outcome: Outcome | None = None
+        """The last failed step, until a success makes it obsolete (``note_outcome``)."""
         self._logged_at = -math.inf
         self._rejections = Counter[Failure]()
+        """How often CouchDB has rejected each request. Never reset."""
 
     def note_progress_of_copies(self) -> None:
         """Keeps any command from timing out while incomplete shard copies are catching up."""
@@ -95,21 +108,31 @@ class Waiting:
         The failure is forgotten when the same step succeeds, or any step that finishes a piece of
         work (``completes_work``).
         """
-        step, last = outcome.step, self._failed_step
-        if not outcome.failure:
-            self._last_wait = None
-            if last is not None and (last.step == step or step.completes_work):
-                self._failed_step = None
-        elif not self._session.deadline.has_run_out:  # otherwise the step had too little time
-            self._session.failures.take()  # discarded: the step's own failure is more specific
-            self._count_rejection(_failure_of(outcome))
-            if last is not None and last.failure == outcome.failure:
-                outcome = last  # the rest of a stage repeats the failure of its first step
-            self._failed_step, wait = outcome, Wait(reason=failed_to(outcome.step, outcome.failure))
-            # Log only the first failure of a series. A final one becomes the command's error.
-            if last is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
-                self._log(wait)
-            self._last_wait = wait
+        if outcome.failure:
+            self._note_failure(outcome)
+            return
+        self._last_wait = None
+        failed = self._failed_outcome
+        if failed is not None and (failed.step == outcome.step or outcome.step.completes_work):
+            self._failed_outcome = None
+
+    def _note_failure(self, outcome: Outcome) -> None:
+        if self._session.deadline.has_run_out:
+            return  # the step had almost no time, so its failure means nothing
+        # Discard the last failed request, because the step's own failure is more specific.
+        self._session.failures.take()
+        self._count_rejection(_failure_of(outcome))
+        # When a step fails, the steps that were to follow it are reported with the same failure.
+        # Keep the first of them, which is the real cause.
+        previous = self._failed_outcome
+        if previous is not None and previous.failure == outcome.failure:
+            outcome = previous
+        self._failed_outcome = outcome
+        wait = Wait(reason=failed_to(outcome.step, outcome.failure))
+        # Log only the first failure of a series. A final one becomes the command's error.
+        if previous is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
+            self._log(wait)
+        self._last_wait = wait
 
     def _count_rejection(self, failure: Failure | None) -> None:
         """Counts how often CouchDB has rejected the same request.
@@ -134,7 +157,7 @@ class Waiting:
         return verdict
 
     def has_timed_out(self, wait: Wait) -> bool:
-        """Reports the wait's progress, and then returns whether the deadline has passed."""
+        """Returns whether the deadline has passed, after letting the wait's progress extend it."""
         if wait.progress is not None:
             self._watchdog.report(wait.progress)
         return self._session.deadline.passed
@@ -150,28 +173,31 @@ class Waiting:
         self._session.sleep(min(pause, self._session.settings.timeout / 2))
 
     def _give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
+        """Returns the final verdict for a timeout, which is usually the timeout error."""
         # The deadline may have cut the last observation short, so prefer the previous wait.
         session, last = self._session, self._last_wait
         # We have applied steps and not waited since, so do not blame the Kubernetes API.
         if last is None and isinstance(wait, _WaitForApi) and session.history.attempts:
             last = Wait(reason="No time is left to verify the last step.")
-        wait = self._with_failure(last or wait, wait.failure)
+        wait = self._with_failure(last or wait, newer=wait.failure)
         # The command may replace the timeout error, for example with a success and a warning.
         return planner.at_timeout(wait) or Refuse(self._timed_out(wait), wait.warnings)
 
-    def _with_failure(self, wait: Wait, later: Failure | None = None) -> Wait:
-        """Attaches the last real failure: a failed request, or else a failed step."""
-        failure = later or wait.failure
-        if failure is None and self._failed_step is not None:
-            failure = _failure_of(self._failed_step)
+    def _with_failure(self, wait: Wait, newer: Failure | None = None) -> Wait:
+        """Attaches a failure: ``newer``, or else the wait's own, or else the last failed step."""
+        failure = newer or wait.failure
+        if failure is None and self._failed_outcome is not None:
+            failure = _failure_of(self._failed_outcome)
         return replace(wait, failure=failure)
 
     def _timed_out(self, wait: Wait) -> TimedOut:
         """Builds the timeout error: what we waited for, the last failure, and what to do next.
 
-        If the message is too long for both a failure and the usual advice, the advice is dropped.
+        A message may have ``LONGEST`` characters. If that is too short for both a failure and the
+        usual advice, the advice is dropped.
         """
-        _warn_of_flaws(self._session)
+        _warn_of_statefulset_flaws(self._session)
+        # ``describe`` uses the first opening for a list of pods, and the second for a sentence.
         openings = "Timed out waiting for", "Timed out:"
         # After repeated rejections, running the command again will not help. This advice must
         # survive, so we shorten the description instead.
@@ -186,9 +212,10 @@ class Waiting:
     def _log(self, wait: Wait) -> None:
         """Logs a wait if it is new. An unchanged wait or a countdown is repeated once a minute."""
         last, now = self._last_wait, self._session.runtime.clock.now()
-        reword = self._session.restarts.reword
         # Compare the waits as they are logged: without failures caused by our own node restart.
-        shown, earlier = reword(wait), last and reword(last)
+        hide_own_restart = self._session.restarts.reword
+        shown = hide_own_restart(wait)
+        earlier = hide_own_restart(last) if last else None
         is_new = not (is_same(shown, earlier) or _counts_down(shown, earlier))
         if is_new or now - self._logged_at >= REPEAT_SECONDS:
             LOGGER.info(shown.describe("Waiting for", "Waiting:"))
@@ -198,7 +225,7 @@ class Waiting:
     # --- waiting within a step ---
 
     def until_done(self, poll: Callable[[], Wait | None]) -> None:
-        """Calls ``poll`` until it returns None. Implements ``planner.Waiter`` for the appliers."""
+        """Calls ``poll`` until it returns None. Raises TimedOut (see ``planner.Waiter``)."""
         with self._watchdog.waiting_in_step() as report:
             for wait in self._polls(poll):
                 if wait.progress is not None:
@@ -219,9 +246,9 @@ class Waiting:
             wait, waited = replace(wait, failure=failure), clock.now() - started
             if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
                 self._log(wait)
-            # Poll less often as the wait gets longer. A pause that ``poll`` asks for is an upper
-            # limit.
-            clock.sleep(min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL, wait.pause or math.inf))
+            # Poll less often as the wait gets longer, but at least as often as ``poll`` asks for.
+            backoff = min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL)
+            clock.sleep(min(backoff, wait.pause or math.inf))
             if deadline.passed:
                 raise self._timed_out(self._with_failure(wait))
 
@@ -295,7 +322,7 @@ def is_too_late_to_confirm(session: Session) -> bool:
 
 def not_confirmed(wait: Wait) -> TimedOut:
     """Returns the error for a result that no second observation has confirmed."""
-    return TimedOut(f"{wait.describe('', 'Timed out:')}. Run the command again.")
+    return TimedOut(f"{wait.describe('', before_reason='Timed out:')}. Run the command again.")
 
 
 def has_observed_too_long(session: Session) -> bool:
@@ -310,7 +337,8 @@ def has_observed_too_long(session: Session) -> bool:
 def is_same(wait: Wait, other: Wait | None) -> bool:
     """Whether two waits are for the same thing."""
     if isinstance(wait, ObserveAgain):
-        return False  # each one changes the ignored pods, so it never repeats the last wait
+        # This verdict selects other pods to observe, so the next round can show something new.
+        return False
     return other is not None and (wait.pods, wait.reason) == (other.pods, other.reason)
 
 
@@ -321,8 +349,8 @@ def _counts_down(wait: Wait, earlier: Wait | None) -> bool:
     return (earlier.progress.work, earlier.pods) == (wait.progress.work, wait.pods)
 
 
-def _warn_of_flaws(session: Session) -> None:
-    """Warns about flaws in the StatefulSet or its Service that could explain unavailable nodes.
+def _warn_of_statefulset_flaws(session: Session) -> None:
+    """Warns about misconfigurations of the StatefulSet or Service that could hide nodes from us.
 
     Called just before a command gives up. The flaws are only possible causes, so the error message
     itself still says what was observed.
@@ -337,7 +365,7 @@ def not_ready(session: Session, wait: Wait) -> Incomplete | TimedOut:
     if isinstance(wait, _WaitForApi):
         return TimedOut(f"Nothing is known about the cluster. {wait.reason}")
     openings = "The cluster is not ready. Expected", "The cluster is not ready:"
-    _warn_of_flaws(session)
+    _warn_of_statefulset_flaws(session)
     return Incomplete(f"{wait.describe(*openings)}.")
 
 

@@ -12,9 +12,13 @@ a *step* (one change to the cluster) can declare with ``completes_work`` that it
 piece of work, and we then forget how far each kind had come. A step may also wait for something
 while it is applied, and each such wait starts from zero as well.
 
-After a step has failed, however, repeated work and waits within steps do not count until a step
-with ``completes_work`` succeeds. The one exception is that the first retry may repeat the wait for
-*old requests*: client requests that began before a shard map changed, and could still be running.
+Retries must not keep a command alive. So once a step has failed, and until a step with
+``completes_work`` succeeds:
+
+* Work only counts where it gets further than before the failure.
+* Waits within steps do not count at all.
+
+``note_step`` makes one exception, for a countdown that the first retry has to repeat.
 
 Only this module moves the deadline. docs/reference/timeouts.md lists what counts as progress.
 """
@@ -59,7 +63,7 @@ class Watchdog:
 
     def report(self, progress: Progress) -> None:
         """Restarts the deadline if the work is further than ever. Displays work with a total."""
-        # ``done`` can be negative for work without a total, so the default cannot be 0.
+        # Without a total, ``done`` is minus the remaining amount, so the default cannot be 0.
         if progress.done > self._furthest.get(progress.work, -math.inf):
             self._furthest[progress.work] = progress.done
             self._restart()
@@ -67,10 +71,11 @@ class Watchdog:
             self.display.show(progress)
 
     def note_step(self, outcome: Outcome) -> None:
-        """Notes whether the work after this step is a retry or new work."""
+        """Restarts the deadline if a step has completed work, or notes that a retry follows."""
         if outcome.failure and not self._is_retry:
-            # The wait for old requests is a countdown of fixed length, so a repeat would never get
-            # further than before. Let it count once more, but only after the first failure.
+            # After changing a shard map, a move waits a fixed time for the client requests that
+            # still use the old map. A repeat of that countdown would never get further than before,
+            # so let it count once more, but only after the first failure.
             self._furthest.pop(Work.OLD_REQUESTS, None)
             self._is_retry = True
         elif not outcome.failure and outcome.step.completes_work:
@@ -81,7 +86,8 @@ class Watchdog:
         """Yields the function to which a wait within a step reports its progress.
 
         The deadline also restarts when the wait ends normally. But a wait that is nested in another
-        wait, or is part of a retry, is not new work, so its reports and its end are ignored.
+        wait, or is part of a retry, is not new work, so its end is ignored, and its reports
+        neither extend the deadline nor reach the display.
         """
         if self._is_in_wait or self._is_retry:
             yield lambda _: None

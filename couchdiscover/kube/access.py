@@ -5,6 +5,8 @@ cannot merge several kubeconfig files, ignores ``tokenFile``, and leaves a clien
 file that all users can read. We therefore use pykube only for what it does correctly, and do the
 rest by hand. Each workaround states its reason, and ``tests/kube/test_pykube.py`` demonstrates
 pykube's behaviour.
+
+``read_access`` is the entry point, and chooses ``_read_service_account`` or ``_read_kubeconfig``.
 """
 
 import os
@@ -30,7 +32,8 @@ from couchdiscover.settings import Settings
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 DEFAULT_FILE = "~/.kube/config"
-MEMORY = "/dev/shm"  # noqa: S108 - only this user can read the file
+RAM_DIR = "/dev/shm"  # noqa: S108 - we create only a private file there
+"""Where Linux keeps files in memory, so that a private key never reaches a disk."""
 
 _YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """PyYAML's C parser, if available. The parser that pykube uses takes ten times as long."""
@@ -92,11 +95,11 @@ def read_access(settings: Settings) -> Access:
     is_chosen = settings.kubeconfig or settings.context
     if "KUBERNETES_SERVICE_HOST" in settings.environment and not is_chosen:
         return _read_service_account(settings)
-    names = settings.kubeconfig or DEFAULT_FILE
-    paths = [path for name in names.split(":") if (path := Path(name).expanduser()).is_file()]
+    path_list = settings.kubeconfig or DEFAULT_FILE
+    paths = [path for name in path_list.split(":") if (path := Path(name).expanduser()).is_file()]
     if not paths:
         raise InvalidConfig(
-            f"No kubeconfig at {names}. Outside a pod, set --kubeconfig or KUBECONFIG."
+            f"No kubeconfig at {path_list}. Outside a pod, set --kubeconfig or KUBECONFIG."
         )
     try:
         return _read_kubeconfig(paths, settings)
@@ -106,8 +109,8 @@ def read_access(settings: Settings) -> Access:
         # The texts of these two errors contain no secret. Other texts may contain one.
         is_safe = isinstance(error, msgspec.ValidationError | pykube.PyKubeError)
         raise InvalidConfig(
-            f"Cannot use kubeconfig {names}: {error if is_safe else type(error).__name__}. Use a "
-            "context with a token, a client certificate or a credential plugin (exec)."
+            f"Cannot use kubeconfig {path_list}: {error if is_safe else type(error).__name__}. Use "
+            "a context with a token, a client certificate or a credential plugin (exec)."
         ) from None
 
 
@@ -119,7 +122,9 @@ def _read_service_account(settings: Settings) -> Access:
     """
     try:
         config = pykube.KubeConfig.from_service_account(SERVICE_ACCOUNT)
-        # Without the cluster's CA file, fall back to the CA bundle from the environment.
+        # Without the cluster's CA file, fall back to the CA bundle from the environment. pykube
+        # would fail on the missing file once we use `config.cluster`, so we first remove the path
+        # from its raw document.
         if settings.ca_bundle and not (SERVICE_ACCOUNT / "ca.crt").exists():
             del config.doc["clusters"][0]["cluster"]["certificate-authority"]
         cluster = msgspec.convert(_with_contents(config.cluster), _Cluster)
@@ -186,11 +191,15 @@ def _read_entry(path: Path, kind: str, values: Json) -> _Entry:
         raise InvalidConfig(f"A cluster in kubeconfig {path} has no server. Add its URL.")
     config = pykube.KubeConfig({f"{kind}s": [{"name": "chosen", kind: values}]})
     config.filepath = path
+    # Read our only entry back from `config.clusters`, `config.users` or `config.contexts`.
     return _Entry(_with_contents(getattr(config, f"{kind}s")["chosen"]), path.parent)
 
 
 def _with_contents(entry: Json) -> Json:
-    """Replaces each certificate or key NAME in a pykube entry with its bytes, as ``NAME-data``."""
+    """Replaces the certificates and keys in a pykube entry with their bytes.
+
+    For example, the file ``client-key`` becomes ``client-key-data``, as if it had been inline.
+    """
     files = {key: value for key, value in entry.items() if isinstance(value, BytesOrFile)}
     others = {key: value for key, value in entry.items() if key not in files}
     return others | {f"{key}-data": file.bytes() for key, file in files.items()}
@@ -198,8 +207,8 @@ def _with_contents(entry: Json) -> Json:
 
 def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
     files = _Kubeconfigs(paths)
-    name = settings.context or files.current_context
-    context_entry = files.entry("context", name)
+    context_name = settings.context or files.current_context
+    context_entry = files.entry("context", context_name)
     context = msgspec.convert(context_entry.values, _Context)
     cluster_entry = files.entry("cluster", context.cluster)
     cluster = msgspec.convert(cluster_entry.values, _Cluster)
@@ -214,7 +223,7 @@ def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
         _load_client_certificate(tls, credentials)
     token = credentials.token.strip()
     return Access(
-        cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy, name
+        cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy, context_name
     )
 
 
@@ -232,7 +241,10 @@ def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> ApiCredentials:
 
 
 def _pem(data: bytes) -> str:
-    """Converts PEM data to the ASCII text that ``ssl`` requires. Only comments are affected."""
+    """Converts PEM data to the ASCII text that ``ssl`` requires.
+
+    This drops any other bytes, which is harmless because they can only occur in comments.
+    """
     return data.decode("ascii", errors="ignore")
 
 
@@ -241,6 +253,10 @@ def _tls_context(cluster: _Cluster, settings: Settings) -> ssl.SSLContext:
 
     Unless verification is turned off, it trusts the cluster's own CA. Only if the cluster has none
     does it trust the CA bundle from the environment, or else the system's CAs.
+
+    ``lenient_context`` only tolerates the formal flaws in CA certificates that kubectl tolerates,
+    such as a missing key identifier, and accepts a trusted CA that is not a root. With
+    ``CERT_REQUIRED``, the chain, the validity period and the name are still checked.
     """
     if cluster.insecure_skip_tls_verify:
         return lenient_context(ssl.CERT_NONE)
@@ -263,7 +279,7 @@ def _load_client_certificate(tls: ssl.SSLContext, credentials: ApiCredentials) -
     readable by all users. We use a private file instead, which is deleted at once and, on Linux,
     kept in memory.
     """
-    with NamedTemporaryFile("w", dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as file:
+    with NamedTemporaryFile("w", dir=RAM_DIR if os.access(RAM_DIR, os.W_OK) else None) as file:
         file.write(f"{credentials.client_certificate_data}\n{credentials.client_key_data}")
         file.flush()
         tls.load_cert_chain(file.name, password="")  # "" keeps OpenSSL from prompting for one

@@ -6,9 +6,11 @@ message states the verb, the object and the fix.
 
 The error's class tells the caller whether to try again, because this client never repeats a request
 itself. Subclasses of ``NotReadyYet`` are temporary, while ``Forbidden`` is final. A 403 can be
-either: right after ``helm install``, for example, the RoleBinding may not be in effect yet. For
-essential requests, we therefore raise ``DeniedForNow`` until the denial has lasted
+either: right after ``helm install``, for example, the RoleBinding may not be in effect yet. A
+request with ``retry_403`` therefore raises ``DeniedForNow`` until the denial has lasted
 ``DENIAL_SECONDS``. Methods that say "A 403 is final" raise ``Forbidden`` at once.
+
+Every request goes through ``Kube._send``, and ``Kube._failure`` chooses the error.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -33,7 +35,7 @@ from couchdiscover.output.log import LOGGER
 from couchdiscover.settings import Settings
 
 DENIAL_SECONDS = 10.0
-"""How long a 401, or the 403 of an essential request, is treated as temporary.
+"""How long a 401, or the 403 of a request with ``retry_403``, is treated as temporary.
 
 A new API server, a rotated token or a new RoleBinding can cause one briefly. A longer time would
 delay the error about a real lack of permission.
@@ -69,7 +71,10 @@ class Forbidden(Denied):
 
 
 class DeniedForNow(NotReadyYet):
-    """The API server denies a request (401 or 403), but a later attempt could succeed."""
+    """The API server denies a request (401 or 403), but a later attempt could succeed.
+
+    This is deliberately not a ``Denied``, because callers retry only on ``NotReadyYet``.
+    """
 
     @property
     def denial(self) -> Forbidden:
@@ -85,7 +90,7 @@ class _Request(Struct, frozen=True):
     """The object in words, such as "statefulsets/couchdb in namespace db"."""
     kind: str
     """The ``kind`` that the response must have."""
-    patient: bool
+    retry_403: bool
     """Whether a 403 is treated as temporary at first. A 401 is treated that way regardless."""
 
     def __str__(self) -> str:
@@ -136,12 +141,12 @@ class Kube:
         """The kubeconfig's context at the start of the run, None for the service account."""
         server = self.access.server.rstrip("/")  # as kubectl does. pykube would send two slashes
         self._client = pykube.HTTPClient(pykube.KubeConfig.from_url(server))
-        self._client.session = self._session()
+        self._client.session = self._new_session()
         self._client.session.hooks["response"].append(_require_object)
 
     def statefulset(self, namespace: str, name: str) -> StatefulSet:
         """Returns a StatefulSet."""
-        return parse(self._get(pykube.StatefulSet, namespace, name, patient=True), StatefulSet)
+        return parse(self._get(pykube.StatefulSet, namespace, name, retry_403=True), StatefulSet)
 
     def statefulsets(self, namespace: str | None) -> Sequence[StatefulSet]:
         """Lists the StatefulSets of a namespace, or of all namespaces for None. A 403 is final."""
@@ -149,20 +154,20 @@ class Kube:
 
     def job(self, namespace: str, name: str) -> objects.Metadata:
         """Returns the metadata of a Job."""
-        return parse(self._get(pykube.Job, namespace, name, patient=True), objects.Job).metadata
+        return parse(self._get(pykube.Job, namespace, name, retry_403=True), objects.Job).metadata
 
     def data(self, kind: DataKind, namespace: str, name: str) -> objects.Data:
         """Returns a Secret or a ConfigMap."""
         resource = pykube.Secret if kind is DataKind.SECRET else pykube.ConfigMap
-        return parse(self._get(resource, namespace, name, patient=True), objects.Data)
+        return parse(self._get(resource, namespace, name, retry_403=True), objects.Data)
 
     def service(self, namespace: str, name: str) -> objects.Service:
         """Returns a Service. A 403 is final."""
-        return parse(self._get(pykube.Service, namespace, name, patient=False), objects.Service)
+        return parse(self._get(pykube.Service, namespace, name, retry_403=False), objects.Service)
 
     def endpoints(self, namespace: str, service: str) -> objects.Endpoints:
         """Returns the v1 Endpoints of a Service. A 403 is final."""
-        content = self._get(pykube.Endpoint, namespace, service, patient=False)
+        content = self._get(pykube.Endpoint, namespace, service, retry_403=False)
         return parse(content, objects.Endpoints)
 
     def endpoint_slices(self, namespace: str, service: str) -> list[objects.EndpointSlice]:
@@ -170,8 +175,8 @@ class Kube:
         query = _EndpointSlice.objects(self._client, namespace=namespace)
         query = query.filter(selector={"kubernetes.io/service-name": service})
         subject = f"endpointslices of Service {service} in namespace {namespace}"
-        request = _Request("list", subject, "EndpointSliceList", patient=False)
-        return parse(self._read(request, lambda: query.response), objects.EndpointSliceList).items
+        request = _Request("list", subject, "EndpointSliceList", retry_403=False)
+        return parse(self._send(request, lambda: query.response), objects.EndpointSliceList).items
 
     def pvcs(self, namespace: str) -> list[objects.Pvc]:
         """Lists the PersistentVolumeClaims of a namespace. A 403 is final."""
@@ -205,7 +210,7 @@ class Kube:
             return msgspec.json.decode(answer.content, type=Json)
 
         subject = f"statefulsets/scale of {name} in namespace {namespace}"
-        self._read(_Request("patch", subject, "Scale", patient=False), send)
+        self._send(_Request("patch", subject, "Scale", retry_403=False), send)
 
     def create_data(
         self, kind: DataKind, namespace: str, name: str, data: Mapping[str, str]
@@ -226,7 +231,7 @@ class Kube:
 
         subject = f"{plural}/{name} in namespace {namespace}"
         try:
-            self._read(_Request("create", subject, kind, patient=True), send)
+            self._send(_Request("create", subject, kind, retry_403=True), send)
         except Conflict:
             return False
         return True
@@ -235,10 +240,10 @@ class Kube:
         query = resource.objects(self._client, namespace=namespace or pykube.all)
         place = f"namespace {namespace}" if namespace else "all namespaces"
         subject = f"{resource.endpoint} in {place}"
-        request = _Request("list", subject, f"{resource.kind}List", patient=False)
-        return self._read(request, lambda: query.response)
+        request = _Request("list", subject, f"{resource.kind}List", retry_403=False)
+        return self._send(request, lambda: query.response)
 
-    def _session(self) -> requests.Session:
+    def _new_session(self) -> requests.Session:
         """Returns a replacement for pykube's HTTP session.
 
         pykube's own session limits neither the duration nor the size of a response, and reads
@@ -249,20 +254,21 @@ class Kube:
         return session
 
     def _get(
-        self, resource: type[NamespacedAPIObject], namespace: str, name: str, *, patient: bool
+        self, resource: type[NamespacedAPIObject], namespace: str, name: str, *, retry_403: bool
     ) -> Json:
         query = resource.objects(self._client, namespace=namespace)
         subject = f"{resource.endpoint}/{name} in namespace {namespace}"
         kind = "Endpoints" if resource is pykube.Endpoint else resource.kind  # pykube misspells it
-        request = _Request("get", subject, kind, patient)
-        return self._read(request, lambda: query.get_by_name(name).obj)
+        request = _Request("get", subject, kind, retry_403)
+        return self._send(request, lambda: query.get_by_name(name).obj)
 
-    def _read(self, request: _Request, query: Callable[[], Json]) -> Json:
+    def _send(self, request: _Request, query: Callable[[], Json]) -> Json:
         """Sends a request by calling ``query``, and converts any failure to one of our errors."""
+        # A request must not outlast the command's own deadline.
         self._client.timeout = self._deadline.cap(self._settings.request_timeout)
         try:
             content = query()
-            # Status 200 stands for a successful response that is not the requested object.
+            # The real status is no longer known here. `_failure` reports 200 as a wrong object.
             if content["kind"] != request.kind:
                 raise _Unexpected(200)  # noqa: TRY301
         except Exception as error:  # noqa: BLE001 - an answer may be wrong in any way
@@ -289,15 +295,15 @@ class Kube:
             case _Unexpected(status=403):
                 user = "service account" if self.context is None else "kubeconfig's user"
                 text = f"Forbidden: cannot {request}. Grant this permission to the {user}."
-                return self._denial(request, text) if request.patient else Forbidden(text)
+                return self._denial(request, text) if request.retry_403 else Forbidden(text)
             case _Unexpected(status=status):
                 answer = "no Kubernetes object" if status == 200 else f"status {status}"
                 return InvalidAnswer(
                     f"Failed to {request}: {api} returned {answer}. Check the API server."
                 )
-        way = "the proxy" if proxy else "the network, any NetworkPolicy for egress,"
+        suspects = "the proxy" if proxy else "the network, any NetworkPolicy for egress,"
         return ApiUnavailable(
-            f"Cannot reach {api} to {request}: {explain(error)}. Check {way} and the "
+            f"Cannot reach {api} to {request}: {explain(error)}. Check {suspects} and the "
             "server's address."
         )
 

@@ -9,7 +9,8 @@ We also recognize values with which no login can work, such as a password hash, 
 like an unfilled template, such as ``${PASSWORD}``, so that the user learns the likely cause.
 
 During a password rotation, some nodes still have the previous user or password. The user can supply
-these *former* credentials in two additional variables (docs/how-to/rotation.md).
+these *former* credentials in COUCHDB_FORMER_USER and COUCHDB_FORMER_PASSWORD
+(docs/how-to/rotation.md).
 """
 
 import re
@@ -36,7 +37,8 @@ _PAIRS = (
     _Pair("COUCHDB_USER", "COUCHDB_PASSWORD"),  # the official image's names
 )
 
-FIX = "Set COUCHDB_USER and COUCHDB_PASSWORD for couchdiscover itself."
+_FIX = "Set COUCHDB_USER and COUCHDB_PASSWORD for couchdiscover itself."
+"""Ends the messages about credentials that are missing or unusable."""
 
 _HASH = re.compile(r"-(hashed|pbkdf2)[-:]")
 """Matches the start of a password hash (CouchDB's source, src/couch/src/couch_passwords.erl)."""
@@ -51,9 +53,9 @@ _NOT_UTF8 = re.compile("[\ud800-\udfff]")
 _PLACEHOLDER = re.compile(
     r"""
       .* ( \$\{.+\} | \{\{.+\}\} ) .*         # contains a template: ${NAME}, {{ .Values.x }}
-    | (\$|[A-Z]{3,}) ( \(.+\) | \[.+\] )      # is a call: $(NAME), ENC[…]
-    | <.+>                                    # is a gap: <password>, <path:…>
-    | vault:.+ | [a-z][a-z0-9+-]+:\S*/\S*     # is a place: vault:…, ref+awssecrets://…
+    | (\$|[A-Z]{3,}) ( \(.+\) | \[.+\] )      # a substitution or cipher: $(NAME), ENC[…]
+    | <.+>                                    # angle brackets: <password>, <path:…>
+    | vault:.+ | [a-z][a-z0-9+-]+:\S*/\S*     # a secret store: vault:…, ref+awssecrets://…
     """,
     re.VERBOSE,
 )
@@ -65,8 +67,8 @@ class Administrator(Struct, frozen=True):
     """The credentials that were found for CouchDB's administrator."""
 
     credentials: Credentials
-    placeholder: str | None = None
-    """The source of a value that looks like an unfilled placeholder, or None if neither does."""
+    placeholder_source: str | None = None
+    """Where the password or the user name comes from, if it looks like an unfilled placeholder."""
 
 
 def placeholder_message(source: str) -> str:
@@ -120,7 +122,7 @@ def container_administrator(
     raise InvalidConfig(
         "No CouchDB credentials: neither couchdiscover nor container "
         f"{environment.container.name} has COUCHDB_USER and COUCHDB_PASSWORD, or one of them is "
-        f"empty. {FIX}"
+        f"empty. {_FIX}"
     )
 
 
@@ -135,12 +137,14 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
             continue
         _validate(user, password)
         former = _find_former(get, user, password)
-        for variable, value in {pair.password: password, pair.user: user}.items():
+        # If both values look like placeholders, we report only the password.
+        for variable, value in ((pair.password, password), (pair.user, user)):
             if _PLACEHOLDER.fullmatch(value.text):
-                # The message about a failed login quotes the source, so the hint goes there.
+                # The message about a failed login says where the password comes from. We append
+                # our suspicion to that description, so that the user sees it in the same message.
                 source = f"{password.source} (likely cause: {variable} looks like a placeholder)"
                 credentials = Credentials(user.text, password.text, source, former)
-                return Administrator(credentials, value.source)
+                return Administrator(credentials, placeholder_source=value.source)
         return Administrator(Credentials(user.text, password.text, password.source, former))
     return None
 
@@ -171,7 +175,7 @@ def _validate(user: Value, password: Value) -> None:
             "the name, and both must be UTF-8. Change them."
         )
     if _HASH.match(password.text):
-        raise InvalidConfig(f"Cannot log in: {password.source} is a hash, not a password. {FIX}")
+        raise InvalidConfig(f"Cannot log in: {password.source} is a hash, not a password. {_FIX}")
 
 
 def _stored_value(value: Value | None) -> Value | None:

@@ -5,7 +5,8 @@ kubectl forwards. Such a forward is fragile: kubectl exits when a connection fai
 for example while CouchDB restarts, and it can also keep running after its connection is gone.
 Before each request, we therefore check the pod's kubectl process, and replace it if necessary.
 
-This module uses the real clock instead of the program's clock, because kubectl is a real process.
+Elsewhere, couchdiscover uses a clock that can be simulated. This module uses the real one, because
+kubectl is a real process.
 """
 
 import contextlib
@@ -32,7 +33,7 @@ RETRY_FORWARD_SECONDS = 1.0
 """The minimum interval between two starts of kubectl for one pod, because each start costs CPU time
 and several requests to the API server."""
 
-SILENCES = 3
+MAX_UNANSWERED = 3
 """After how many consecutive requests without a response we replace kubectl, which does not notice
 by itself that its connection is gone, for example after a laptop has slept."""
 
@@ -40,7 +41,12 @@ GUARD = 'exec 3<&0; (read -r _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" </dev
 """A shell script that runs a command, and kills its process group when standard input is closed.
 
 We hold the other end of that input. The operating system closes it even if couchdiscover is killed
-and cannot clean up, so no kubectl process outlives us.
+and cannot clean up, so no kubectl process outlives us. The script has three parts:
+
+1. ``exec 3<&0`` saves standard input, because a shell gives background jobs /dev/null instead.
+2. The background job blocks until that input is closed. ``kill -9 0`` then kills the whole process
+   group, so the script must run in a group of its own.
+3. ``exec "$@"`` replaces the shell with the command, which does not inherit the input.
 """
 
 _LISTENING = re.compile(rf"Forwarding from {re.escape(LOOPBACK)}:([0-9]+) ")
@@ -56,7 +62,7 @@ class _Forward:
     ) -> None:
         self.address = address
         self.started_at = time.monotonic()
-        self.silences = 0
+        self.unanswered = 0
         self._port: int | None = None
         self._last_line = "it did not start in time"
         self._has_result = threading.Event()
@@ -69,7 +75,9 @@ class _Forward:
             stderr=subprocess.STDOUT,
             text=True,
             errors="replace",
-            start_new_session=True,  # Ctrl-C must not end it before the run has released its lease
+            # GUARD needs its own process group. That also shields kubectl from Ctrl-C, after which
+            # we still need the forward to release the lock that we hold in CouchDB.
+            start_new_session=True,
         )
         threading.Thread(target=self._read_output, daemon=True).start()
 
@@ -96,7 +104,7 @@ class _Forward:
         """Whether kubectl has exited, has not started in time, or no longer delivers responses."""
         if not self._has_result.is_set():
             return time.monotonic() - self.started_at >= LISTEN_SECONDS
-        return self._port is None or self.silences >= SILENCES
+        return self._port is None or self.unanswered >= MAX_UNANSWERED
 
     def local_address(self) -> Address:
         """Waits until kubectl listens, and returns the local address. Raises OSError or Denied."""
@@ -109,14 +117,17 @@ class _Forward:
                 "pods/portforward and `get` on pods, or run this command in a Job."
             )
         if self._last_line == _LOST:
-            # Use the same text as for the request that made kubectl exit, so it is logged once.
+            # `explain` in net/http.py gives the same text to the request that made kubectl exit,
+            # so that the two failures are logged only once.
             raise OSError(errno.ENOTCONN, "connection closed without an answer")
         raise OSError(errno.ENOTCONN, f"kubectl port-forward failed: {self._last_line[-160:]}")
 
     def stop(self) -> None:
         """Kills kubectl and every process that it has started."""
         assert self._process.stdin is not None  # noqa: S101
-        with contextlib.suppress(OSError):  # GUARD keeps the group's ID from being reused
+        # Even if kubectl has exited, GUARD's background job keeps the group alive, so its ID cannot
+        # belong to unrelated processes by now.
+        with contextlib.suppress(OSError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.stdin.close()
         self._process.wait()
@@ -156,6 +167,10 @@ class PortForwards(Route):
         self._is_closed = False
 
     def local_address(self, pod: str, address: Address) -> Address:
+        """Returns the local end of the pod's forward. Starts kubectl if needed, and waits for it.
+
+        Raises OSError if the pod is unreachable at the moment, and Denied without the permission.
+        """
         with self._mutex:
             if self._is_closed:
                 raise OSError(errno.ENOTCONN, "the run has ended")
@@ -182,8 +197,9 @@ class PortForwards(Route):
         return forward
 
     def note(self, pod: str, *, has_answered: bool) -> None:
+        """Counts a pod's consecutive unanswered requests, which reveal a dead forward."""
         if forward := self._forwards.get(pod):
-            forward.silences = 0 if has_answered else forward.silences + 1
+            forward.unanswered = 0 if has_answered else forward.unanswered + 1
 
     def close(self) -> None:
         with self._mutex:

@@ -5,7 +5,8 @@ StatefulSet. The status contains only counters, however, so some answers are ind
 a terminating pod shows only as a replica that is counted for no revision. The meaning of the
 counters is taken from Kubernetes' pkg/controller/statefulset/stateful_set_control.go.
 
-The pod template shows which container runs CouchDB, which volumes it has, and whether it can start.
+The first half of the class interprets the status. The second half reads the pod template, which
+shows which container runs CouchDB, which volumes it has, and whether it can start.
 """
 
 import re
@@ -19,10 +20,10 @@ from couchdiscover.kube.topology import Volume
 
 COUCHDB_PORT = 5984
 
-_READ_ONLY = {"configMap", "secret", "projected", "downwardAPI", "image"}
+_READ_ONLY_KINDS = {"configMap", "secret", "projected", "downwardAPI", "image"}
 """The kinds of volumes that are always read-only."""
 
-_OF_ONE_POD = {"emptyDir", "ephemeral", "csi"}
+_POD_LIFETIME_KINDS = {"emptyDir", "ephemeral", "csi"}
 """The kinds of volumes that Kubernetes creates and deletes together with a pod."""
 
 LONGEST_NAME = 52
@@ -34,7 +35,7 @@ characters.
 
 OWN_LABEL = "couchdiscover/statefulset"
 """A label whose value is the StatefulSet's name. The chart couchdb-cluster sets it on its objects,
-and Kubernetes copies it to the PVCs."""
+and Kubernetes copies it to the PVCs. Other modules recognize the chart's objects by it."""
 
 
 class StatefulSet(Object):
@@ -72,33 +73,39 @@ class StatefulSet(Object):
 
     @property
     def named_namespaces(self) -> frozenset[str]:
-        """The namespaces in the template's host names, such as "db" in couchdb.db.svc."""
+        """The namespaces in the template's host names, such as "db" in couchdb.db.svc.
+
+        We search the commands, arguments and variables. A member in such a namespace is an intended
+        peer, rather than a leftover from the cluster that a volume was cloned from.
+        """
         pod = self.spec.template.spec
         containers = [*pod.containers, *pod.init_containers]
         texts = "\n".join(text for container in containers for text in container.texts)
         return frozenset(re.findall(r"\.([a-z0-9-]+)\.svc\b", texts))
 
     @property
-    def outdated(self) -> bool:
+    def has_outdated_pods(self) -> bool:
         """Whether an expected pod may still run an older template."""
         status = self.status
         if status.observed_generation is None:
             return False  # no pod exists yet
         if status.observed_generation < self.metadata.generation:
             return True  # the controller has not seen the latest change, so its counters are stale
+        if not status.update_revision:
+            return False  # the controller has not counted the pods by revision yet
         # Pods that do not exist yet, or that a scale-down is removing, need no update.
-        expected = min(status.replicas, self.spec.replicas) if status.update_revision else 0
+        expected = min(status.replicas, self.spec.replicas)
         return status.updated_replicas < expected
 
-    def has_present_template(self, ordinal: int) -> bool:
-        """Whether the status shows that the pod with this ordinal has the current template.
+    def pod_has_latest_template(self, ordinal: int) -> bool:
+        """Whether the status shows that the pod with this ordinal has the latest template.
 
         The status says only how many pods are updated. But a rolling update proceeds from the
         highest ordinal downwards, so with 3 pods of which 1 is updated, that pod must be the last
         one.
         """
         status = self.status
-        if not self.outdated:
+        if not self.has_outdated_pods:
             return True
         is_counted = status.observed_generation == self.metadata.generation
         if not is_counted or self.spec.update_strategy.type != "RollingUpdate":
@@ -116,7 +123,7 @@ class StatefulSet(Object):
         if strategy.type != "RollingUpdate" or strategy.rolling_update.get("partition"):
             return False
         revisions_differ = status.update_revision not in ("", status.current_revision)
-        return self.outdated or (revisions_differ and self.created_count is not None)
+        return self.has_outdated_pods or (revisions_differ and self.created_count is not None)
 
     @property
     def age(self) -> float | None:
@@ -150,18 +157,24 @@ class StatefulSet(Object):
     def container(self, wanted: str | None) -> Container:
         """Returns the container that runs CouchDB, which may be a native sidecar.
 
-        Unless a name is ``wanted``, we take the first of these rules that matches exactly one
-        container: it is named "couchdb", it has a CouchDB image and is not idle, it is not idle, or
-        it is the only one. These rules skip Nouveau containers. Raises InvalidConfig if the
-        container cannot be determined.
+        If a name is ``wanted``, only that name matches. Otherwise we ignore the containers of
+        Nouveau (CouchDB's search server), and take the first rule that matches exactly one:
+
+        1. It is named "couchdb".
+        2. It has a CouchDB image and is *busy*, which means that it does more than sleep.
+        3. It is busy.
+        4. It is the only container.
+
+        Raises InvalidConfig if no rule does.
         """
-        containers = self.spec.template.spec.long_running
+        containers = self.spec.template.spec.long_running  # ordinary ones and native sidecars
         if not wanted:
             containers = self._without_search_servers(containers)
         by_name = [container for container in containers if container.name == (wanted or "couchdb")]
         busy = [container for container in containers if not images.is_idle(container)]
         by_image = [container for container in busy if images.is_couchdb(container)]
-        for candidates in [by_name] if wanted else [by_name, by_image, busy, containers]:
+        rules = [by_name] if wanted else [by_name, by_image, busy, containers]
+        for candidates in rules:
             if len(candidates) == 1:
                 return candidates[0]
         names = ", ".join(sorted(container.name for container in containers)) or "none"
@@ -193,7 +206,7 @@ class StatefulSet(Object):
                 return init.name
         return None
 
-    def restarts_couchdiscover(self) -> str | None:
+    def container_that_would_restart(self) -> str | None:
         """Returns the name of a container that runs only ``couchdiscover run``, or None.
 
         That command exits, so Kubernetes would restart an ordinary container or native sidecar
@@ -202,12 +215,12 @@ class StatefulSet(Object):
         containers = filter(images.only_runs_couchdiscover, self.spec.template.spec.long_running)
         return next((container.name for container in containers), None)
 
-    def obstacle(self, container: Container, sets: Callable[[str], object]) -> str:
+    def obstacle(self, container: Container, is_variable_set: Callable[[str], object]) -> str:
         """Explains why no pod of this template can start. Returns "" if we know of no reason.
 
         A Ready pod proves that the template works, except during a rollout, when that pod may have
-        the previous template. ``sets`` returns whether the container sets the variable with a given
-        name.
+        the previous template. ``is_variable_set`` returns whether the container sets the
+        environment variable with a given name.
         """
         if self.status.ready_replicas and not self.rollout:
             return ""
@@ -217,7 +230,7 @@ class StatefulSet(Object):
                 f"characters. Use a name of at most {LONGEST_NAME} characters"
             )
         context = self.spec.template.spec.security_context | container.security_context
-        return images.start_obstacle(container, context, self.volumes(container), sets)
+        return images.start_obstacle(container, context, self.volumes(container), is_variable_set)
 
     def volumes(self, container: Container) -> dict[str, Volume]:
         """Returns a container's volumes by mount path, with whether each is persistent or shared.
@@ -233,17 +246,19 @@ class StatefulSet(Object):
             for volume in self.spec.template.spec.volumes
         }
         templates = [template.metadata.name for template in self.spec.volume_claim_templates]
-        kinds |= dict.fromkeys(templates, "")  # the kind "" comes out as persistent and not shared
+        # Claim templates, like mounts of undeclared volumes, get the kind "". It is in neither set
+        # of kinds, so they come out as persistent, and `shared=""` means that none is shared.
+        kinds |= dict.fromkeys(templates, "")
         volumes = {}
         for mount in container.volume_mounts:
             kind = kinds.get(mount.name, "")
-            is_shared = not (kind in _OF_ONE_POD or mount.sub_path_expr)
+            ends_with_pod = kind in _POD_LIFETIME_KINDS
             volumes[mount.mount_path] = Volume(
                 # A hostPath keeps the data only if the pod returns to the same machine.
-                None if kind == "hostPath" else kind not in _OF_ONE_POD,
-                kind if is_shared else "",
-                mount.read_only or kind in _READ_ONLY,
-                mount.name if mount.name in templates else "",
+                persistent=None if kind == "hostPath" else not ends_with_pod,
+                shared="" if ends_with_pod or mount.sub_path_expr else kind,
+                read_only=mount.read_only or kind in _READ_ONLY_KINDS,
+                pvc_template=mount.name if mount.name in templates else "",
             )
         return volumes
 

@@ -37,7 +37,8 @@ class Target(Struct, frozen=True):
     namespace: str
     statefulset: str
     own_pod: PodIdentity | None
-    """The pod in which this process runs, or None if the scope is ``statefulset``."""
+    """The pod in which the command runs, if it is responsible only for that pod's node. None if the
+    scope is ``statefulset``, even if the process does run in a CouchDB pod."""
     cluster_domain: str
     """The DNS domain of the Kubernetes cluster, usually cluster.local."""
 
@@ -55,28 +56,31 @@ def find_target(settings: Settings, kube: Kube) -> Target:
     if not is_subdomain(namespace):
         raise InvalidConfig(f"Invalid namespace {namespace!r}. Set --namespace.")
     if statefulset is None:
+        hint = statefulset_hint(kube, namespace)
         raise InvalidConfig(
             f"Cannot tell which StatefulSet to use: {socket.gethostname()} is not a StatefulSet "
-            f"pod. Set --statefulset or COUCHDISCOVER_STATEFULSET. {suggest(kube, namespace)}"
+            f"pod. Set --statefulset or COUCHDISCOVER_STATEFULSET. {hint}"
         )
     # A pod of another StatefulSet or namespace is not one of the target's pods.
-    if own and (own.statefulset, own_namespace or namespace) != (statefulset, namespace):
-        own = None
-    own = own if _scope(settings, statefulset, own) is Scope.POD else None
-    return Target(namespace, statefulset, own, settings.cluster_domain or _searched_domain())
+    is_in_namespace = not own_namespace or own_namespace == namespace
+    target_pod = own if own and own.statefulset == statefulset and is_in_namespace else None
+    is_pod_scope = _scope(settings, statefulset, target_pod) is Scope.POD
+    domain = settings.cluster_domain or _domain_from_resolv_conf()
+    return Target(namespace, statefulset, target_pod if is_pod_scope else None, domain)
 
 
-def suggest(kube: Kube, namespace: str) -> str:
+def statefulset_hint(kube: Kube, namespace: str) -> str:
     """Returns a hint for a user who gave a wrong StatefulSet name, or none.
 
     With a kubeconfig, the hint lists the StatefulSets that run CouchDB, from all namespaces if the
     user may list those. A service account is not meant to list StatefulSets, so we do not try. If
     we find none, the hint says that Deployments are not supported.
     """
-    # None stands for all namespaces. A service account has no context.
-    for place in (None, namespace) if kube.context is not None else ():
+    if kube.context is None:  # we use a service account
+        return NO_DEPLOYMENTS
+    for searched in (None, namespace):  # None stands for all namespaces
         with suppress(CouchdiscoverError):
-            found = [found.metadata for found in kube.statefulsets(place) if found.has_couchdb]
+            found = [each.metadata for each in kube.statefulsets(searched) if each.has_couchdb]
             found.sort(key=lambda other: (other.namespace != namespace, other.namespace))
             options = [f"`-n {other.namespace} -s {other.name}`" for other in found]
             if len(options) > SUGGESTED:
@@ -91,8 +95,8 @@ def runs_beside_main_process(environment: Mapping[str, str]) -> bool:
 
     This matters because a container ends when its main process does. A hook, ``kubectl exec`` and
     the child of a script have other PIDs, as do all processes of a pod with
-    ``shareProcessNamespace`` or ``hostPID``. The result is false outside a container, as in a
-    rehearsal (``demo --manifest``).
+    ``shareProcessNamespace`` or ``hostPID``. The result is false outside a container, as when
+    ``demo --manifest`` simulates a pod.
     """
     return "KUBERNETES_SERVICE_HOST" in environment and os.getpid() != 1
 
@@ -121,12 +125,13 @@ def _scope(settings: Settings, statefulset: str, own: PodIdentity | None) -> Sco
     return scope
 
 
-def _searched_domain() -> str:
+def _domain_from_resolv_conf() -> str:
     """Returns the cluster domain from the search list in /etc/resolv.conf, or else the default."""
     try:
         text = RESOLV_CONF.read_text(errors="replace")
     except OSError:
         return DEFAULT_DOMAIN
-    # In a pod, the line reads "search NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN".
+    # In a pod, the line reads "search NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN". The pattern skips
+    # any leading entries, and captures DOMAIN from the entry that begins with "svc.".
     match = re.search(r"^search\s(?:.*\s)??svc\.(\S+?)\.?(?:\s|$)", text, re.MULTILINE)
     return match[1] if match and is_subdomain(match[1]) else DEFAULT_DOMAIN

@@ -40,9 +40,14 @@ class Clock:
 class Deadline:
     """The time at which a command gives up. Only ``engine/watchdog.py`` moves it.
 
-    A deadline of 0 ``seconds`` is special, and means "look, but do not wait". It has passed from
-    the start, but it does not shorten requests or sleeps, so that the command can still read the
-    cluster. Commands that never start the watchdog, such as ``plan``, keep such a deadline.
+    It works in one of two modes:
+
+    * Normally, ``cap`` and ``sleep`` shorten requests and pauses so that they end by the deadline.
+    * With 0 ``seconds``, the command makes a *single attempt*: it does not wait for the cluster to
+      change, although it can still re-read the cluster to confirm a finding. The deadline has
+      ``passed`` from the start, but ``cap`` and ``sleep`` shorten nothing, because the attempt
+      would otherwise have no time. Commands that never start the watchdog, such as ``plan``, stay
+      in this mode.
     """
 
     def __init__(self, seconds: float, clock: Clock) -> None:
@@ -52,6 +57,7 @@ class Deadline:
     def restart(self, seconds: float) -> None:
         """Moves the deadline to ``seconds`` from now."""
         self.allows_waiting = seconds != 0
+        """Whether the command may wait for the cluster to change. False for a single attempt."""
         self._end = self._clock.now() + seconds
 
     @property
@@ -66,11 +72,14 @@ class Deadline:
 
     @property
     def has_run_out(self) -> bool:
-        """Whether requests now get almost no time, so that their failures mean nothing."""
+        """Whether requests now get almost no time, so that their failures mean nothing.
+
+        Unlike ``passed``, this is never true for a single attempt.
+        """
         return self.allows_waiting and self.passed
 
     def cap(self, seconds: float) -> float:
-        """Shortens a timeout in seconds to the time that is left, if the deadline allows waiting.
+        """Shortens a timeout in seconds to the time that is left, except in a single attempt.
 
         The shortened timeout is at least 10 ms, because 0 is not a usable timeout for a socket.
         """
@@ -79,7 +88,7 @@ class Deadline:
         return max(0.01, min(seconds, self.seconds_left))
 
     def sleep(self, seconds: float) -> None:
-        """Sleeps for ``seconds``, but not beyond the deadline, unless that is the special 0."""
+        """Sleeps for ``seconds``, but not beyond the deadline. A single attempt sleeps in full."""
         if not self.allows_waiting:
             self._clock.sleep(seconds)
         elif not self.passed:

@@ -10,8 +10,15 @@ We therefore give up only after a last login that follows a pause. Wherever a co
 show us the configuration of the node in question, we rely on that instead: it reveals whether the
 password is hashed yet, and whether the hash matches.
 
-*Former* credentials are the previous ones, which can be configured in addition while the password
-is being changed. A *rollout* is Kubernetes replacing the pods one by one.
+While a password is being changed, the user can configure the *former* credentials in addition to
+the current ones, so that a node may accept either.
+
+The file has three independent parts, which ``observer.py`` calls:
+
+1. ``Logins`` paces the logins to one pod, and decides when to give up.
+2. ``prepare_logins`` and ``is_still_hashing`` read a node's password hashes without logging in to
+   it. They go through a *witness*: a node that has accepted our login and is connected to that one.
+3. ``wrong_credentials`` and ``explain_refusal`` tell the operator what to fix.
 """
 
 import math
@@ -40,7 +47,7 @@ from couchdiscover.observe.readers import is_refusal
 
 LOGIN_TRIES = 2
 """The failed logins after which a command gives up on a node. Two commands with a wrong password
-thus stay below CouchDB's limit of five. A previous password is tried once in addition."""
+thus stay below CouchDB's limit of five. The former password is tried once in addition."""
 
 POD_LOGIN_TRIES = 3
 """The same for ``run`` in a pod, which starts together with CouchDB and therefore often sends its
@@ -48,7 +55,8 @@ first login too early. The additional login follows quickly, so that the pod's s
 """
 
 LOGIN_PAUSE = 1.0
-"""Seconds between two logins, unless the second is the last one."""
+"""Seconds between a failed login and the next one, unless that is the last. We pause because a node
+on its first start rejects the right password for a moment."""
 
 LAST_LOGIN_PAUSE = 5.0
 """Seconds before the last login. A longer pause would tolerate slower nodes, but would also delay
@@ -57,57 +65,73 @@ every command that meets a starting node. Hashing took up to 2.3 s on a busy mac
 LOCKOUT_SECONDS = 300.0
 """The period over which CouchDB adds up failed logins (``[chttpd_auth_lockout]``)."""
 
+_LOCKED = 403
+"""The status with which CouchDB responds to a login for a locked account."""
+
 SIGNED_SESSION_SECONDS = 60
 """Seconds for which a session that we sign is valid. It only has to last until the member's first
 response, in which CouchDB replaces a session that is about to expire."""
 
 
+# --- Pacing the logins ---
+
+
 def login_tries(pool: ReaderPool, *, is_in_pod: bool) -> int:
     """Returns after how many failed logins a command gives up on a node."""
-    if not pool.deadline.allows_waiting:
+    if not pool.deadline.allows_waiting:  # a second login would need a pause
         return 1
     return POD_LOGIN_TRIES if is_in_pod else LOGIN_TRIES
 
 
 class Logins(Struct):
-    """The history of our logins to one pod, which determines when we may try again."""
+    """The history of our logins to one pod, which determines when we may try again.
+
+    The caller asks ``blocking_failure`` before each login. After a failed one, it calls
+    ``count_failure`` and then ``schedule_retry``. If it tries other credentials right away, it
+    calls only ``count_failure``.
+
+    For example, with three tries, the logins are sent after about 0, 1 and 6 seconds. If all three
+    fail outside a rolling update, we give up on the pod until it gets another address.
+    """
 
     clock: Clock
-    last_refusal: UnavailableNode | None = None
+    last_failure: UnavailableNode | None = None
     """The result of the last failed login, which we repeat until ``next_login_at``."""
     next_login_at: float = -math.inf
-    """The earliest time for another login. Infinite if we have given up."""
-    times: list[float] = field(default_factory=list)
-    """When recent logins failed, in seconds on ``clock``. The single attempt with the previous
-    password is recorded separately."""
+    """The earliest time for another login, set by ``schedule_retry``. Infinite if we gave up."""
+    failure_times: list[float] = field(default_factory=list)
+    """When recent logins failed, in seconds on ``clock``. ``count_failure`` adds the new ones, and
+    drops those that CouchDB has forgotten."""
     last_tried: Credentials | None = None
-    """The credentials of the last login, which we try first the next time."""
-    _former_refused_at: float = -math.inf
+    """The credentials of the latest login, which the caller stores here and tries first."""
+    _former_failed_at: float = -math.inf
+    """When the single try with the former password failed. It is not in ``failure_times``."""
 
     @property
     def has_refused_former(self) -> bool:
-        """Whether the previous password has failed within the lockout period.
+        """Whether the former password has failed within the lockout period.
 
         One attempt is enough. A node rejects a correct password only during its first start, and
         such a node has the current password.
         """
-        return self.clock.now() - self._former_refused_at < LOCKOUT_SECONDS
+        return self.clock.now() - self._former_failed_at < LOCKOUT_SECONDS
 
-    def refusal(self, pod: Pod) -> UnavailableNode | None:
+    def blocking_failure(self, pod: Pod) -> UnavailableNode | None:
         """Returns the result of the last failed login if we must not log in now, otherwise None.
 
-        If the pod has moved to another address, it is a new pod, so we forget the failures.
+        This also resets the history if the pod has moved to another address, because it is then a
+        new pod, whose node has counted no failures.
         """
-        refusal = self.last_refusal
-        if refusal is None:
+        failure = self.last_failure
+        if failure is None:
             return None
         # A pod without an address may only be unready, and return with the same address.
-        if pod.addresses and refusal.address not in pod.addresses:
-            self.last_refusal, self.times, self._former_refused_at = None, [], -math.inf
+        if pod.addresses and failure.address not in pod.addresses:
+            self.last_failure, self.failure_times, self._former_failed_at = None, [], -math.inf
             return None
-        return refusal if self.clock.now() < self.next_login_at else None
+        return failure if self.clock.now() < self.next_login_at else None
 
-    def refuse(
+    def schedule_retry(
         self,
         address: Address,
         failure: ErrorAnswer,
@@ -118,38 +142,45 @@ class Logins(Struct):
     ) -> UnavailableNode:
         """Schedules the next login after a failure, and returns the resulting ``UnavailableNode``.
 
-        Call ``count_refusal`` first. We give up after ``tries`` failures, or if the account is
-        locked. During a rollout, only a lock is final, because the password may be changing from
-        pod to pod. Once the tries are used up, the next login then waits for a new pod, for new
-        credentials, or until CouchDB has forgotten the failures.
+        ``failure`` is CouchDB's response, and ``refusal`` is its explanation for the operator. We
+        give up if the account is locked, or after ``tries`` failures. With ``rollout``, a rolling
+        update may still bring the right password, so used-up tries only cause a long pause. That
+        pause ends early for a new pod or new credentials.
         """
-        is_locked = failure.status == 403
-        pause = LAST_LOGIN_PAUSE if len(self.times) == tries - 1 else LOGIN_PAUSE
-        self.next_login_at = self.clock.now() + pause
-        message = f"to accept the credentials: {refusal.reason}"
-        self.last_refusal = UnavailableNode(message, address, refusal=refusal)
-        if rollout and not is_locked:
-            if len(self.times) >= tries:
-                # Wait until the oldest of the last `tries` failures has left the lockout period.
-                self.next_login_at = self.times[-tries] + LOCKOUT_SECONDS
-        elif is_locked or len(self.times) >= tries:
+        is_locked = failure.status == _LOCKED
+        is_out_of_tries = len(self.failure_times) >= tries
+        message = f"to accept the credentials: {refusal.reason}"  # follows "Waiting for POD"
+        if is_locked or (is_out_of_tries and not rollout):
             self.next_login_at = math.inf
-            self.last_refusal = UnavailableNode(message, address, Unavailability.DENIED, refusal)
-        return self.last_refusal
+            self.last_failure = UnavailableNode(message, address, Unavailability.DENIED, refusal)
+            return self.last_failure
+        if is_out_of_tries:
+            # Wait until the oldest of the last `tries` failures has left the lockout period.
+            self.next_login_at = self.failure_times[-tries] + LOCKOUT_SECONDS
+        else:
+            is_next_last = len(self.failure_times) == tries - 1
+            pause = LAST_LOGIN_PAUSE if is_next_last else LOGIN_PAUSE
+            self.next_login_at = self.clock.now() + pause
+        self.last_failure = UnavailableNode(message, address, refusal=refusal)
+        return self.last_failure
 
-    def count_refusal(self, *, is_former: bool) -> None:
-        """Records a login that has just failed. ``is_former`` means with the previous password."""
+    def count_failure(self, *, is_former: bool) -> None:
+        """Records a login that has just failed. ``is_former`` means with the former password."""
         now = self.clock.now()
         if is_former:
-            self._former_refused_at = now
+            self._former_failed_at = now
         else:
-            self.times = [*(time for time in self.times if now - time < LOCKOUT_SECONDS), now]
+            recent = [time for time in self.failure_times if now - time < LOCKOUT_SECONDS]
+            self.failure_times = [*recent, now]
 
-    def allow_others(self) -> None:
+    def allow_new_credentials(self) -> None:
         """Allows an immediate login with changed credentials, unless we have already given up."""
-        self.last_tried, self._former_refused_at = None, -math.inf
-        if self.last_refusal is not None and self.last_refusal.kind is not Unavailability.DENIED:
-            self.last_refusal = None
+        self.last_tried, self._former_failed_at = None, -math.inf
+        if self.last_failure is not None and self.last_failure.kind is not Unavailability.DENIED:
+            self.last_failure = None
+
+
+# --- Checking password hashes through a witness ---
 
 
 def is_still_hashing(pool: ReaderPool, reader: NodeReader, witness: Node, member: str) -> bool:
@@ -162,27 +193,30 @@ def is_still_hashing(pool: ReaderPool, reader: NodeReader, witness: Node, member
 
 
 def prepare_logins(
-    pool: ReaderPool, reader: NodeReader, own: Node, members: Mapping[Pod, str]
+    pool: ReaderPool, reader: NodeReader, witness: Node, members: Mapping[Pod, str]
 ) -> dict[Pod, list[Credentials]]:
-    """Returns the credentials that each pod could accept, judging by its password hashes.
+    """Returns the credentials that each pod could accept, and prepares sessions for them.
 
-    ``members`` are the pods' node names, ``own`` is a node that is connected to them, and
-    ``reader`` is its reader. A pod is left out if its hashes are unknown.
+    ``members`` are the pods' node names, and ``reader`` is the reader of ``witness``. When we run
+    in a pod, the witness is that pod's own node. A pod is left out if its hashes are unknown.
 
     Checking a hash costs no failed login. That matters because a pod keeps its address when
-    Kubernetes restarts its container, so CouchDB would add up the failures of all attempts. If a
-    hash matches, we also leave a signed session in ``pool``, because a login would only make every
-    member compute the same slow hash again.
+    Kubernetes restarts its container, so CouchDB would add up the failures of all attempts.
     """
-    answers = {pod: _read_config(pool, reader, own, member) for pod, member in members.items()}
+    answers = {pod: _read_config(pool, reader, witness, name) for pod, name in members.items()}
     configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
     hashes_of = {pod: config["admins"] for pod, config in configs.items()}
-    # Without a volume marker (our record that its volume is verified), the node could be serving
-    # empty copies. Its own hash then has to wait until the node is in maintenance mode.
-    if own.volume_marker is not None:
-        _check_hashes_in_parallel(pool, reader, own, [*hashes_of.values()])
+
+    # A volume marker is our record that a volume is verified. Without one, the witness may have
+    # lost its volume, and be serving empty copies until `run` puts it into maintenance mode. That
+    # is urgent, so we do not spend time now on a hash that is only needed later.
+    if witness.volume_marker is not None:
+        _precompute_hashes(pool, reader, witness, [*hashes_of.values()])
     credentials = pool.access.credentials
-    possible = {pod: _matching(credentials, hashes, own) for pod, hashes in hashes_of.items()}
+    possible = {pod: _matching(credentials, hashes, witness) for pod, hashes in hashes_of.items()}
+
+    # A real login would only make each member compute the slow hash that we have just checked. So
+    # we sign a session cookie with the member's secret, and leave it in the pool for later use.
     for pod, candidates in possible.items():
         for candidate in candidates:
             if session := _sign_session(configs[pod], candidate.user, reader.server_time):
@@ -193,7 +227,7 @@ def prepare_logins(
 def _sign_session(config: Sections, user: str, server_time: float) -> SignedSession | None:
     """Returns a session for a user whose password ``_matching`` has not ruled out.
 
-    Returns None if the member needs a real login. That includes a hash that we cannot check,
+    Returns None if the member needs a real login. That includes a hash in an unknown format,
     because a session would then grant access without anybody having verified the password.
     """
     if is_known_hash(config["admins"].get(user, "")) and accepts_sessions(config):
@@ -204,19 +238,19 @@ def _sign_session(config: Sections, user: str, server_time: float) -> SignedSess
     return None
 
 
-def _read_config(pool: ReaderPool, reader: NodeReader, own: Node, member: str) -> Sections | None:
-    """Reads a member's configuration through ``own``. Returns None if that fails.
+def _read_config(pool: ReaderPool, reader: NodeReader, witness: Node, name: str) -> Sections | None:
+    """Reads the configuration of the node ``name`` through the witness, or returns None.
 
-    Once ``own`` has rejected our credentials, we send it no more requests in this observation,
+    Once the witness has rejected our credentials, we send it no more requests in this observation,
     because each of them would be another failed login.
     """
-    if own.name in pool.refusals:
+    if witness.name in pool.refusals:
         return None
     try:
-        return reader.config(member)
+        return reader.config(name)
     except CouchFailure as failure:
         if is_refusal(failure):
-            pool.refusals[own.name] = str(failure)
+            pool.refusals[witness.name] = str(failure)
         return None
 
 
@@ -226,42 +260,50 @@ def _administrators(config: Sections | None) -> Mapping[str, str] | None:
     return (config or {}).get("admins") or None
 
 
-def _check_hashes_in_parallel(
-    pool: ReaderPool, reader: NodeReader, own: Node, of_members: Sequence[Mapping[str, str]]
+def _precompute_hashes(
+    pool: ReaderPool, reader: NodeReader, witness: Node, of_members: Sequence[Mapping[str, str]]
 ) -> None:
-    """Computes the two slow hashes that a restarted pod will need, at the same time.
+    """Checks our password against two slow hashes at the same time, only to fill a cache.
 
-    A restarted node has a different hash than the members. Our password must match the members'
-    hash before we contact them, and the node's own hash before ``run`` replaces it. This function
-    decides nothing: it only saves time, because ``is_hash_of`` caches its results.
+    A node that hashes its plain password again at each start picks a new salt, so a restarted
+    witness has a different hash than the members. We need both checks: that of the members' hash
+    before we contact them, and that of the witness's hash before the command ``run`` overwrites it
+    with the members' hash. ``is_hash_of`` caches the results until then.
     """
     user, password = pool.access.credentials.user, pool.access.credentials.password
-    differing = (hashes for hashes in of_members if not _has_same_hash(own, hashes, user))
-    other_hash = next((hashes[user] for hashes in differing if user in hashes), "")
-    if other_hash and (own_hashes := _administrators(_read_config(pool, reader, own, own.name))):
-        both = [other_hash, own_hashes.get(user, "")]
+    differing = (hashes for hashes in of_members if not _has_same_hash(witness, hashes, user))
+    member_hash = next((hashes[user] for hashes in differing if user in hashes), "")
+    if member_hash and (own := _administrators(_read_config(pool, reader, witness, witness.name))):
+        both = [member_hash, own.get(user, "")]  # the second is the witness's own hash
         pool.runtime.for_each(both, partial(is_hash_of, password), pool.patience)
 
 
-def _has_same_hash(own: Node, hashes: Mapping[str, str], user: str) -> bool:
+def _has_same_hash(witness: Node, hashes: Mapping[str, str], user: str) -> bool:
+    """Whether a member with these ``hashes`` has the same entry for ``user`` as the witness."""
+    # A `Node` keeps only digests of its hashes, so we convert the member's hashes in the same way.
     key = f"admins/{user}"
-    return config_of({"admins": hashes}).hashes.get(key) == own.config.hashes.get(key)
+    return config_of({"admins": hashes}).hashes.get(key) == witness.config.hashes.get(key)
 
 
-def _matching(credentials: Credentials, hashes: Mapping[str, str], own: Node) -> list[Credentials]:
-    """Returns the credentials that a member with these hashes could accept."""
+def _matching(login: Credentials, hashes: Mapping[str, str], witness: Node) -> list[Credentials]:
+    """Returns those of the current and former credentials that a member's ``hashes`` allow."""
+    accepted_by_witness = login.former if witness.has_former_credentials else login
 
     def is_possible(candidate: Credentials) -> bool:
         user = candidate.user
-        if not hashes.get(user):  # a user in `_users` can be an administrator, too
-            return f"admins/{user}" not in own.config.hashes
-        # If `own` has accepted this candidate and the member has the same hash, we can skip the
-        # slow hashing.
-        is_accepted_by_own = (candidate is credentials) != own.has_former_credentials
-        is_known_to_match = is_accepted_by_own and _has_same_hash(own, hashes, user)
-        return is_known_to_match or not is_hash_of_another(candidate.password, hashes[user])
+        if not hashes.get(user):
+            # The member's ini files lack this user. If the witness's do too, the user could be an
+            # administrator in the database `_users`, which we cannot check.
+            return f"admins/{user}" not in witness.config.hashes
+        if candidate is accepted_by_witness and _has_same_hash(witness, hashes, user):
+            return True  # known to match, so we skip the slow hashing
+        # A hash in a format that we cannot compute rules out no password.
+        return not is_hash_of_another(candidate.password, hashes[user])
 
-    return [*filter(is_possible, credentials.candidates)]
+    return [*filter(is_possible, login.candidates)]
+
+
+# --- Explaining a failed login ---
 
 
 def wrong_credentials(pod: Pod, credentials: Credentials) -> UnavailableNode:
@@ -287,7 +329,7 @@ def explain_refusal(reader: NodeReader, failure: ErrorAnswer, access: CouchAcces
         )
         return Refusal("basic authentication is off", (fix,))
     fix = _correct_credentials(access.credentials)
-    fixes = (fix, "Then wait 5 minutes") if failure.status == 403 else (fix,)
+    fixes = (fix, "Then wait 5 minutes") if failure.status == _LOCKED else (fix,)
     return Refusal(failure.reason.rstrip("."), fixes)
 
 

@@ -17,68 +17,88 @@ from couchdiscover.observe.join_conflicts import unknown_revisions
 from couchdiscover.observe.readers import Readers
 
 
+class _Difference(NamedTuple):
+    """A node whose shard map of a database is not the one that CouchDB would keep in a join."""
+
+    node: Node
+    own_map: ShardMap
+    """The node's map. It is either an earlier revision of the preferred map, or unrelated to it."""
+    holder: Node
+    """A node that has the preferred map, and whose revision history shows which is the case."""
+
+
 def find_volume_conflicts(readers: Readers) -> dict[str, str]:
     """Returns, by pod, a message about a database whose documents a join would hide.
 
-    That happens if two maps of a database have no common history. It also happens if the database
-    was created again after the nodes got their new names but before their adoption, because the new
-    map would replace the one that lists the old files. Raises CouchFailure.
+    That happens if two maps of a database have no common history, or as ``_is_replaced_by_mistake``
+    describes. Raises CouchFailure.
     """
     observation = readers.observation
     if len(observation.clusters) < 2:
-        return {}
+        return {}  # there is nothing to join
     differences = _find_differences(observation)
-    maps_by_owner = dict[Node, list[ShardMap]]()
+
+    # Ask each holder about the other nodes' maps. If it does not know a map's revision, that map is
+    # not an ancestor of the preferred one.
+    maps_to_check = dict[Node, list[ShardMap]]()
     for difference in differences:
-        maps_by_owner.setdefault(difference.owner, []).append(difference.older)
-    unknown_by_owner = readers.ask(
-        maps_by_owner,
-        lambda owner: owner.name,
-        lambda reader, owner: unknown_revisions(reader, maps_by_owner[owner]),
+        maps_to_check.setdefault(difference.holder, []).append(difference.own_map)
+    unknown_to = readers.ask(
+        maps_to_check,
+        node_of=lambda holder: holder.name,
+        request=lambda reader, holder: unknown_revisions(reader, maps_to_check[holder]),
     ).or_raise()
+
     conflicts = {}
-    for node, older, owner in differences:
-        latest = observation.maps[older.database]
-        is_on_present_nodes = latest.names & observation.available_names
-        # The suffix is the creation time, so another suffix means another database of this name.
-        is_created_again = older.suffix != latest.suffix and is_on_present_nodes
-        is_unrelated = older.revision in unknown_by_owner[owner].get(older.database, ())
-        if is_unrelated or (is_created_again and not _is_adopted(observation, owner, older)):
-            conflicts[node.pod] = f"{older.database} is another one on {owner.pod}"
+    for node, own_map, holder in differences:
+        is_unrelated = own_map.revision in unknown_to[holder].get(own_map.database, ())
+        if is_unrelated or _is_replaced_by_mistake(observation, own_map, holder):
+            # The message means that the holder has a different database with the same name.
+            conflicts[node.pod] = f"{own_map.database} is another one on {holder.pod}"
     return conflicts
 
 
-def _is_adopted(observation: Observation, node: Node, old_map: ShardMap) -> bool:
-    """Whether the node has a volume marker, and lists none of the map's old names as members.
+def _is_replaced_by_mistake(observation: Observation, old_map: ShardMap, holder: Node) -> bool:
+    """Whether the database was created again on ``holder`` while its old files were unreadable.
 
-    The marker is our record that the volume is verified. If both hold, clients have been able to
-    read the database, and may have deleted it on purpose.
+    For example, after a restore, ``orders`` cannot be read because its map lists the old node
+    names. A client deletes it on couchdb-0 and creates it again. The new map descends from the old
+    one, so a join would keep the new map, and hide the documents that couchdb-1 still stores.
+    """
+    preferred_map = observation.maps[old_map.database]
+    # The suffix is the creation time, so another suffix means another database of this name.
+    is_created_again = old_map.suffix != preferred_map.suffix
+    # A map that lists a running node was written after the nodes got their new names.
+    is_after_rename = bool(preferred_map.names & observation.available_names)
+    # Once the holder was adopted, clients could read the database there, so we take a deletion to
+    # be intended.
+    return is_created_again and is_after_rename and not _is_adopted(observation, holder, old_map)
+
+
+def _is_adopted(observation: Observation, node: Node, old_map: ShardMap) -> bool:
+    """Whether ``adopt`` has taken over the node's volume from the names in ``old_map``.
+
+    The node then has a volume marker (our record of the node to which a volume belongs), and lists
+    none of those old names as members.
     """
     old_names = old_map.names - observation.present_names_for(node)
     return node.volume_marker is not None and not old_names & node.members
 
 
-class _Difference(NamedTuple):
-    """A node whose shard map of a database differs from the one that CouchDB would prefer."""
-
-    node: Node
-    older: ShardMap
-    """The node's own map. It is either an earlier revision of the preferred map, or unrelated."""
-    owner: Node
-    """A node that has the preferred map, and whose revision history can show which is the case."""
-
-
 def _find_differences(observation: Observation) -> list[_Difference]:
+    """Finds the maps that list other copies than the preferred map in ``observation.maps``."""
+    # A node with duplicates has no databases of its own except empty system databases (see
+    # `join_conflicts.py`), so a join cannot hide any of its documents.
     with_duplicates = observation.duplicate_system_databases
     nodes = [node for node in observation.nodes if node.pod not in with_duplicates]
 
-    def owner_of(database: str) -> Node:
-        latest = observation.maps[database].revision
-        holders = (node for node in nodes if database in node.maps)
-        return next(node for node in holders if node.maps[database].revision == latest)
+    def holder_of(database: str) -> Node:
+        preferred = observation.maps[database].revision
+        with_database = (node for node in nodes if database in node.maps)
+        return next(node for node in with_database if node.maps[database].revision == preferred)
 
     return [
-        _Difference(node, node.maps[database], owner_of(database))
+        _Difference(node, node.maps[database], holder_of(database))
         for node in nodes
         for database in node.maps.differences(observation.maps)
         if database in node.maps

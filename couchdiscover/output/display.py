@@ -5,6 +5,9 @@ hangs. But work reports its progress far too often to log every report, and most
 moments. So we normally hide short work, and log longer work at intervals, for example::
 
     Moving 24 shard copies (400.0 MB), phase 1 of 5, copying: 350.0 MB left, 1.3 MB/s, about 5 min
+
+Start at ``ProgressDisplay``. ``show`` receives each report, and ``repeat`` is the heartbeat between
+reports, which our requests to CouchDB trigger.
 """
 
 import math
@@ -29,12 +32,13 @@ LINE_SECONDS = 10.0
 and pauses, which take up to 5 s, so the lines are at most 15 s apart."""
 
 STILL_READING = "Still reading the nodes."
+"""The line that we log if reading the cluster takes long, and no other work is being shown."""
 
 QUIET_SECONDS = 2.0
 """Work that ends within this many seconds is not shown, unless it appears under a heading."""
 
 RATE_SECONDS = 5.0
-"""Seconds of copying before we show a rate."""
+"""Seconds of copying before we show a rate. Fewer would show it sooner, but less reliably."""
 
 
 class _Line(Struct, frozen=True):
@@ -78,24 +82,38 @@ class _Schedule(Struct):
 
 
 class ProgressDisplay:
-    """Shows the progress of one piece of work at a time. ``now`` returns the time in seconds."""
+    """Shows the progress of one piece of work at a time. ``now`` returns the time in seconds.
+
+    Work either stands alone, or is one phase under a *heading*, such as "Moving 24 shard copies
+    (400.0 MB), phase 1 of 5". Work that stands alone appears after ``QUIET_SECONDS``, and ends when
+    nothing is left. Under a heading, it appears at once, stays when it reaches 0, and shows only
+    what is left, with a rate while copying.
+
+    Only ``repeat`` takes the mutex, which keeps two threads from logging the same line. The other
+    methods can change the fields meanwhile, so ``repeat`` reads the line, the countdown and the bar
+    into local variables before it uses them.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._heading = ""
         self._copying_since: float | None = None
+        """Set by the first report of copied bytes under a heading. ``set_heading`` resets it."""
         self._line: _Line | None = None
+        """The latest report. ``show`` sets it, and ``_clear`` resets it."""
         self._countdown: _Countdown | None = None
-        """Set if the line shows a wait, whose seconds also pass between two reports."""
+        """Set together with ``_line`` if that shows a wait, whose seconds pass between reports."""
         self._schedules = dict[str, _Schedule]()
-        """By title. During an observation, ``STILL_READING`` has one, too."""
+        """By the line's title, from the work's first report until ``_finish`` or ``close``. Within
+        ``reading``, there is also an entry whose title is ``STILL_READING``."""
         self._mutex = threading.Lock()
         self._bar: rich.progress.Progress | None = None
+        """``show`` starts it on a terminal once a line is due, and ``_clear`` removes it."""
 
     def set_heading(self, heading: str) -> None:
         """Labels all further progress as part of something larger, such as a phase of a move."""
         if heading != self._heading:
-            self._stop()
+            self._clear()
         self._heading, self._copying_since = heading, None
 
     def show(self, progress: Progress) -> None:
@@ -117,6 +135,10 @@ class ProgressDisplay:
             _update_bar(self._bar, line, progress)
 
     def _line_of(self, progress: Progress) -> _Line:
+        """Puts a report into words.
+
+        For example, "12 s left", "3 of 8 nodes done, 5 left" or, under a heading, "5 nodes left".
+        """
         left, total, unit = math.ceil(progress.left), progress.total or 0, progress.unit
         if not self._heading and unit == SECONDS:
             return _Line(progress.work, f"{left:,} s left")
@@ -131,7 +153,7 @@ class ProgressDisplay:
         if progress.work is not Work.COPYING or progress.unit != BYTES:
             return ""
         if self._copying_since is None:
-            self._copying_since = self._now()
+            self._copying_since = self._now()  # the first report starts the clock
         seconds = self._now() - self._copying_since
         if seconds < RATE_SECONDS or progress.done <= 0 or progress.left <= 0:
             return ""
@@ -140,8 +162,10 @@ class ProgressDisplay:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Makes ``repeat`` log ``STILL_READING`` during a long observation that shows no
-        progress."""
+        """Wraps a reading of the whole cluster, which can take long without reporting progress.
+
+        Inside this block, ``repeat`` logs ``STILL_READING`` if it has no other line to show.
+        """
         self._schedules[STILL_READING] = _Schedule(self._now() + LINE_SECONDS)
         try:
             yield
@@ -156,6 +180,7 @@ class ProgressDisplay:
         """
         with self._mutex:
             line, now = self._line, self._now()
+            # A wait shrinks even without a new report.
             if (countdown := self._countdown) is not None:
                 progress = countdown.at(now)
                 line = self._line_of(progress)
@@ -171,17 +196,18 @@ class ProgressDisplay:
     def _finish(self, line: _Line) -> None:
         """Logs the final numbers of finished work, but only if the user has seen its progress."""
         if self._line is not None and self._line.title == line.title:
-            self._stop()
+            self._clear()
         schedule = self._schedules.pop(line.title, None)
         if schedule is not None and schedule.was_shown:
             LOGGER.info(str(line))
 
     def close(self) -> None:
-        """Removes the bar. The next ``show`` begins again."""
-        self._stop()
+        """Clears the display and forgets all work, so that the next ``show`` begins afresh."""
+        self._clear()
         self._schedules, self._heading = {}, ""
 
-    def _stop(self) -> None:
+    def _clear(self) -> None:
+        """Forgets the current line and removes the bar, but keeps the schedules and heading."""
         self._line = self._countdown = None
         if self._bar is not None:
             self._bar.stop()
@@ -197,7 +223,7 @@ def _count(number: int, unit: str) -> str:
 
 def _update_bar(bar: "rich.progress.Progress", line: _Line, progress: Progress) -> None:
     (task,) = bar.task_ids
-    bar.update(task, description=line.beside_bar, completed=progress.share, total=1)
+    bar.update(task, description=line.beside_bar, completed=progress.fraction_done, total=1)
 
 
 def _start_bar(output: Output) -> "rich.progress.Progress":
@@ -205,22 +231,24 @@ def _start_bar(output: Output) -> "rich.progress.Progress":
 
     We import rich only here, because the import takes 50 ms.
     """
-    from rich import progress
+    from rich import progress as bars
     from rich.console import Console
     from rich.table import Column
 
     console = Console(stderr=True, soft_wrap=True)
-    bar = progress.Progress(
-        progress.TextColumn("{task.description}", markup=False),
-        progress.BarColumn(table_column=Column(vertical="bottom")),  # only the bar may shrink
-        progress.TimeElapsedColumn(table_column=Column(vertical="bottom", no_wrap=True)),
+    bar = bars.Progress(
+        bars.TextColumn("{task.description}", markup=False),
+        bars.BarColumn(table_column=Column(vertical="bottom")),  # only the bar may shrink
+        bars.TimeElapsedColumn(table_column=Column(vertical="bottom", no_wrap=True)),
         console=console,
         transient=True,
         redirect_stdout=False,
         redirect_stderr=False,
     )
     bar.add_task("")
+    # The log holds its introductory lines back until there is real work, which the bar now shows.
     output.stop_holding()
     bar.start()
+    # This is never undone, because the console prints ordinary lines once the bar has stopped.
     output.write = partial(console.print, markup=False, highlight=False, emoji=False)
     return bar

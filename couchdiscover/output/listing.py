@@ -13,18 +13,20 @@ SHOWN = 5
 LONGEST = 300
 """The most characters in a message, which may also become the container's termination message."""
 
+_RESERVED_CHARACTERS = 30
+"""How much of ``LONGEST`` we leave free for words that the command adds later."""
 
-def shorten(sentence: Callable[[int], str]) -> str:
+
+def shorten(build_sentence: Callable[[int], str]) -> str:
     """Returns a sentence with as many names as fit into ``LONGEST``, but at least one name.
 
-    ``sentence`` builds the text for a given number of names. We leave 30 characters free for words
-    that the command adds later.
+    ``build_sentence`` returns the text for a given number of names.
     """
-    for names in (SHOWN, 3, 2):
-        text = sentence(names)
-        if len(text) <= LONGEST - 30:
+    for name_count in (SHOWN, 3, 2):
+        text = build_sentence(name_count)
+        if len(text) <= LONGEST - _RESERVED_CHARACTERS:
             return text
-    return sentence(1)
+    return build_sentence(1)
 
 
 def clip(text: str, length: int) -> str:
@@ -58,7 +60,8 @@ def first_of(
 ) -> str:
     """Joins the first ``shown`` texts with ``between``, and appends how many more there are.
 
-    ``last`` precedes that number. Pass ``total`` if ``texts`` is only the start of a longer list.
+    For example, four texts with ``shown=2`` become "a, b and 2 more", in which " and " is ``last``.
+    Pass ``total`` if ``texts`` is only the start of a longer list.
     """
     more = max(total, len(texts)) - shown
     return between.join(texts[:shown]) + (f"{last}{more} more" if more > 0 else "")

@@ -6,7 +6,11 @@ hook into one line. But when we log an introduction such as "Checking StatefulSe
 yet whether any work will follow.
 
 So in the two shorter styles (see ``Style``), we hold introductions back, and write them only once
-an ordinary info line or a progress bar shows that the command is working or waiting.
+an ordinary info line or a progress bar shows that the command is working or waiting. If
+that never happens, they are dropped. A warning or an error does not release them.
+
+``set_up`` installs the only handler, an ``Output``. Code then logs through ``LOGGER``, or through
+``introduce``, ``detail`` and ``log_result_warning``, and ends the log with ``conclude``.
 """
 
 import json
@@ -45,6 +49,7 @@ class Output(logging.Handler):
         self.as_json = as_json
         self.style = style
         self._is_holding = style is not Style.FULL
+        """Whether introductions go into ``_held``. ``stop_holding`` ends this for good."""
         self._held = list[logging.LogRecord]()
         self.written_warnings = set[str]()
 
@@ -65,11 +70,12 @@ class Output(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Writes one record, or holds it back."""
-        if self._is_holding and hasattr(record, "can_wait"):  # see introduce and log_result_warning
+        # `introduce` and `log_result_warning` set this attribute through logging's `extra`.
+        if self._is_holding and getattr(record, "may_be_held", False):
             self._held.append(record)
             return
         if record.levelno == logging.INFO:
-            self.stop_holding()
+            self.stop_holding()  # an ordinary line shows that there is work to introduce
         self._write_record(record)
 
     def _write_record(self, record: logging.LogRecord) -> None:
@@ -90,7 +96,7 @@ class Output(logging.Handler):
 
 def introduce(text: str) -> None:
     """Logs an introduction, which a terminal or hook shows only if work or a wait follows."""
-    LOGGER.info(text, extra={"can_wait": True})
+    LOGGER.info(text, extra={"may_be_held": True})
 
 
 def log_result_warning(text: str) -> None:
@@ -98,13 +104,15 @@ def log_result_warning(text: str) -> None:
 
     On a terminal, it is held back like an introduction, so that a quick run does not show it twice.
     """
-    LOGGER.warning(text, extra={"can_wait": True} if current_style() is Style.TERMINAL else {})
+    LOGGER.warning(text, extra={"may_be_held": True} if current_style() is Style.TERMINAL else {})
 
 
 def written_warnings() -> set[str]:
-    """Returns the warnings that were actually written, as they were before secrets were masked."""
-    outputs = (output for output in LOGGER.handlers if isinstance(output, Output))
-    return {text for output in outputs for text in output.written_warnings}
+    """Returns the warnings that were actually written, as they were before secrets were masked.
+
+    On a terminal, the result omits these warnings, because they are already on the screen.
+    """
+    return {text for output in _outputs() for text in output.written_warnings}
 
 
 def detail(text: str) -> None:
@@ -115,8 +123,12 @@ def detail(text: str) -> None:
 
 def current_style() -> Style:
     """Returns the style with which the log was set up."""
-    styles = (output.style for output in LOGGER.handlers if isinstance(output, Output))
-    return next(styles, Style.FULL)
+    return next((output.style for output in _outputs()), Style.FULL)
+
+
+def _outputs() -> list[Output]:
+    """Returns our one handler in a list, which is empty before ``set_up`` has been called."""
+    return [handler for handler in LOGGER.handlers if isinstance(handler, Output)]
 
 
 def _to_stderr(line: str) -> None:
@@ -126,8 +138,8 @@ def _to_stderr(line: str) -> None:
 
 def terminal_output() -> Output | None:
     """Returns the log handler if it writes text to a terminal and shows info lines, else None."""
-    for output in LOGGER.handlers:
-        if isinstance(output, Output) and not output.as_json and LOGGER.isEnabledFor(logging.INFO):
+    for output in _outputs():
+        if not output.as_json and LOGGER.isEnabledFor(logging.INFO):
             return output if sys.stderr.isatty() else None
     return None
 
@@ -137,9 +149,7 @@ def conclude(level: int, text: str) -> None:
 
     All later lines are dropped, because a thread that is still running could otherwise add some.
     """
-    for output in LOGGER.handlers:
-        if not isinstance(output, Output):
-            continue
+    for output in _outputs():
         output.acquire()  # otherwise another thread could log between these two statements
         try:
             LOGGER.log(level, text)

@@ -40,7 +40,7 @@ COMMANDS_BY_PLACE = {
     "cli/app.py:drain": "drain",
     "cli/app.py:scale": "scale",
     "cli/demo.py": "demo",
-    "cli/main.py:_GENERAL": "",
+    "cli/main.py:_PROGRAM_OPTIONS": "",
     "cli/parsers.py:former_names": "adopt",
     "commands/adopt/": "adopt",
     "commands/check/": "check rebalance drain scale",

@@ -193,15 +193,15 @@ def test_failed_logins_are_too_rare_to_lock_the_account(
     address = Address("10.0.0.1", 5984)
     logins, pod, times = Logins(Clock(clock)), Pod("couchdb-0", 0, HOST, (address,)), []
     for clock.moment in map(float, range(900)):
-        if logins.refusal(pod) is None:
+        if logins.blocking_failure(pod) is None:
             failure = ErrorAnswer("GET /", status, "unauthorized", "no")
-            logins.count_refusal(is_former=False)
-            logins.refuse(address, failure, Refusal("wrong", ()), tries=3, rollout=rollout)
+            logins.count_failure(is_former=False)
+            logins.schedule_retry(address, failure, Refusal("wrong", ()), tries=3, rollout=rollout)
             times.append(clock.moment)
     assert len(times) == tries
     assert all(times[n + 3] - times[n] >= LOCKOUT_SECONDS for n in range(len(times) - 3))
     moved = Pod("couchdb-0", 0, HOST, (Address("10.0.0.2", 5984),))
-    assert logins.refusal(moved) is None, "it is another node"
+    assert logins.blocking_failure(moved) is None, "it is another node"
 
 
 def test_an_error_has_no_stack_trace(api: Api) -> None:

@@ -117,7 +117,7 @@ def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(
     try:
         assert route.local_address("a", old) == route.local_address("a", old)
         route.local_address("a", new)
-        for _ in range(forward.SILENCES):
+        for _ in range(forward.MAX_UNANSWERED):
             assert len(laptop.calls) == 2
             route.note("a", has_answered=False)
             route.local_address("a", new)

@@ -6,13 +6,7 @@ goal is read again, and when the replication of the maps is treated as stalled.
 
 import pytest
 
-from couchdiscover.observe.missing_maps import (
-    RING_SECONDS,
-    GoalState,
-    MissingMaps,
-    count_missing,
-    find_goal_state,
-)
+from couchdiscover.observe.missing_maps import RING_SECONDS, MissingMaps, count_missing
 from couchdiscover.output.progress import Progress
 from tests.support.fake_nodes import DAMAGED, FakeNodes, ignore_progress
 from tests.support.observations import database, name, node, observation
@@ -21,23 +15,30 @@ SHOP, ORDERS = database("shop", 0), database("orders", 0)
 
 
 @pytest.mark.parametrize(
-    ("has_coordinator", "has_goal", "has_same_nodes", "state"),
+    ("event", "is_extended"),
     [
-        pytest.param(False, False, False, GoalState.NO_CLUSTER, id="no cluster yet"),
-        pytest.param(False, True, True, GoalState.NO_CLUSTER, id="the cluster is gone"),
-        pytest.param(True, False, False, GoalState.INCOMPLETE, id="the first observation"),
-        pytest.param(True, False, True, GoalState.INCOMPLETE, id="a member has not answered"),
-        pytest.param(True, True, False, GoalState.OTHER_NODES, id="a node has come or gone"),
-        pytest.param(True, True, True, GoalState.FIXED, id="the same nodes"),
+        ("nothing", False),
+        ("a member has not answered", True),
+        ("the cluster was gone", True),
+        ("a node has come or gone", True),
     ],
 )
-def test_the_state_of_the_goal(
-    has_coordinator: bool, has_goal: bool, has_same_nodes: bool, state: GoalState
-) -> None:
-    found = find_goal_state(
-        has_coordinator=has_coordinator, has_goal=has_goal, has_same_nodes=has_same_nodes
+def test_when_a_new_database_is_added_to_the_goal(event: str, is_extended: bool) -> None:
+    missing, behind = MissingMaps(ignore_progress), node(1, 0, 9)
+    outside = node(9, 0, 1, maps=[SHOP])
+    nodes = FakeNodes(
+        observation(node(0, 1, 9, maps=[SHOP]), behind, size=2, outside_volumes={name(9): "9"}),
+        outside,
     )
-    assert found is state
+    if event == "a member has not answered":
+        nodes[9].failures["_dbs"] = DAMAGED
+    assert missing.update(nodes.readers, has_same_nodes=True).values == {name(1): 1}
+    if event == "the cluster was gone":
+        assert not missing.update(FakeNodes(observation()).readers, has_same_nodes=True).values
+
+    later = FakeNodes(observation(node(0, 1, 9, maps=[SHOP, ORDERS]), behind, size=2))
+    counts = missing.update(later.readers, has_same_nodes=event != "a node has come or gone").values
+    assert counts == {name(1): 2 if is_extended else 1}
 
 
 @pytest.mark.parametrize(

@@ -27,15 +27,17 @@ REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.
 )
 def test_a_database_appears(changes: dict[str, Any], is_new: bool) -> None:
     databases, before = NewDatabases(), observation(member(0, 1))
-    databases.find_files(before, before)
+    databases.update_and_find_files(before, before)
     now = observation(member(0, 1, maps=[SHOP], **changes))
-    assert databases.find_files(now, before).databases == (["shop"] if is_new else [])
+    assert databases.update_and_find_files(now, before).databases == (["shop"] if is_new else [])
 
 
 def test_a_node_that_returns_brings_no_new_database() -> None:
     databases, before = NewDatabases(), observation(member(0, 1))
-    databases.find_files(before, before)
-    assert not databases.find_files(observation(member(0, 1), member(1, 0, maps=[SHOP])), before)
+    databases.update_and_find_files(before, before)
+    assert not databases.update_and_find_files(
+        observation(member(0, 1), member(1, 0, maps=[SHOP])), before
+    )
 
 
 @pytest.mark.parametrize(
@@ -47,6 +49,6 @@ def test_a_node_that_returns_brings_no_new_database() -> None:
 )
 def test_a_member_is_outside_the_statefulset(config: Config, is_new: bool) -> None:
     databases, before = NewDatabases(), observation(member(0, 9, config=config))
-    databases.find_files(before, before)
+    databases.update_and_find_files(before, before)
     now = observation(member(0, 9, maps=[SHOP], config=config))
-    assert bool(databases.find_files(now, before)) is is_new
+    assert bool(databases.update_and_find_files(now, before)) is is_new

@@ -1,12 +1,19 @@
-"""The ``adopt`` command: checks that an adoption is safe, and runs it in the loop of ``engine/``.
+"""The ``adopt`` command, which makes volumes readable again under new node names.
 
-Rewriting shard maps from incomplete knowledge could hide data, and adopting a restored
-``_replicator`` starts its replications, even in a mere clone of production. So before it returns
-any step, ``Adoption.plan`` refuses in these cases, among others:
+When snapshots are restored into another namespace, for example, the shard maps still list the old
+node names, so CouchDB cannot find the files. An *adoption* writes the new names into the maps, and
+makes the copies equal.
 
-* A ``--former-name`` is wrong.
-* Only outdated files of a database are left, and ``--undelete`` does not allow their use.
-* Replications would start, and the user has not chosen with ``--replications`` whether they should.
+The engine's loop repeatedly reads all nodes, passes that *observation* through
+``Adoption.read_more``, and asks ``Adoption.plan`` what to do next. The steps themselves come from
+the module ``plan.py``. This file adds the checks that precede them, because rewriting shard maps
+from incomplete knowledge could hide data. Among other cases, it refuses if:
+
+* A ``--former-name``, with which the user assigns an old node name to a pod, is wrong.
+* Only outdated files of a database are left. Deleted documents could come back from them, so the
+  user must allow their use with ``--undelete``.
+* A restored ``_replicator`` would start its replications, even in a mere clone of production, and
+  the user has not chosen with ``--replications`` whether it should.
 """
 
 from msgspec.structs import replace
@@ -33,7 +40,7 @@ def adopt(session: Session) -> str:
     """Updates the shard maps of volumes whose nodes have new names, and verifies all copies."""
     planner = Adoption(session)
     if session.settings.dry_run:
-        return inspect(session, planner)
+        return inspect(session, planner)  # only reports the steps
     return converge(session, planner, AdoptApplier(session, planner.record).apply)
 
 
@@ -43,8 +50,10 @@ class Adoption(Planner[AdoptStep]):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self.record = plan.AdoptionRecord()
+        """What this run has done so far. The applier adds to it after each step."""
         self._has_read_all_copies = False
-        self._replications = dict[str, int]()
+        self._replication_counts = dict[str, int]()
+        """By replicator database, how many replications would start. Each is counted only once."""
 
     def announce(self, nodes: str, statefulset: str) -> str:
         return f"Looking for volumes to adopt on {nodes} of {statefulset}."
@@ -56,7 +65,8 @@ class Adoption(Planner[AdoptStep]):
         problems = find_problems(observation, Role.ADOPT)
         if verdict := refusal(observation, problems):
             return verdict
-        # Do not wait for pods that Kubernetes creates only after the adoption.
+        # An empty pod is not Ready before the adoption is done, and with ``OrderedReady``,
+        # Kubernetes creates no later pod until then. Waiting for those pods would be a deadlock.
         if held_back := plan.held_back_pods(observation):
             return ObserveAgain(ignored_pods=held_back)
         if missing := plan.missing_volumes(observation):
@@ -66,9 +76,11 @@ class Adoption(Planner[AdoptStep]):
                     "they have stays hidden. If they exist, adopt all volumes together."
                 ]
             )
+        # The order matters: ``plan_adoption`` skips the databases that
+        # ``_apply_replication_choice`` has just added to ``record.held_replicators``.
         return (
             plan.refuse_older_files(observation)
-            or self._hold_replications(observation)
+            or self._apply_replication_choice(observation)
             or plan.plan_adoption(observation, problems, self.record, self.session.elapsed)
         )
 
@@ -77,58 +89,57 @@ class Adoption(Planner[AdoptStep]):
         observation = self.session.history.observation
         if observation is None or not observation.unavailable:
             return None
-        return Refuse(
-            Unsafe(
-                f"{wait.describe('Timed out waiting for', 'Timed out:')}. The pod could have "
-                "one of the volumes to adopt. Start it first, or do what its log says.",
-                ProblemKey.NODES_UNRESPONSIVE,
-            )
+        cause = wait.describe(before_pods="Timed out waiting for", before_reason="Timed out:")
+        text = (
+            f"{cause}. The pod could have one of the volumes to adopt. Start it first, or do what "
+            "its log says."
         )
+        return Refuse(Unsafe(text, ProblemKey.NODES_UNRESPONSIVE))
 
     def read_more(self, observation: Observation) -> Observation:
-        """Adds to the observation which shard maps conflict between the volumes.
-
-        If all pods respond and no volume needs adopting, this also reads all copies once. After a
-        restore under the same names, a copy can be older than its peers remember it.
+        """Adds the facts that only an adoption needs to an observation, and updates
+        ``record.begun``.
         """
         if not observation.topology.expected:
             return observation
-        # An unfinished volume marker shows that an adoption has begun, perhaps in a killed run.
+        # A volume that is marked as being adopted shows that this run or a killed one has begun.
         self.record.begun |= any(node.adopting for node in observation.nodes)
         readers = self.session.readers(observation)
-        has_other_work = self.record.begun or new_names(observation) or observation.unavailable
-        if not has_other_work and not self._has_read_all_copies:
-            observation = replace(
-                observation, copies=self.session.observer.copies.read_all(readers)
-            )
+        # After a restore under the same names, nothing needs renaming, but a copy can lack writes
+        # that its peers believe it has received. To find such copies, we read them all once.
+        could_need_renaming = self.record.begun or new_names(observation) or observation.unavailable
+        if not could_need_renaming and not self._has_read_all_copies:
+            all_copies = self.session.observer.copies.read_all(readers)
+            observation = replace(observation, copies=all_copies)
             self._has_read_all_copies = True
+        # Both kinds of conflict say that joining the nodes would hide a database. But snapshots are
+        # never from the same moment, so their shard maps differ in ways that the check of ``run``
+        # (``join_conflicts``) would refuse. The more lenient ``volume_conflicts`` take its place.
         conflicts = observation.volume_conflicts or find_volume_conflicts(readers)
-        # The ``join_conflicts`` of ``run`` are too strict for snapshots from different moments, so
-        # the more lenient ``volume_conflicts`` take their place.
         return replace(observation, join_conflicts={}, volume_conflicts=conflicts)
 
-    def _hold_replications(self, observation: Observation) -> Refuse | None:
+    def _apply_replication_choice(self, observation: Observation) -> Refuse | None:
         """Applies ``--replications`` to the replicator databases that are about to become readable.
 
-        With ``hold``, a database that contains replications is added to ``record.held``, so that it
-        keeps its old shard map and stays unavailable. If there are replications and the user has
-        not chosen, this returns a refusal.
+        With ``hold``, a database that contains replications is added to
+        ``record.held_replicators``, so that it keeps its old shard map and stays unavailable. If
+        there are replications and the user has not chosen, this returns a refusal.
         """
         choice = self.session.settings.replications
         if choice is ReplicationChoice.START:
             return None
         for database in sorted(plan.replicators_to_open(observation, self.record)):
-            if database not in self._replications:
-                self._replications[database] = count_replications(
-                    self.session.readers(observation), database
-                )
-            count = self._replications[database]
-            if count and choice is None:
+            if database not in self._replication_counts:
+                readers = self.session.readers(observation)
+                self._replication_counts[database] = count_replications(readers, database)
+            count = self._replication_counts[database]
+            if not count:
+                continue
+            if choice is None:
                 text = (
                     f"{database} has {counted(count, 'replication')} that would start. Choose "
                     "`--replications start`, or `--replications hold` to keep them stopped."
                 )
                 return Refuse(InvalidConfig(text, ProblemKey.REPLICATIONS_UNDECIDED))
-            if count:
-                self.record.held.add(database)
+            self.record.held_replicators.add(database)  # the remaining choice is ``hold``
         return None

@@ -1,11 +1,15 @@
 """The steps that ``adopt`` uses in addition to those of ``run``.
 
+``adopt`` makes volumes readable again after their nodes were renamed, for example by a restore into
+another namespace. Until then, the shard maps list the old names, so no database can be opened.
+
 A *step* is a record that describes one change (see ``engine/steps.py``). ``plan.py`` decides when
 each step is needed, and ``apply.py`` sends it.
 
-In each class, ``words`` holds the verb, the rest of the sentence and optionally the reason, with
-``{0}`` standing for the step. ``key`` and ``subject_fields`` name the step and what it concerns in
-the JSON output. With ``completes_work``, the step's success restarts the timeout.
+In each class, ``words`` holds the verb, the rest of the sentence and optionally the reason.
+``{0.databases:names}`` lists the step's databases, while ``{0.databases:shard map}`` counts them,
+as in "3 shard maps". ``key`` and ``subject_fields`` name the step and what it concerns in the JSON
+output. With ``completes_work``, the step's success restarts the timeout.
 """
 
 from msgspec.structs import replace
@@ -37,7 +41,8 @@ class EqualizeCopies(Step, frozen=True):
     databases: tuple[str, ...]
 
     def remember(self, memory: Memory) -> Memory:
-        # Record that replication has been requested, before any stall (a period without progress).
+        # None would mean that replication was never requested. 0 means that it was, before any
+        # stall (a period without progress).
         return replace(memory, stalls_at_request=0)
 
 

@@ -10,6 +10,12 @@ it solves two problems:
   quorum of the whole database from a single range, ``QUORUM_RANGE``. If that range gets no new copy
   itself, we add a *quorum placeholder* to it.
 
+For example, a range on A, B and D gets a fourth copy on C, so a majority is three instead of two.
+If the quorum range still listed three names, CouchDB would keep waiting for only two responses.
+
+``with_new_copies`` adds the targets and placeholders to a shard map, where a ``NewCopy`` entry
+records each range's move. ``redirects_of`` returns the redirects that such a map needs.
+
 All of this relies on undocumented behaviour of CouchDB. docs/design/moves-design.md lists that
 behaviour, and the releases that were tested. This module does no I/O.
 """
@@ -48,7 +54,7 @@ QUORUM_RANGE = "ca58923f-ca58923f"
 """The hash (crc32) of ``_design/foo``, written as a range.
 
 CouchDB counts the copies of the range that contains this hash to decide how many responses any read
-or write in the database needs (src/mem3/src/mem3.erl, ``n``).
+or write in the database needs. The ID is hard-coded there (src/mem3/src/mem3.erl, ``n``).
 """
 
 
@@ -91,10 +97,10 @@ def _quorum_placeholder(owners: Iterable[str]) -> str:
 
 
 def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
-    """Whether this range sets the database's quorum, and only other ranges get a real new copy.
+    """Whether this range sets the database's quorum, and only other ranges get an extra copy.
 
-    A fill needs no quorum placeholder, because the fill placeholder never responds, so the
-    majorities stay as they are.
+    Neither a fill nor a *drop*, which only removes a copy, adds a copy that responds to clients.
+    The majority that the range needs therefore stays the same.
     """
     has_new_copy = any(
         not (entry.target.endswith(PLACEHOLDER_SUFFIX) or entry.drops)
@@ -104,53 +110,57 @@ def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
 
 
 def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]) -> MapChange:
-    """Returns a shard map that also lists the targets of these ``NewCopy`` entries.
+    """Returns the content of a shard map that also lists the targets of these entries.
 
-    With one more copy, a request must wait for one more response, or a read could miss an earlier
-    write. So if only other ranges get a real new copy, the range that contains ``QUORUM_RANGE``
-    gets a quorum placeholder. Entries for other databases are ignored.
+    The entries replace the map's earlier ``moving``, and those for other databases are ignored. The
+    quorum range gets a quorum placeholder if it needs one.
     """
-    own = {
+    moving = {
         file.range: entry
         for file, entry in new_copies.items()
-        if file == shard_map.file(file.range)
+        if file == shard_map.file(file.range)  # the same database, and not an earlier one
     }
     by_range = {}
     for range_, names in shard_map.by_range.items():
         added = []
-        if range_ in own:
-            added = [own[range_].target]
-        elif _needs_quorum_placeholder(range_, own):
+        if range_ in moving:
+            added = [moving[range_].target]
+        elif _needs_quorum_placeholder(range_, moving):
             added = [_quorum_placeholder(names)]
         by_range[range_] = [*dict.fromkeys([*names, *added])]
-    return MapChange(by_range, own)
+    return MapChange(by_range, moving)
 
 
 def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Redirect]:
     """Returns the redirect that each copy needs because its range lists a placeholder.
 
-    For a fill placeholder, the source replicates to the target, and the other copies replicate to
-    the source. For a quorum placeholder, the copies form a ring in which each replicates to the
-    next, so a single copy replicates to itself. Only the nodes in ``running`` take part.
+    Every copy replicates to the placeholder, so each needs a real receiver. For a range on A, B and
+    D:
+
+    * With a fill placeholder for a move from D to C: D to C, which is the fill, and A and B to D.
+    * With a quorum placeholder, a ring: A to B, B to D, and D to A. A single copy replicates to
+      itself.
+
+    Only the nodes in ``running`` take part.
     """
     new_copies, redirects = shard_map.moving or {}, dict[Copy, Redirect]()
     for range_, names in shard_map.by_range.items():
         owners, entry = sorted(name for name in names if name in running), new_copies.get(range_)
         if _needs_quorum_placeholder(range_, new_copies):
+            # `by_range` omits placeholders, so this is the name that `with_new_copies` has derived.
             placeholder = _quorum_placeholder(names)
-            # `to` maps each node to the node that receives its replication.
-            to = dict(zip(owners, owners[1:] + owners[:1], strict=True))
+            receivers = dict(zip(owners, owners[1:] + owners[:1], strict=True))
         elif entry and entry.source in owners and entry.target.endswith(PLACEHOLDER_SUFFIX):
             placeholder = entry.target
-            to = {name: entry.source for name in owners if name != entry.source}
+            receivers = {name: entry.source for name in owners if name != entry.source}
             # The entry names only the placeholder, so we find the real target by its hash.
             for name in running:
                 if fill_placeholder(entry.source, name) == placeholder:
-                    to[entry.source] = name
+                    receivers[entry.source] = name
         else:
             continue
-        for name, other in to.items():
-            redirects[Copy(name, shard_map.file(range_))] = Redirect(name, placeholder, other)
+        for name, receiver in receivers.items():
+            redirects[Copy(name, shard_map.file(range_))] = Redirect(name, placeholder, receiver)
     return redirects
 
 

@@ -46,9 +46,10 @@ The lease is only renewed between requests, so it must outlast a request, which 
 
 LEASE_SECTION, LEASE_KEY, CANCEL_KEY = "couchdiscover", "moving", "cancel"
 
+# Messages for the user.
 RUNNING = "Another `rebalance` or `drain` is running."
 STILL_RUNNING = f"{RUNNING} A cancel stops only a drain of the same pods."
-TAKEN = (
+TAKEN_OVER = (
     "Stopped, because another `rebalance` or `drain` has taken over. Do not scale down on this "
     "result. Wait for the other run, then repeat this command if it is still needed."
 )
@@ -80,7 +81,18 @@ class _Stored(Struct, frozen=True):
 
 
 class _State(Enum):
-    """What this run knows of its lease."""
+    """What this run knows of its lease.
+
+      from                 to          when
+      NOT_TAKEN            WAITING     ``take`` finds the lease busy
+      NOT_TAKEN, WAITING   TAKEN       ``take`` writes our name
+      TAKEN                CONFIRMED   ``confirm`` reads our name back
+      TAKEN                NOT_TAKEN   a renewal finds another name, or none
+      CONFIRMED            FORGOTTEN   a renewal finds no name
+      FORGOTTEN            CONFIRMED   ``take`` writes our name again
+
+    If a run finds another name after its lease was confirmed, it stops for good.
+    """
 
     NOT_TAKEN = auto()
     WAITING = auto()
@@ -112,18 +124,26 @@ class _Busy(NotReadyYet):
 def holding_lease(session: Session, goal: Goal) -> Iterator["Lease"]:
     """Installs a lease as the session's lock, and releases it however the block ends.
 
-    The lease is not taken here: ``converge`` takes it at its first observation.
+    The lease is not taken here: the engine's loop takes it at its first observation.
     """
     lease = session.lock = Lease(session, goal)
     try:
         yield lease
     finally:
-        session.lock = Lock()
+        session.lock = Lock()  # the engine's default, which locks nothing
         lease.release()
 
 
 class Lease(Lock):
     """This run's side of the lease.
+
+    * The engine's loop calls ``take`` after observing, and ``confirm`` before it acts.
+    * Steps call ``confirm_if_due`` between their requests, and so fail if the lease is gone.
+    * Pauses and reads call ``renew_if_due``, which ignores a renewal whose request fails.
+    * ``holding_lease`` calls ``release`` at the end.
+
+    ``RENEWAL_CHECK_SECONDS`` (2 s) is the interval of the renewals. It is also the pause before
+    we try a busy lease again, and how long ``release`` waits for another thread's request to end.
 
     The methods raise Incomplete if another run has taken over the lease, or has cancelled this
     drain.
@@ -137,20 +157,23 @@ class Lease(Lock):
         self._mutex = threading.Lock()  # the lease node's connection is for one thread at a time
         self._pool: ReaderPool | None = None
         self._lease_node: NodeWriter | None = None
-        self._pods: frozenset[str] = frozenset()
+        """The connection that ``take`` has made, or None while we must not use one."""
+        self._chosen_pods: frozenset[str] = frozenset()
+        """The pods that this run drains, or whose drain it cancels. ``take`` sets them."""
         self._state = _State.NOT_TAKEN
         self._renewed_at = self._tried_at = -math.inf
+        """When a renewal last succeeded, and when one was last attempted."""
         self._known_cancel: str | None = None
         """The cancel request at our last read, or None before the first read."""
         self._stop_message: str | None = None
         """Why this run must stop, once it was cancelled or has lost the lease to another run."""
 
     def take(self, observation: Observation) -> bool:
-        """Takes the lease unless this run already holds it, and returns whether it was taken just
-        now.
+        """Takes the lease unless this run already holds it. Raises NotReadyYet if another run does.
 
-        Does not take it while the lease node is unavailable. Raises NotReadyYet if another run
-        holds it.
+        True tells the loop to observe again, because another run could have changed the cluster
+        until now. False does not imply that we hold the lease, because the lease node can be
+        unavailable. Only ``confirm`` guarantees that.
         """
         pod = observation.topology.first
         if pod is None:
@@ -162,7 +185,7 @@ class Lease(Lock):
                 self._lease_node = None
             return False
         with self._mutex:
-            self._pods = chosen_pods(observation.topology, self._goal)
+            self._chosen_pods = chosen_pods(observation.topology, self._goal)
             lease_node = self._lease_node = self._connect(observation, pod)
             if self._state.is_held:
                 return False
@@ -211,7 +234,7 @@ class Lease(Lock):
             return
         try:
             with contextlib.suppress(CouchFailure):
-                if self._stored(lease_node).owner == self._owner:
+                if self._fetch(lease_node).owner == self._owner:
                     self._write(lease_node, 0)  # expired, but still with our name
         finally:
             self._mutex.release()
@@ -223,32 +246,33 @@ class Lease(Lock):
         """
         readers = self._session.readers(observation)
         if self._pool is None or self._pool.access.credentials != readers.pool.access.credentials:
+            # A deadline of 0 is special: it never shortens a request.
             self._pool = readers.pool.with_deadline(Deadline(0, self._clock))
         reader = Readers(observation, self._pool).of_pod(pod)
         reader.join_session(readers.of_pod(pod))
         return NodeWriter(reader)
 
     def _ask_drains_to_stop(self, lease_node: NodeWriter) -> None:
-        """Publishes the request to stop, if this run is a ``drain --cancel`` that is allowed to
-        wait.
+        """Writes the request to stop, if this run is a ``drain --cancel`` with a timeout above 0.
 
         This happens even if the lease is free, because a drain could be waiting to take it.
         """
         if isinstance(self._goal, CancelDrain) and self._session.deadline.allows_waiting:
-            request = " ".join([secrets.token_hex(8), *sorted(self._pods)])
+            request = " ".join([secrets.token_hex(8), *sorted(self._chosen_pods)])
             lease_node.set_in_memory(LEASE_SECTION, CANCEL_KEY, request)
 
     def _acquire(self, lease_node: NodeWriter) -> None:
-        stored = self._read(lease_node)
+        stored = self._read_or_stop(lease_node)
         if self._is_busy(stored):
             self._state = _State.WAITING
             raise _Busy(STILL_RUNNING if isinstance(self._goal, CancelDrain) else RUNNING)
+        # Leave WAITING before the write, which can fail, so that `_is_busy` stops holding us back.
         if self._state is _State.WAITING:
-            self._state = _State.NOT_TAKEN  # the wait is over, also if the write fails
+            self._state = _State.NOT_TAKEN
         self._write(lease_node, stored.uptime + LEASE_SECONDS)
         self._renewed_at = self._tried_at = self._clock.now()
-        # After a restart of the lease node, `_read` has found no other owner, so this run carries
-        # on as before, with its original `taken_at`.
+        # `taken_at` is the time since which no other run has held the lease. It stays the same
+        # after a restart of the lease node, because we have found no other owner.
         if self._state is _State.FORGOTTEN:
             self._state = _State.CONFIRMED
         else:
@@ -272,33 +296,34 @@ class Lease(Lock):
         if lease_node is None or not self._state.is_held:
             raise CouchFailure("this run does not have the lease for moving data")
         try:
-            stored = self._read(lease_node)
+            stored = self._read_or_stop(lease_node)
             if stored.owner != self._owner:
                 self._state = _State.FORGOTTEN if self._state.was_confirmed else _State.NOT_TAKEN
                 raise CouchFailure("this run must take the lease for moving data again")
             self._write(lease_node, stored.uptime + LEASE_SECONDS)
             self._renewed_at = self._clock.now()
         except ErrorAnswer as failure:
-            if failure.status in (401, 403):  # five failed logins would lock the account
+            # Stop renewing with rejected credentials: five failed logins would lock the account.
+            if failure.status in (401, 403):
                 self._lease_node = None
             raise
         finally:
             self._tried_at = self._clock.now()
 
-    def _read(self, lease_node: NodeWriter) -> _Stored:
+    def _read_or_stop(self, lease_node: NodeWriter) -> _Stored:
         """Reads the lease. Raises Incomplete if this drain was cancelled, or another run has taken
         over.
 
         A cancel request that was already there at our first read is ignored, because it predates
         this run.
         """
-        stored = self._stored(lease_node)
+        stored = self._fetch(lease_node)
         is_new = self._known_cancel is not None and stored.cancel != self._known_cancel
         self._known_cancel = stored.cancel
         if is_new and self._is_cancelled_by(stored.cancel):
             self._stop_message = CANCELLED
         elif self._state.was_confirmed and stored.owner not in (None, self._owner):
-            self._stop_message = TAKEN
+            self._stop_message = TAKEN_OVER
         if self._stop_message is not None:
             raise Incomplete(self._stop_message)
         return stored
@@ -309,10 +334,10 @@ class Lease(Lock):
         if not request or not isinstance(self._goal, Drain):
             return False
         _, *pods = request.split(" ")
-        return not pods or not self._pods.isdisjoint(pods)
+        return not pods or not self._chosen_pods.isdisjoint(pods)
 
     @staticmethod
-    def _stored(lease_node: NodeWriter) -> _Stored:
+    def _fetch(lease_node: NodeWriter) -> _Stored:
         return _Stored.of(lease_node.uptime(), lease_node.config().get(LEASE_SECTION, {}))
 
     def _write(self, lease_node: NodeWriter, ends_at: float) -> None:

@@ -1,8 +1,11 @@
 """Tells the user which phase of a move is running, and why.
 
-A drain waits twice for 60 s, so its countdown alone would look like one that starts again. Each
-phase therefore gets a line in the log when it begins, and its number stands before all progress.
-The numbers of a drain are those in docs/design/moves-design.md. Nothing here affects the plan.
+A drain waits for 60 s twice. With only a countdown on the screen, the user would think that the
+first wait had started over. So we log a line when each phase begins, and put a heading such as
+"phase 2 of 5" above the progress. docs/design/moves-design.md numbers the phases in the same way.
+
+Only one copy of a range can move at a time, so the phases can repeat in several *rounds*. Nothing
+here affects the plan.
 """
 
 from collections.abc import Sequence, Sized
@@ -43,12 +46,16 @@ class ShownPhase(Enum):
 WITHOUT_DRAIN = ShownPhase.COPYING, ShownPhase.WAITING, ShownPhase.FINISHING
 """The phases of a command that empties no node."""
 
-WITH_OWN_WAIT = ShownPhase.RESTARTING, ShownPhase.VERIFYING
-"""The phases in which a wait for old requests does not begin the phase ``WAITING``."""
+PHASES_THAT_INCLUDE_A_WAIT = ShownPhase.RESTARTING, ShownPhase.VERIFYING
+"""A wait during one of these phases belongs to that phase, so we do not show ``WAITING`` for it."""
 
 
-class Outline:
-    """Follows the verdicts of one ``rebalance`` or ``drain``, and shows their phases.
+class PhaseDisplay:
+    """Shows the phases of one ``rebalance`` or ``drain``, by following its planner's decisions.
+
+    Each time it plans, the planner calls ``note_plan``, and then passes its decision, the
+    *verdict*, to ``follow``. At the end of a drain, it calls ``enter_last_phase`` and
+    ``show_verification``.
 
     Rounds are numbered, but have no total. The moves are planned again after each observation, so a
     failed copy can add a round, and a deleted database can save one.
@@ -60,8 +67,10 @@ class Outline:
         self._phase: ShownPhase | None = None
         self._round = 1
         self._has_several_rounds = False
+        """Whether to show the round. It stays true once a second round has begun or is foreseen."""
         self._moves: Sequence[Move] = ()
         self._subject = ""
+        """What is being moved, for the heading. It is set once, in the first phase."""
 
     def note_plan(self, moves: Sequence[Move], *, is_drain: bool) -> None:
         """Notes the moves that have not begun, and whether the command empties nodes."""
@@ -75,19 +84,18 @@ class Outline:
                 self._enter(ShownPhase.COPYING)
             case Apply(steps=[RestartNode(following=following)]):
                 self._enter(ShownPhase.RESTARTING)
-                nodes = following + 1
-                self._display.show(Progress(Work.RESTARTING, nodes, nodes, "nodes"))
+                count = following + 1  # this node, and those that restart after it
+                self._display.show(Progress(Work.RESTARTING, left=count, total=count, unit="nodes"))
             case Apply(steps=[FinishMoves(has_moves=True)]):
                 self._enter(ShownPhase.FINISHING)
-            case Wait(progress=Progress(work=Work.OLD_REQUESTS)) if (
-                self._phase not in WITH_OWN_WAIT
-            ):
-                self._enter(ShownPhase.WAITING)
+            case Wait(progress=Progress(work=Work.OLD_REQUESTS)):
+                if self._phase not in PHASES_THAT_INCLUDE_A_WAIT:
+                    self._enter(ShownPhase.WAITING)
             case _:
                 pass
 
     def enter_last_phase(self) -> None:
-        """Shows that all rounds of a drain are finished."""
+        """Shows that all rounds are finished. Only a drain has this phase, and may call this."""
         self._enter(ShownPhase.VERIFYING)
 
     def show_verification(self, databases: Sized) -> None:
@@ -105,6 +113,8 @@ class Outline:
             self._has_several_rounds = True
         self._has_several_rounds |= self._needs_another_round(phase)
         self._phase = phase
+
+        # The heading is updated each time, but a phase is logged only when it begins.
         self._subject = self._subject or self._describe_moves(phase)
         position = f"phase {self._phases.index(phase) + 1} of {len(self._phases)}"
         if self._has_several_rounds and phase is not ShownPhase.VERIFYING:
@@ -116,6 +126,7 @@ class Outline:
     def _needs_another_round(self, phase: ShownPhase) -> bool:
         if phase is ShownPhase.COPYING:  # a round moves only one copy of each range
             return len({move.file for move in self._moves}) < len(self._moves)
+        # This round's moves have begun by now, so any that have not belong to a later round.
         return bool(self._moves)
 
     def _describe_moves(self, first_phase: ShownPhase) -> str:

@@ -10,16 +10,18 @@ and only then goes on to A B C. Only one copy of a range moves at a time, so the
 consecutive maps always overlap, and requests with either map see every acknowledged write.
 docs/design/moves-design.md has the whole argument.
 
-The move is stored in the shard map itself, as a ``NewCopy`` entry, so that any later run can
-continue it. The entry has no timestamp, because the clocks of two runs can differ, and a map can
-reach a node long after it was written. Instead, each run measures the wait itself, from the moment
-at which it first saw the map.
+In this example, D is the move's *source* and C its *target*. A move that *drops* a copy creates no
+new one: its target is a node that already stores the range. A node that is being drained is
+*cordoned*, which means that it receives no new databases or copies.
 
-This module does no I/O.
+The move is stored in the shard map itself, as a ``NewCopy`` entry in ``moving``, so that any later
+run can continue it. The entry has no timestamp, because the clocks of two runs can differ, and a
+map can reach a node long after it was written. Instead, each run measures the wait itself, from the
+moment at which it first saw the map.
 
-The copy that is read is the move's *source*, and the new one its *target*. A *cordoned* node is one
-that is being drained, and so receives no new databases or copies. A *layout* is a shard map without
-name, suffix and revision, which many databases can share.
+Start reading at ``Phase``. ``find_begun_moves`` determines each move's phase, ``continue_moves``
+turns the phases into steps, and ``without_old_copies`` computes the final shard map. ``rounds_of``
+decides which moves may begin together. This module does no I/O.
 """
 
 import math
@@ -72,7 +74,7 @@ class Phase(IntEnum):
     move.
 
     The old file stays on disk, and CouchDB replicates any late writes from it to the new copy. A
-    drain also verifies this, and copies whatever is missing (``Mover._verify``).
+    drain also verifies this, and copies whatever is missing (``Mover._verify_drain``).
     """
 
 
@@ -88,8 +90,9 @@ class BegunMove(Struct, frozen=True):
 def seconds_to_leave(topology: Topology) -> float:
     """Returns how long a pod stays in the Service after its ``/_up`` has begun to fail.
 
-    Returns 0 if a failing ``/_up`` would not take the pod out of the Service, or if it would make
-    Kubernetes restart the pod.
+    Before a drain restarts a node, it makes ``/_up`` fail, so that the readiness probe takes the
+    pod out of the Service. Returns 0 if the readiness probe does not use ``/_up`` or its timing is
+    unknown, or if the liveness probe uses ``/_up``, because Kubernetes would then restart the pod.
     """
     if topology.unready_after is None or topology.restarts_in_maintenance:
         return 0.0
@@ -101,27 +104,25 @@ def find_begun_moves(
 ) -> list[BegunMove]:
     """Returns the moves that are recorded in the shard maps, each with its current phase.
 
-    Databases with the same layout share their entries in the result. ``seconds_since_change`` is
-    how long the maps have certainly been unchanged, and ``to_restart`` are the sources that must be
-    restarted.
+    Databases with the same *layout*, that is, the same ranges, nodes and moves, share their entries
+    in the result. ``seconds_since_change`` is how long the maps have certainly been unchanged, and
+    ``to_restart`` are the sources that must be restarted.
     """
-    # A node counts as restarted if it started at least 30 s after the maps changed. This margin
-    # covers differences between the clocks, and the age of the observation.
-    restarted = {
-        node.name
-        for node in observation.nodes
-        if node.uptime < seconds_since_change - REQUEST_SECONDS / 2
-    }
+    # A node counts as restarted if it started in the second half of the wait, or later. For
+    # example, 50 s after the change, its uptime must be below 20 s. The margin covers differences
+    # between the clocks, and the age of the observation.
+    uptime_limit = seconds_since_change - REQUEST_SECONDS / 2
+    restarted = {node.name for node in observation.nodes if node.uptime < uptime_limit}
     not_restarted = (to_restart & observation.available_names) - restarted
-    # The source leaves the Service early enough to restart at `RESTART_SECONDS`.
-    leaves_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
+    # The restart step first takes the pod out of the Service, so it begins that much earlier.
+    restart_due_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
 
     def phase_of(new_copy: NewCopy, owners: Collection[str]) -> Phase:
         if new_copy.target not in owners:
             return Phase.FILLING
         if not new_copy.removes_source:
             return Phase.FINISHING  # no copy leaves the map, so no request can miss one
-        if new_copy.source in not_restarted and seconds_since_change >= leaves_after:
+        if new_copy.source in not_restarted and seconds_since_change >= restart_due_after:
             return Phase.RESTARTING_SOURCE
         if seconds_since_change < REQUEST_SECONDS:
             return Phase.WAITING_FOR_REQUESTS
@@ -139,9 +140,12 @@ def continue_moves(
 ) -> Iterator[Stage[MoveStep]]:
     """Yields the remaining stages of the moves that have begun: wait, restart the sources, finish.
 
-    All moves go through a phase together. Even if nothing is moving, the last stage removes the
-    names of nodes that do not exist from those shard maps whose ranges are all stored on available
-    nodes.
+    All moves go through a phase together. The caller carries out only the first stage and then
+    plans again, so the later stages merely show a dry run what would follow.
+
+    The last stage also cleans up. It removes the entries of interrupted fills, and *dead names*,
+    which belong to no existing node. So it can be needed even if nothing is moving, but then only
+    for the shard maps whose ranges are all stored on available nodes.
     """
     moves = find_begun_moves(observation, to_restart, seconds_since_change)
     waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
@@ -158,7 +162,8 @@ def continue_moves(
     with_dead = maps.where(lambda layout: _has_dead_names(observation, layout))
     if databases := tuple(sorted({*moving, *with_dead})):
         pod = observation.first_node.pod
-        yield Stage([FinishMoves(pod, databases, bool(moving), bool(with_dead))])
+        step = FinishMoves(pod, databases, has_moves=bool(moving), has_dead_nodes=bool(with_dead))
+        yield Stage([step])
 
 
 def rounds_of(moves: Iterable[Move], cordoned: NodeNames) -> list[list[Move]]:
@@ -169,10 +174,10 @@ def rounds_of(moves: Iterable[Move], cordoned: NodeNames) -> list[list[Move]]:
     whole database from only one of its ranges.
     """
     rounds, moves = list[list[Move]](), list(moves)
-    for drops in (False, True):
-        left = [move for move in moves if move.drops is drops]
+    for are_drops in (False, True):
+        left = [move for move in moves if move.drops is are_drops]
         while left:
-            rounds.append(_next_round(left, frozenset() if drops else cordoned))
+            rounds.append(_next_round(left, frozenset() if are_drops else cordoned))
             scheduled = set(rounds[-1])
             left = [move for move in left if move not in scheduled]
     return rounds
@@ -182,29 +187,32 @@ def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
     """Selects the moves of the next round.
 
     A ``cordoned`` node either gives up all of its copies in this round or waits for a later one, so
-    that it is restarted only once.
+    that it is restarted only once. For example, if D and E are drained and share one range, all
+    moves from E wait for the next round.
     """
     by_source = dict[str, list[Move]]()
     for move in moves:
         if move.source in cordoned and move.removes_source:
             by_source.setdefault(move.source, []).append(move)
     # A cordoned source is postponed if an earlier one already moves one of its ranges.
-    taken, postponed = FileSet(), set[str]()
-    for source, own in sorted(by_source.items()):
-        if any(move.file in taken for move in own):
+    claimed_ranges, postponed = FileSet(), set[str]()
+    for source, source_moves in sorted(by_source.items()):
+        if any(move.file in claimed_ranges for move in source_moves):
             postponed.add(source)
         else:
-            taken.update(move.file for move in own)
-    # Of the remaining moves, take the first of each range.
-    first = dict[ShardFile, Move]()
+            claimed_ranges.update(move.file for move in source_moves)
+    # Of the remaining moves, take the first of each range. A drain plans only moves off cordoned
+    # nodes, so no other move competes for a claimed range.
+    first_by_range = dict[ShardFile, Move]()
     for move in moves:
         if move.source not in postponed:
-            first.setdefault(move.file, move)
-    return [*first.values()]
+            first_by_range.setdefault(move.file, move)
+    return [*first_by_range.values()]
 
 
 def find_sources(observation: Observation) -> NodeNames:
-    """Returns the running nodes that are about to give up a copy whose target is already mapped."""
+    """Returns the running nodes that are about to give up a copy, because the shard map already
+    lists the target of its move."""
     return observation.available_names.intersection(
         new_copy.source
         for layout in observation.maps.layouts
@@ -223,10 +231,9 @@ def accept_moving_copies(observation: Observation) -> Observation:
     as incomplete.
     """
     copies = observation.copies
-    # `not_sources` are the refilled and the unreadable copies, which remain a real problem.
-    accepted = {
-        copy for copy in copies.incomplete - copies.not_sources if _is_moving(observation, copy)
-    }
+    refilled_or_unreadable = copies.not_sources  # these remain a real problem
+    lagging = copies.incomplete - refilled_or_unreadable
+    accepted = {copy for copy in lagging if _is_moving(observation, copy)}
     if not accepted:
         return observation
     states = {copy: state for copy, state in copies.states.items() if copy not in accepted}
@@ -269,15 +276,16 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
 def without_old_copies(
     shard_map: ShardMap, dead_names: Collection[str] = (), cordoned: Collection[str] = ()
 ) -> MapChange:
-    """Returns the shard map as it will be once its moves are finished.
+    """Returns the content that a shard map will have once its moves are finished.
 
-    The result lacks the copies that have moved away, and all placeholders, which a ``ShardMap``
-    never includes in ``by_range``. It also lacks ``dead_names``, the names of nodes that no longer
-    exist, but all of these stay if some range is stored on no other node. A copy is dropped without
-    a replacement only while its node is ``cordoned``, so that cancelling a drain keeps the copy.
+    It no longer lists the copies that have moved away, nor ``dead_names``, the names of nodes that
+    no longer exist. The made-up names with which a move steers CouchDB (``internals.py``) disappear
+    too, because ``by_range`` never includes them. A copy is dropped without a replacement only
+    while its node is ``cordoned``.
     """
-    others_suffice = shard_map.min_copies(shard_map.names.difference(dead_names))
-    removed = dead_names if others_suffice else ()
+    # If some range is only on dead nodes, the map keeps all dead names.
+    is_complete_without_dead = shard_map.min_copies(shard_map.names.difference(dead_names)) > 0
+    removed = dead_names if is_complete_without_dead else ()
     by_range = {
         range_: [name for name in names if name not in removed]
         for range_, names in shard_map.by_range.items()
@@ -286,11 +294,9 @@ def without_old_copies(
         has_new_copy = (
             new_copy.target in by_range.get(range_, ()) and new_copy.target not in dead_names
         )
-        if (
-            new_copy.removes_source
-            and has_new_copy
-            and (new_copy.source in cordoned or not new_copy.drops)
-        ):
+        # If its drain was cancelled, a source keeps a copy that would have had no replacement.
+        is_cancelled_drop = new_copy.drops and new_copy.source not in cordoned
+        if new_copy.removes_source and has_new_copy and not is_cancelled_drop:
             by_range[range_] = [name for name in by_range[range_] if name != new_copy.source]
     return MapChange({range_: names for range_, names in by_range.items() if names})
 

@@ -1,10 +1,11 @@
-"""The summary with which a dry run of ``rebalance``, ``drain`` or ``scale`` begins. Pure.
+"""Summarizes what a dry run of ``rebalance``, ``drain`` or ``scale`` would move. Does no I/O.
 
-A plan can have thousands of moves, and nobody can approve it by reading their shard paths. The
-summary adds them up for each pod, and predicts the restarts and waits of ``phases.py``.
+A plan can have thousands of moves, and nobody can approve it by reading their shard paths. So
+``summarize`` adds them up for each pod, and ``describe_plan`` counts them for the last line.
 
-*Old requests* are those that began before a shard map changed, and a *round* is a group of moves
-that run together, with at most one move for each range.
+The summary also predicts restarts and waits. Moves run in *rounds*, with at most one move for each
+range. Before a round removes copies from the shard maps, it waits for *old requests*, which began
+with the previous maps. A drained node restarts during that wait, to end its own old requests.
 """
 
 import math
@@ -35,7 +36,8 @@ class Forecast(Struct, frozen=True):
     moves: Sequence[Move] = ()
     """The moves that have not begun."""
     cordoned: NodeNames = frozenset()
-    """The nodes that get no new copies, and that restart when they give copies up."""
+    """The nodes that are being drained. They get no new copies, and restart when they give copies
+    up."""
     to_restart: NodeNames = frozenset()
     """The nodes that must still restart for moves that an earlier run has begun."""
     joining: Mapping[str, str] = {}
@@ -51,8 +53,8 @@ class _Load(NamedTuple):
 
 def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
     """Returns what the moves change on each pod, and what they cost."""
-    rounds = _waiting_rounds(observation, forecast)
-    restarting = {name for names in rounds for name in names}
+    restarts_by_round = _restarts_by_round(observation, forecast)
+    restarting = {name for names in restarts_by_round for name in names}
     copied = [move.file for move in forecast.moves if not move.drops]
     return PlanSummary(
         pods=_plan_pods(observation, forecast),
@@ -60,19 +62,20 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
         bytes_to_copy=_total_size(copied, forecast.sizes),
         copies_to_drop=len(forecast.moves) - len(copied),
         restarts=[node.pod for node in observation.nodes if node.name in restarting],
-        wait_seconds=_seconds_to_wait(observation, forecast, rounds),
+        wait_seconds=_seconds_to_wait(observation, forecast, restarts_by_round),
         notes=_notes(observation),
     )
 
 
 def _plan_pods(observation: Observation, forecast: Forecast) -> list[PodPlan]:
-    names = {pod: name for name, pod in {**observation.pod_by_name, **forecast.joining}.items()}
+    pod_by_name = {**observation.pod_by_name, **forecast.joining}
+    name_by_pod = {pod: name for name, pod in pod_by_name.items()}
     gained, lost = _changed_files(observation, forecast)
     new_pods = [*forecast.joining.values()]
     plans = []
     for pod in [*observation.topology.pod_names, *new_pods]:
         now = after = _Load()  # without a node name, the shard maps say nothing about a pod
-        if (name := names.get(pod)) and observation.nodes:
+        if (name := name_by_pod.get(pod)) and observation.nodes:
             files = {*observation.mapped_on(name)}
             now = _load(files, forecast.sizes)
             after = _load((files - lost[name]) | gained[name], forecast.sizes)
@@ -89,12 +92,12 @@ def _changed_files(
     gained, lost = defaultdict[str, set[ShardFile]](set), defaultdict[str, set[ShardFile]](set)
     for database in observation.maps.where(lambda layout: layout.moving is not None):
         shard_map = observation.maps[database]
-        staying = phases.without_old_copies(shard_map, (), forecast.cordoned).by_range
+        staying = phases.without_old_copies(shard_map, cordoned=forecast.cordoned).by_range
         for range_, owners in shard_map.by_range.items():
             for name in {*owners}.difference(staying.get(range_, ())):
                 lost[name].add(shard_map.file(range_))
     for move in forecast.moves:
-        gained[move.target].add(move.file)
+        gained[move.target].add(move.file)  # no change for a drop, whose target stores the range
         if move.removes_source:
             gained[move.source].discard(move.file)
             lost[move.source].add(move.file)
@@ -106,16 +109,17 @@ def _load(files: Collection[ShardFile], sizes: Sizes) -> _Load:
 
 
 def _total_size(files: Collection[ShardFile], sizes: Sizes) -> int | None:
-    """Counts bytes as the placement does. Returns None if the size of any file is unknown."""
+    """Returns the bytes of these files, or None if the size of any is unknown. As in the choice of
+    moves, each file counts with an overhead of ``EMPTY_COPY`` bytes."""
     if not all(file in sizes for file in files):
         return None
     return sum(sizes[file] + EMPTY_COPY for file in files)
 
 
-def _waiting_rounds(observation: Observation, forecast: Forecast) -> list[NodeNames]:
+def _restarts_by_round(observation: Observation, forecast: Forecast) -> list[NodeNames]:
     """Returns, for each round that waits for old requests, the nodes that restart in it. A round
     that only adds copies does not wait."""
-    # Moves that an earlier run has begun form a round of their own.
+    # If nodes are already giving up copies, those begun moves form a round of their own.
     rounds = [forecast.to_restart] if phases.find_sources(observation) else []
     for moves in phases.rounds_of(forecast.moves, forecast.cordoned):
         sources = frozenset(move.source for move in moves if move.removes_source)
@@ -125,19 +129,25 @@ def _waiting_rounds(observation: Observation, forecast: Forecast) -> list[NodeNa
 
 
 def _seconds_to_wait(
-    observation: Observation, forecast: Forecast, rounds: Iterable[NodeNames]
+    observation: Observation, forecast: Forecast, restarts_by_round: Iterable[NodeNames]
 ) -> int:
     """Returns the seconds that the command waits, however fast the nodes are.
 
-    Each round waits for old requests. Meanwhile its drained pods leave the Service one after the
-    other, which can take longer than that wait. After the last round, a drain waits for old
-    requests once more, before it verifies the old files (``Mover._begin``).
+    Each round waits 60 s for old requests. Meanwhile its drained pods leave the Service and
+    restart, one after the other, timed so that the first restarts at 40 s. If leaving takes 18 s, a
+    round with three such pods lasts 76 s:
+
+      0         22        40        58        76
+      |  wait   |  pod 1  |  pod 2  |  pod 3  |
+
+    After the last round, a drain waits for old requests once more, before it verifies the files
+    that are left on the drained pods.
     """
-    leaving = phases.seconds_to_leave(observation.topology)
-    first_leaves_at = max(0.0, phases.RESTART_SECONDS - leaving)
+    seconds_per_pod = phases.seconds_to_leave(observation.topology)
+    first_pod_begins_at = max(0.0, phases.RESTART_SECONDS - seconds_per_pod)
     seconds = sum(
-        max(phases.REQUEST_SECONDS, first_leaves_at + leaving * len(restarting))
-        for restarting in rounds
+        max(phases.REQUEST_SECONDS, first_pod_begins_at + seconds_per_pod * len(restarting))
+        for restarting in restarts_by_round
     )
     sources = {move.source for move in forecast.moves if move.removes_source}
     if not forecast.cordoned.isdisjoint(sources | phases.find_sources(observation)):
@@ -163,4 +173,5 @@ def describe_plan(steps: Sequence[Step], advice: str, first_actions: Sequence[st
         parts.append(f"drop {counted(drops, 'shard copy', 'shard copies')}")
     actions = ", and ".join(parts or [steps[0].describe().action])
     start = f"Changes needed in {counted(len(steps), 'step')}: {actions}."
+    # Shorten the list of actions, so that the advice always fits into the longest allowed message.
     return f"{clip(start, LONGEST - len(advice) - 1)} {advice}"

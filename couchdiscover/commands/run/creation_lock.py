@@ -5,9 +5,11 @@ random choice of nodes (src/fabric/src/fabric_db_create.erl). So if two starting
 ``_users``, they can leave conflicting shard maps, even if both requests go to the same node (seen
 with 3.3.1).
 
-We keep the lock in the coordinator's in-memory configuration. A run writes an entry of its own and
-then reads all entries, and it holds the lock if it finds no other entry. Because each run writes
-before it reads, at least one of two competing runs sees the other and backs off.
+We keep the lock in the in-memory configuration of the *coordinator*, the node through which the
+others join, because runs that see the same cluster choose the same coordinator. A run writes an
+entry of its own and then reads all entries, and it holds the lock if it finds no other entry.
+Because each run writes before it reads, at least one of two competing runs sees the other and backs
+off.
 
 The lease that protects shard moves cannot be used instead, because it is held for hours, and a
 starting pod must not wait that long.
@@ -27,7 +29,8 @@ LOCK_SECTION, LOCK_PREFIX = "couchdiscover", "creating_"
 LOCK_SECONDS = 15
 """How long an entry is valid, so that a killed run cannot hold the lock forever.
 
-Finishing a cluster usually takes 0.2 s. An entry's value is the node's uptime at which it expires,
+An entry is not renewed, so a holder that needs longer loses the lock without noticing. But
+finishing a cluster usually takes 0.2 s. An entry's value is the node's uptime at which it expires,
 so the clocks of different pods are never compared.
 """
 
@@ -35,25 +38,26 @@ PAUSE_SECONDS = 0.05, 0.3
 """The limits of a random pause, which keeps two colliding runs from retrying at the same moment."""
 
 BUSY = "another request could still be creating databases"
+"""It says "request" because an entry can outlive its run, while CouchDB is still at work."""
 
 
 class CreationLock:
-    """One run's handle on the lock, which is stored on the node of ``pod``. Lasts for one stage."""
+    """One run's handle on the lock, which is stored on the node of ``coordinator_pod``."""
 
-    def __init__(self, readers: Readers, pod: str) -> None:
+    def __init__(self, readers: Readers, coordinator_pod: str) -> None:
         self._readers = readers
-        self._pod = pod
+        self._pod = coordinator_pod
         self._key = f"{LOCK_PREFIX}{secrets.token_hex(8)}"
 
     def take(self) -> bool:
         """Takes the lock if it is free, and returns whether it did. Raises CouchFailure."""
         uptime = self._node.uptime()
-        if self._has_other_entry(uptime):
+        if self._is_held_by_another(uptime):
             return False
         is_taken = False
         try:
             self._node.set_in_memory(LOCK_SECTION, self._key, f"{uptime + LOCK_SECONDS:.0f}")
-            is_taken = not self._has_other_entry(uptime)
+            is_taken = not self._is_held_by_another(uptime)
         finally:
             if not is_taken:
                 self.release()
@@ -75,7 +79,7 @@ class CreationLock:
             deadline.sleep(random.uniform(*PAUSE_SECONDS))  # noqa: S311 - it is no secret
             if deadline.passed:
                 raise CouchFailure(BUSY)
-            if not self._has_other_entry(self._node.uptime()):
+            if not self._is_held_by_another(self._node.uptime()):
                 return
 
     @property
@@ -83,11 +87,11 @@ class CreationLock:
         """A new writer each time, because the pool replaces a connection on which a step hangs."""
         return NodeWriter(self._readers.of_pod(self._pod))
 
-    def _has_other_entry(self, uptime: float) -> bool:
+    def _is_held_by_another(self, uptime: float) -> bool:
         return any(
             key.startswith(LOCK_PREFIX)
             and key != self._key
-            and end.isdecimal()
-            and uptime < int(end)
-            for key, end in self._node.config().get(LOCK_SECTION, {}).items()
+            and expires_at.isdecimal()
+            and uptime < int(expires_at)
+            for key, expires_at in self._node.config().get(LOCK_SECTION, {}).items()
         )

@@ -4,10 +4,17 @@ A *step* is a record that describes one change to the node of its ``pod``, toget
 for the log (see ``engine/steps.py``). It sends nothing itself, so ``plan`` can print the same steps
 that ``run`` applies. ``plan.py`` decides when each step is needed, and ``apply.py`` sends it.
 
-In each class, ``words`` holds the verb, the rest of the sentence and optionally the reason, with
-``{0}`` standing for the step. ``symptom`` completes "couchdb-1 has not ..." in the output of
-``check``. ``key``, ``source_field`` and ``subject_fields`` give the step's name, source pod and
-subjects in the JSON output. ``remember`` notes what later plans of this run must know.
+Take ``AddNode("couchdb-1", "couchdb-0")`` as an example of what each class defines:
+
+* ``words`` holds the verb, the rest of the sentence and optionally the reason: "Add couchdb-1 to
+  the cluster: it joins through couchdb-0". The verb is separate because the log puts it in the past
+  tense. ``{0}`` is the step, and the format ``:names`` lists a field's items. A step whose sentence
+  varies overrides ``describe`` instead.
+* ``symptom`` is what ``check`` reports as not done: "couchdb-1 has not *joined the cluster*".
+* ``key``, ``source_field`` and ``subject_fields`` give the step's name, source pod and subjects in
+  the JSON output.
+* ``remember`` notes what later plans of this run must know, and ``warning`` is shown to the user
+  once the step has succeeded.
 """
 
 from collections.abc import Sequence
@@ -61,13 +68,14 @@ class AddNode(SetupStep, frozen=True):
     """The pod through which the node joins."""
 
     def remember(self, memory: Memory) -> Memory:
+        # The coordinator has gained a member too, so if it is our own pod, we wait as after a join.
         return replace(memory, added=memory.added | {self.pod, self.coordinator})
 
 
 class IntroduceMember(SetupStep, frozen=True):
     """Writes another member into a node's ``_nodes``, because replication has not delivered it."""
 
-    key = "add_node"
+    key = "add_node"  # like AddNode, because both steps send the same request
     words = Verb.TELL, "{0.pod} that {0.member} is a member", "replication has not done it"
     source_field = "member"
     symptom = "learned of all members"
@@ -106,13 +114,14 @@ class FinishCluster(SetupStep, frozen=True):
 
     key = "finish_cluster"
     words = Verb.FINISH, "the cluster through {0.pod}", "all expected nodes are members"
-    # The warnings are logged before this step, instead of only at the end.
+    # The run logs its warnings about the cluster before such a step, instead of only at the end.
     is_irreversible = True
     symptom = "finished the cluster setup"
 
     copies_settings: bool = True
     """Whether to use CouchDB's ``finish_cluster``, which also copies this node's administrators,
-    UUID and session secret to all members. Otherwise, we only create the databases."""
+    UUID and session secret to all members. It is False if that could undo a change, such as a
+    password rotation, or if the cluster was finished before. We then only create the databases."""
 
     def remember(self, memory: Memory) -> Memory:
         return replace(memory, has_finished_cluster=True)
@@ -138,7 +147,7 @@ class SetZone(SetupStep, frozen=True):
     symptom = "got a zone for `[cluster] placement`"
 
     coordinator: str
-    """The pod to which the request is sent."""
+    """The pod through which nodes join. The request goes to its node, not to that of ``pod``."""
     zone: str
 
 
@@ -169,8 +178,8 @@ class SyncSettings(SetupStep, frozen=True):
     has_majority: bool = True
     """False if no value had a majority, so that the source was chosen by its uptime."""
     replaced: tuple[str, ...] = ()
-    """Those ``keys`` whose present values the user could have chosen. Replacing them causes a
-    warning."""
+    """The ``keys`` for which we warn, because the value that we overwrite may have been set on
+    purpose."""
 
     def describe(self) -> Description:
         rest = f"shared settings from {self.source} to {self.pod}"
@@ -193,7 +202,7 @@ class RestoreUuid(SetupStep, frozen=True):
     symptom = "got the former UUID"
 
     uuid: str
-    """The UUID that the volume markers have recorded."""
+    """The UUID that earlier runs have recorded on the members' volumes."""
     replaces: bool = False
     """Whether the node has a different UUID now, in which case the step causes a warning."""
 

@@ -34,11 +34,12 @@ class ScaleDown(Struct, frozen=True):
     """The state of a scale-down. It exists only in memory, so every run starts with JUDGING."""
 
     unread_pods: frozenset[str]
-    """The pods given with ``--remove-unread``, except those that were seen as connected members."""
+    """The pods that the user wants removed without reading their data (``--remove-unread``), except
+    those that were seen as connected members."""
     phase: ScaleDownPhase = ScaleDownPhase.JUDGING
     outside: frozenset[str] = frozenset()
-    """While DRAINING: the pods that can already be removed, and that the drain must not wait
-    for."""
+    """While DRAINING: the pods that can already be removed, and that the drain must not wait for.
+    This includes the unread pods."""
     volumes: frozenset[str] = frozenset()
     """When DRAINED: the UUIDs of the volumes whose drain was verified."""
     verified: Sequence[str] = ()
@@ -56,8 +57,9 @@ class ScaleDown(Struct, frozen=True):
         unread, and if the drain has left one of them out, the scale-down starts over.
         """
         unread = self.unread_pods.difference(pods)
-        is_unaffected = self.outside.isdisjoint(pods)
-        return replace(self, unread_pods=unread) if is_unaffected else ScaleDown(unread)
+        if self.outside.isdisjoint(pods):
+            return replace(self, unread_pods=unread)
+        return ScaleDown(unread, ScaleDownPhase.JUDGING)
 
     def draining(self, outside: Collection[str]) -> "ScaleDown":
         """Returns the state for a drain that leaves out the ``outside`` pods."""
@@ -74,4 +76,4 @@ class ScaleDown(Struct, frozen=True):
 
         Anything can happen during a wait, so a finished drain has to be verified again.
         """
-        return ScaleDown(self.unread_pods)
+        return ScaleDown(self.unread_pods, ScaleDownPhase.JUDGING)

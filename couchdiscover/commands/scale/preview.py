@@ -2,7 +2,11 @@
 
 A real run plans each part only after the previous one has changed the cluster. A dry run changes
 nothing, so it would otherwise show little more than the first step, such as "set the replicas", and
-not the data that would move to the new pods. This module does no I/O.
+not the data that would move to the new pods.
+
+``preview_scale_up`` and ``preview_scale_down`` each return an ``Apply``, a plan that consists of
+the next ``steps``, the ``later`` ones, and a ``summary`` of how the data on each pod would change.
+``change.pods`` are the pods that are added or removed. This module does no I/O.
 """
 
 from collections.abc import Sequence
@@ -23,7 +27,7 @@ from couchdiscover.output.listing import join_names
 from couchdiscover.output.report import PlanSummary, PodPlan
 
 
-def scale_up(
+def preview_scale_up(
     observation: Observation, change: Change, goal: Rebalance | None, sizes: Sizes
 ) -> Apply[ScaleStep]:
     """Returns the predicted plan of a scale-up. Without a ``goal``, no data moves.
@@ -32,18 +36,19 @@ def scale_up(
     placement``, the prediction therefore puts no copies on them.
     """
     joining = {f"new@{pod}": pod for pod in change.pods}
-    pods = {**observation.pod_by_name, **joining}
+    pod_of = {**observation.pod_by_name, **joining}  # by node name
     moves = needed_moves(observation, goal, sizes, joining=joining) if goal else ()
+    # New nodes join through the coordinator. Without any node, the first new pod takes that role.
     coordinator = observation.coordinator.pod if observation.coordinator else change.pods[0]
     later = [
         *(AddNode(pod, coordinator) for pod in change.pods if pod != coordinator),
-        *(CopyShard(pods[move.target], pods[move.source], move) for move in moves),
+        *(CopyShard(pod_of[move.target], pod_of[move.source], move) for move in moves),
     ]
     summary = summarize(observation, Forecast(sizes, moves, joining=joining))
     return Apply([SetReplicas.of(change)], later, summary=summary)
 
 
-def scale_down(
+def preview_scale_down(
     observation: Observation,
     change: Change,
     forecast: Forecast,
@@ -53,20 +58,28 @@ def scale_down(
 ) -> Apply[Step]:
     """Extends a drain's plan with the restarts, the new size, and the removal of the members.
 
-    If the plan begins with a repair, the moves are not known yet, so the result has no summary.
+    ``forecast`` describes the moves that the drain would make. ``keep_drains`` is
+    ``--keep-drains``, without which a real run first cancels earlier drains of the pods that stay.
     """
     resize, summary = SetReplicas.of(change), None
-    if plan.summary or resize in plan.steps:
+    # The moves are known if the drain has summarized them, or if no drain is needed, so that the
+    # resize is the next step. Otherwise, other steps must come first, and we show no summary.
+    are_moves_known = plan.summary or resize in plan.steps
+    if are_moves_known:
         summary = _summarize_scale_down(observation, change, forecast, keep_drains=keep_drains)
+    # A drain can restart the nodes that it empties, to end requests that still use an old shard
+    # map. Add the restarts that the summary predicts, but the plan does not contain yet.
     already_planned = {
         step.pod for step in (*plan.steps, *plan.later) if isinstance(step, RestartNode)
     }
-    restarting = {*(summary.restarts if summary else ())} - already_planned
-    pods = observation.pod_by_name
-    leaving = sorted((pod, name) for name, pod in pods.items() if pod in change.pods)
+    restarting = set(summary.restarts if summary else ()) - already_planned
+    pod_by_name = observation.pod_by_name
+    leaving = sorted((pod, name) for name, pod in pod_by_name.items() if pod in change.pods)
     steps: Sequence[Step] = [
+        # ``following`` only measures the progress of a real run, so any value will do.
         *(RestartNode(pod, name, following=0) for pod, name in leaving if pod in restarting),
         resize,
+        # The former members are removed through the first node.
         *(RemoveOldName(observation.nodes[0].pod, name) for _, name in leaving),
     ]
     later = [*plan.later, *(step for step in steps if step not in plan.steps)]
@@ -76,20 +89,21 @@ def scale_down(
 def _summarize_scale_down(
     observation: Observation, change: Change, forecast: Forecast, *, keep_drains: bool
 ) -> PlanSummary:
+    """Returns the drain's summary, with the pods of the scale-down marked as removed."""
     summary = summarize(observation, forecast)
 
-    def with_removal(plan: PodPlan) -> PodPlan:
-        if plan.pod not in change.pods:
-            return plan
-        if plan.pod in observation.unavailable:  # it is removed without a drain
-            plan = replace(plan, copies_after=0, bytes_after=0)
-        return replace(plan, change="removed")
+    def mark_if_removed(row: PodPlan) -> PodPlan:
+        if row.pod not in change.pods:
+            return row
+        if row.pod in observation.unavailable:  # its copies are dropped instead of being moved
+            row = replace(row, copies_after=0, bytes_after=0)
+        return replace(row, change="removed")
 
-    pods = [*map(with_removal, summary.pods)]
+    rows = [*map(mark_if_removed, summary.pods)]
     notes = [*summary.notes]
     # Pods that stay although an earlier drain has cordoned them (closed them to new databases).
-    drained = {node.pod for node in observation.nodes if node.name in forecast.cordoned}
-    drained.difference_update(change.pods)
-    if drained and not keep_drains:
-        notes.append(f"The real run cancels the drain of {join_names(drained)}, and plans again.")
-    return replace(summary, pods=pods, notes=notes)
+    cordoned = {node.pod for node in observation.nodes if node.name in forecast.cordoned}
+    staying = cordoned.difference(change.pods)
+    if staying and not keep_drains:
+        notes.append(f"The real run cancels the drain of {join_names(staying)}, and plans again.")
+    return replace(summary, pods=rows, notes=notes)

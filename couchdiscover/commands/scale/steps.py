@@ -66,4 +66,5 @@ class SetReplicas(Step, frozen=True):
 
 
 ScaleStep = SetReplicas | MoveStep
-"""Any step up to the change of the replicas, which includes the shard moves of a drain."""
+"""A step of the first half of ``scale``, which drains pods and sets the replicas. The join that
+follows runs in a loop of its own, with the steps of ``run``."""

@@ -11,18 +11,26 @@ for that number to reach 0.
 CouchDB documents none of this, and only this module relies on it. It was tested with 3.3.1 and
 3.5.2 (tests/observe/copies/test_catch_up.py).
 
-A client's write also triggers a push, out of order. So we treat a push as evidence of progress only
-if all of the following are true:
+A client's write also triggers a push, out of order: ``orders`` could arrive while the
+synchronization is still at ``accounts``. So the arrival of a push is evidence of progress only if
+all of the following are true:
 
-* The target lacked the source's *last* change, so no client has written since the node returned.
+* The target lacked the source's *last* change. A write since the node's return would have reached
+  both copies, so there was none.
 * The source has not changed since we read it.
 * The push was still missing after ``PUSH_DELAY``, so it was not triggered by a write just before
-  the node returned.
+  the node returned. We call such a push *overdue*.
 * No run of couchdiscover has requested the push.
+
+For example, couchdb-2 is back at second 0, and lacks the last change of ``orders``. The change is
+still missing at second 7, so the push is overdue. When it has arrived at second 20, and the source
+is unchanged, the synchronization has reached ``orders``.
+
+Start reading at ``InitialSync``. In the code, a push is identified by its ``Transfer``, the pair of
+its source copy and its target copy.
 """
 
 from collections.abc import Collection, Iterable, Iterator
-from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -56,9 +64,9 @@ class _Route(NamedTuple):
 
 
 class _Position(Struct):
-    """How far the synchronization has come on one route."""
+    """How far the synchronization has come on one route, in the order of the database names."""
 
-    reached: str = ""
+    last_pushed: str = ""
     """The last database that the source is known to have pushed in name order."""
     expected: Seqs = field(default_factory=dict)
     """Later pushes that could become evidence, each with the source's update sequence."""
@@ -66,21 +74,24 @@ class _Position(Struct):
     """The expected pushes that were still missing after ``PUSH_DELAY``."""
 
     @property
-    def goal(self) -> str:
+    def last_expected(self) -> str:
         """The last database that the source is expected to push."""
-        return max((push.file.database for push in self.expected), default=self.reached)
+        return max((push.file.database for push in self.expected), default=self.last_pushed)
 
     def choose_polled(self) -> list[Transfer]:
-        """Returns an evenly spread sample of the expected pushes, plus the last two."""
+        """Returns an evenly spread sample of the expected pushes, plus the last two.
+
+        The sample shows that the route is advancing, and the last pushes show when it is done.
+        """
         pushes = sorted(self.expected, key=lambda push: push.file)
         return [*dict.fromkeys([*spread_sample(pushes, len(pushes), POLLED), *pushes[-2:]])]
 
-    def note(self, push: Transfer, readings: Readings, *, is_late: bool) -> None:
+    def check_arrival(self, push: Transfer, readings: Readings, *, is_past_delay: bool) -> None:
         """Updates the position from fresh readings of an expected push's source and target.
 
-        A push that has arrived advances ``reached`` only if it was overdue. If it arrived earlier,
-        or if its source has changed, it proves nothing and is dropped. ``is_late`` says whether
-        ``PUSH_DELAY`` has passed.
+        A push that has arrived advances ``last_pushed`` only if it was overdue. If it arrived
+        earlier, or if its source has changed, it proves nothing and is dropped. ``is_past_delay``
+        says whether ``PUSH_DELAY`` has passed.
         """
         source, target = readings.get(push.source), readings.get(push.target)
         if source is None or target is None or push not in self.expected:
@@ -88,10 +99,11 @@ class _Position(Struct):
         if source.info is None or source.info.update_seq != self.expected[push]:
             del self.expected[push]  # the source has changed
         elif replicated_seq(source, target) < self.expected[push]:
-            self.overdue.update([push] if is_late else [])  # it has not arrived yet
-        elif push in self.overdue:
-            self.reached = push.file.database
-            self.forget([other for other in self.expected if other.file.database <= self.reached])
+            if is_past_delay:  # and it has still not arrived
+                self.overdue.add(push)
+        elif push in self.overdue:  # it has arrived, so all earlier databases have had their turn
+            self.last_pushed = push.file.database
+            self.forget([old for old in self.expected if old.file.database <= self.last_pushed])
         else:
             del self.expected[push]  # it arrived so early that a write could have triggered it
 
@@ -102,9 +114,15 @@ class _Position(Struct):
 
 
 class InitialSync:
-    """Tracks CouchDB's synchronization of the ``targets``, the nodes that are behind.
+    """Tracks CouchDB's synchronization of the *targets*, the nodes that are behind.
 
-    Times are on the program's clock.
+    The search for outdated copies (``search.py``) uses it as follows:
+
+    1. It reads the files from ``uncovered_files``, and passes those that are behind to ``expect``.
+    2. It calls ``poll`` repeatedly, until that returns True, or until ``has_stalled``.
+    3. It calls ``forget_backlogs``, reads a second sample of copies, and polls again to confirm.
+
+    Times are in seconds, as returned by ``Readers.now``.
     """
 
     def __init__(self, began_at: float) -> None:
@@ -112,16 +130,19 @@ class InitialSync:
         self.advanced_at = self._began_at = began_at
         self._has_polled = False
         self._positions = dict[_Route, _Position]()
-        self._backlogs = dict[str, int]()
-        """By source node, the smallest backlog of changes seen since the last expected push."""
+        self._min_backlogs = dict[str, int]()
+        """By source node, the smallest backlog of changes seen since the last expected push. A node
+        without an entry has not been read yet."""
 
     def expect(self, readers: Readers, behind: Seqs, readings: Readings) -> None:
         """Starts to watch those transfers in ``behind`` whose pushes could become evidence.
 
-        ``behind`` maps each transfer to the update sequence of its source.
+        ``behind`` maps each transfer to the update sequence of its source. ``readings`` are the
+        counts and checkpoints of the copies.
         """
-        is_late = self._is_late(readers)
-        # A push is evidence only if the target lacks the source's last change (see the module).
+        is_past_delay = self._is_past_delay(readers)
+        # Ask each target whether it lacks the one change after `seq - 1`, the source's last. That
+        # check works only between copies of the same range.
         last_changes = {
             push: range(seq - 1, seq)
             for push, seq in behind.items()
@@ -129,23 +150,26 @@ class InitialSync:
         }
         for push, lacks in find_lacking(readers, last_changes).items():
             position = self._position(_Route(push.source.node, push.target.node))
-            if lacks and push.file.database > position.reached:
+            if lacks and push.file.database > position.last_pushed:
                 position.expected[push] = behind[push]
-                position.note(push, readings, is_late=is_late)
+                position.check_arrival(push, readings, is_past_delay=is_past_delay)
 
     def uncovered_files(
         self, readers: Readers, targets: Collection[str], not_yet_read: FileSet
     ) -> Iterator[ShardFile]:
-        """Yields the files in ``not_yet_read`` that no expected push covers.
+        """Yields the files in ``not_yet_read`` about which the expected pushes will prove nothing.
 
-        Files that no reachable source shares come first. The rest follow in reverse name order,
-        until every route has an expected or completed push with a later name. So calling ``expect``
-        during the iteration can end it sooner.
+        The arrival of ``orders`` vouches for ``accounts``, but not for ``users``. So we go
+        backwards from the last name, and the caller reads each file. As soon as it has found one
+        that is behind and passed it to ``expect``, that push covers all earlier names on its route.
+        The iteration ends when every route is covered.
+
+        Files that no reachable source shares come first, because no push will ever cover them.
         """
         shared = {route: route.files(readers.observation) for route in _routes(readers, targets)}
         yield from not_yet_read.difference(*shared.values())
         for database in reversed(not_yet_read.databases):
-            routes = [route for route in shared if self._position(route).goal <= database]
+            routes = [route for route in shared if self._position(route).last_expected <= database]
             if not routes:
                 return
             for file in not_yet_read.of_database(database):
@@ -157,24 +181,29 @@ class InitialSync:
 
         It is over when each source has made its expected pushes, and has had an empty queue since.
         """
-        if not self._has_polled:  # the time for a slow sample must not count as a stall
+        # The search can take long before the first poll, which must not count as a stall.
+        if not self._has_polled:
             self._has_polled, self.advanced_at = True, readers.now()
         routes = _routes(readers, targets)
         positions = [*map(self._position, routes)]
         self._poll_pushes(readers, positions)
         if any(position.expected for position in positions):
-            self._backlogs.clear()
+            self._min_backlogs.clear()
             return False
         # A source whose queue we have once seen empty is done, even if clients fill it again.
-        busy = {route.source for route in routes if self._backlogs.get(route.source) != 0}
+        busy = {route.source for route in routes if self._min_backlogs.get(route.source) != 0}
         for name, backlog in readers.ask_nodes(busy, NodeReader.sync_backlog).values.items():
-            if name not in self._backlogs or backlog < self._backlogs[name]:
-                self._backlogs[name], self.advanced_at = backlog, readers.now()
-        return all(self._backlogs.get(name) == 0 for name in busy)
+            if name not in self._min_backlogs or backlog < self._min_backlogs[name]:
+                self._min_backlogs[name], self.advanced_at = backlog, readers.now()
+        return all(self._min_backlogs.get(name) == 0 for name in busy)
 
     def forget_backlogs(self) -> None:
-        """Makes ``poll`` read the queues again, because they omit a push during its first batch."""
-        self._backlogs.clear()
+        """Makes ``poll`` read the queues again.
+
+        A queue can have looked empty too early, because CouchDB does not count a push while its
+        first batch is running.
+        """
+        self._min_backlogs.clear()
 
     def has_stalled(self, readers: Readers) -> bool:
         """Whether nothing has advanced for a third of ``--timeout``.
@@ -185,18 +214,21 @@ class InitialSync:
         return readers.now() - self.advanced_at >= readers.observation.policy.timeout / 3
 
     def _poll_pushes(self, readers: Readers, positions: Collection[_Position]) -> None:
-        is_late, requested = self._is_late(readers), readers.observation.memory.pushes_requested
+        is_past_delay = self._is_past_delay(readers)
+        # A push that this run has requested arrives out of order, so it is no evidence.
+        requested = readers.observation.memory.pushes_requested
         for position in positions:
             position.forget([push for push in position.expected if push.file.database in requested])
         polled = [(position, push) for position in positions for push in position.choose_polled()]
-        readings = readers.ask_copies(chain(*(push for _, push in polled)), read_copy).values
+        copies = [copy for _, push in polled for copy in (push.source, push.target)]
+        readings = readers.ask_copies(copies, read_copy).values
         for position, push in polled:
-            before = position.reached
-            position.note(push, readings, is_late=is_late)
-            if position.reached != before:
+            before = position.last_pushed
+            position.check_arrival(push, readings, is_past_delay=is_past_delay)
+            if position.last_pushed != before:
                 self.advanced_at = readers.now()
 
-    def _is_late(self, readers: Readers) -> bool:
+    def _is_past_delay(self, readers: Readers) -> bool:
         return readers.now() >= self._began_at + PUSH_DELAY
 
     def _position(self, route: _Route) -> _Position:

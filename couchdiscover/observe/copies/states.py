@@ -12,8 +12,8 @@ would take minutes with thousands of databases. So we ask two questions:
    mode also waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
 
 For example, couchdb-2 starts on an empty volume, so CouchDB must *refill* its copies from nothing.
-Each copy begins as ``DOCUMENTS_AND_SETTINGS``, and becomes ``REFILLED`` when its settings are
-verified. It is ``COMPLETE`` once it also has the documents of couchdb-0 and couchdb-1.
+Each copy begins as ``DOCUMENTS_AND_SETTINGS``, and becomes ``DOCUMENTS_AFTER_REFILL`` when its
+settings are verified. It is ``COMPLETE`` once it also has the documents of couchdb-0 and couchdb-1.
 
 ``watch.py`` records the events. tests/observe/copies/test_states.py has a table for each question.
 """
@@ -37,7 +37,7 @@ class MustVerify(Enum):
     DOCUMENTS_AND_SETTINGS = auto()
     """The copy is being refilled. It also needs its settings (permissions, limits and local
     documents), because internal replication transfers only documents."""
-    REFILLED = auto()
+    DOCUMENTS_AFTER_REFILL = auto()
     """The settings of a refilled copy are verified. Its documents are still being compared."""
 
 
@@ -55,35 +55,37 @@ class Event(Enum):
     IS_NEW = auto()
     """The copy starts from nothing, because its volume was lost or its file is missing. Once
     CouchDB has created the file, only a lost volume can still be detected."""
-    HAS_SETTINGS = auto()
+    SETTINGS_VERIFIED = auto()
     """The copy's settings were found to match those of its sources."""
     MISSED_WRITES = auto()
-    """The copy's node or a source was away, so settings verified meanwhile could be outdated."""
-    IS_IN_USE = auto()
+    """The copy's node or a source was away, so settings verified meanwhile could be outdated. For
+    the documents no event is needed, because ``watch.py`` resets their comparison directly."""
+    VOLUME_VERIFIED = auto()
     """Another run has verified the copy's new volume, so it is an ordinary copy from now on."""
 
 
-COMPARED = (MustVerify.DOCUMENTS, MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.REFILLED)
+COMPARED = tuple(need for need in MustVerify if need is not MustVerify.NOTHING)
 """Copies with one of these values are compared with their sources, and passed to ``judge``."""
 
 
 def must_verify_after(need: MustVerify, event: Event) -> MustVerify:
     """Returns what must be verified of a copy after an event.
 
-    A refilled copy keeps one of the two refill values until its volume is verified, because that is
-    what prevents its settings from serving as the source for another copy.
+    A refilled copy keeps one of the two refill values until its volume is verified. These values
+    mark it as refilled, and settings are never copied from such a copy, because they could still be
+    a new file's defaults.
     """
-    is_refilled = need in (MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.REFILLED)
+    is_refilled = need in (MustVerify.DOCUMENTS_AND_SETTINGS, MustVerify.DOCUMENTS_AFTER_REFILL)
     match event:
         case Event.COULD_BE_BEHIND if not is_refilled:
             return MustVerify.DOCUMENTS
         case Event.IS_NEW if not is_refilled:
             return MustVerify.DOCUMENTS_AND_SETTINGS
-        case Event.HAS_SETTINGS if is_refilled:
-            return MustVerify.REFILLED
+        case Event.SETTINGS_VERIFIED if is_refilled:
+            return MustVerify.DOCUMENTS_AFTER_REFILL
         case Event.MISSED_WRITES if is_refilled:
             return MustVerify.DOCUMENTS_AND_SETTINGS
-        case Event.IS_IN_USE if is_refilled:
+        case Event.VOLUME_VERIFIED if is_refilled:
             return MustVerify.DOCUMENTS
     return need
 
@@ -162,11 +164,12 @@ def judge_caught_up(facts: Facts) -> CopyState:
     """
     kept = on_kept_volumes(facts.sources)
     readable = (source for source in kept if source.is_reachable and not source.is_unreadable)
-    if cover(readable, facts.range):
+    if covers_range(readable, facts.range):
         return CopyState.COMPLETE
-    if cover(kept, facts.range):
+    if covers_range(kept, facts.range):
         return CopyState.NOT_CHECKED
-    return CopyState.LOST if facts.is_lost else CopyState.COMPLETE  # it is the only copy
+    # No intact sources cover the range. Unless its own data was lost, this is the only copy.
+    return CopyState.LOST if facts.is_lost else CopyState.COMPLETE
 
 
 def on_kept_volumes(sources: Iterable[Source]) -> list[Source]:
@@ -174,6 +177,6 @@ def on_kept_volumes(sources: Iterable[Source]) -> list[Source]:
     return [source for source in sources if not source.has_lost_volume]
 
 
-def cover(sources: Iterable[Source], range_: str) -> bool:
+def covers_range(sources: Iterable[Source], range_: str) -> bool:
     """Whether the ranges of these sources together cover all of ``range_``."""
     return count_copies(tuple(source.range for source in sources), range_) > 0

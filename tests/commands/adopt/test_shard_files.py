@@ -98,7 +98,7 @@ def test_an_empty_half_next_to_more_documents_than_are_compared(
 ) -> None:
     """Without ``--wait``, ``check`` needs the checkpoint of a synchronization."""
     monkeypatch.setattr(comparison, "REVISIONS_PAGE", 3)
-    monkeypatch.setattr(comparison, "PAGES", 2)
+    monkeypatch.setattr(comparison, "MAX_PAGES", 2)
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/big?q=1")
     names = [f"d{number}" for number in range(60)]

@@ -13,8 +13,8 @@ from couchdiscover.commands.check.plan import (
     plan_check,
     plan_serving,
     refuse_loss,
-    require_ready_pod,
     wait_for_run,
+    with_unready_error,
 )
 from couchdiscover.couch.shards import Copy
 from couchdiscover.diagnose.keys import ProblemKey
@@ -63,7 +63,7 @@ def test_an_accepted_loss_ends_no_wait() -> None:
 @pytest.mark.parametrize(("may_wait", "verdict"), [(False, Done), (True, Wait)])
 def test_only_a_wait_needs_a_replica(may_wait: bool, verdict: type) -> None:
     seen = observation(size=0)
-    assert isinstance(plan_check(seen, require_ready_pod(seen, []), may_wait=may_wait), verdict)
+    assert isinstance(plan_check(seen, with_unready_error(seen, []), may_wait=may_wait), verdict)
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_an_error_is_named_before_the_missing_steps(seen: Observation, verdict: 
 def test_missing_steps_are_named_before_the_pods_that_wait_for_them() -> None:
     unready = frozenset({"couchdb-0", "couchdb-1"})
     seen = observation(node(0), node(1), size=2, unready_pods=unready)
-    problems = require_ready_pod(seen, [])
+    problems = with_unready_error(seen, [])
     assert [problem.effect for problem in problems] == [Effect.ERROR]
     verdict = plan_check(seen, problems, may_wait=False)
     assert isinstance(verdict, Wait)
@@ -90,13 +90,13 @@ def test_missing_steps_are_named_before_the_pods_that_wait_for_them() -> None:
 
 def test_one_ready_pod_is_enough() -> None:
     seen = observation(*cluster(0, 1, 2), unready_pods=frozenset({"couchdb-0"}))
-    assert require_ready_pod(seen, [UNREADY]) == [UNREADY]
+    assert with_unready_error(seen, [UNREADY]) == [UNREADY]
 
 
 def test_the_error_that_no_pod_is_ready_comes_after_its_possible_causes() -> None:
     seen = observation(member(0), size=1, unready_pods=frozenset({"couchdb-0"}))
     error = replace(UNREADY, effect=Effect.ERROR)
-    assert require_ready_pod(seen, [UNREADY, NO_ZONE]) == [NO_ZONE, error]
+    assert with_unready_error(seen, [UNREADY, NO_ZONE]) == [NO_ZONE, error]
 
 
 @pytest.mark.parametrize(

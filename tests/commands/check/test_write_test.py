@@ -4,7 +4,7 @@ A node with a full volume passes a check that only reads. The write test must no
 and must clean up even if a response is lost or a node dies.
 """
 
-from couchdiscover.commands.check.write_test import CLUSTER, TEST_ID_PREFIX, VOLUME
+from couchdiscover.commands.check.write_test import CLUSTER_DB, NODE_LOCAL_DB, TEST_ID_PREFIX
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.nodes import Make, ask, intercept, put
@@ -14,12 +14,12 @@ from tests.support.sandbox import Sandbox
 
 def contents(sandbox: Sandbox) -> list[object]:
     """Returns what a test could leave: databases, also deleted ones, changes and documents."""
-    documents = ask(sandbox, "couchdb-0", f"{CLUSTER}/_all_docs")["rows"]
+    documents = ask(sandbox, "couchdb-0", f"{CLUSTER_DB}/_all_docs")["rows"]
     # CouchDB itself creates this design document soon after the database.
     found: list[object] = [row["id"] for row in documents if row["id"] != "_design/_auth"]
     for pod in sandbox.pods:
         found.append(ask(sandbox, pod, "/_node/_local/_dbs/_changes")["results"])
-        for database in (VOLUME, CLUSTER):
+        for database in (NODE_LOCAL_DB, CLUSTER_DB):
             rows = ask(sandbox, pod, f"{database}/_local_docs")["rows"]
             found += [row["id"] for row in rows if row["id"].startswith(TEST_ID_PREFIX)]
     return found
@@ -28,7 +28,7 @@ def contents(sandbox: Sandbox) -> list[object]:
 def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
     sandbox = form_cluster(any_sandbox(3))
     before = contents(sandbox)
-    for database in (VOLUME, CLUSTER):
+    for database in (NODE_LOCAL_DB, CLUSTER_DB):
         put(sandbox, "couchdb-1", f"{database}/{TEST_ID_PREFIX}1700000000-killed", {})
     ended = run(sandbox, "check", "--write-test")
     ended.expect(0, "write test passed on 3 nodes")
@@ -40,7 +40,7 @@ def test_each_node_is_written_through_and_read_through_another(make_sandbox: Mak
     requests = [
         request
         for request in ended.requests
-        if request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}")
+        if request.path.startswith(f"{CLUSTER_DB}/{TEST_ID_PREFIX}")
     ]
     pods = {
         method: [request.pod[-1] for request in requests if request.method == method]
@@ -54,7 +54,7 @@ def test_a_full_volume(make_sandbox: Make) -> None:
     full = Response(500, {"error": "badmatch", "reason": "{error,enospc}"})
 
     def refuse(pod: str, request: Request) -> Response | Wire | None:
-        if pod == "couchdb-1" and request.is_write and request.path.startswith(VOLUME):
+        if pod == "couchdb-1" and request.is_write and request.path.startswith(NODE_LOCAL_DB):
             return Wire((60.0,)) if "/_local/couchdiscover" in request.path else full
         return None
 
@@ -72,7 +72,7 @@ def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
 
     def lose_answer(_: str, request: Request, proceed: Proceed) -> Response | Wire:
         answer = proceed()
-        is_test_write = request.method == "PUT" and request.path.startswith(CLUSTER)
+        is_test_write = request.method == "PUT" and request.path.startswith(CLUSTER_DB)
         return Wire(reset=True) if is_test_write else answer
 
     sandbox.intercept = lose_answer
@@ -85,7 +85,7 @@ def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
     missing = Response(404, {"error": "not_found", "reason": "missing"})
 
     def hide_document(pod: str, request: Request) -> Response | None:
-        is_test_document = request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}")
+        is_test_document = request.path.startswith(f"{CLUSTER_DB}/{TEST_ID_PREFIX}")
         return missing if pod == "couchdb-1" and is_test_document else None
 
     intercept(sandbox, hide_document)
@@ -106,7 +106,7 @@ def test_a_node_dies_after_its_write(make_sandbox: Make) -> None:
     def die(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
         if pod in written:
             return Wire(reset=True)
-        if request.method == "PUT" and request.path.startswith(f"{CLUSTER}/{TEST_ID_PREFIX}"):
+        if request.method == "PUT" and request.path.startswith(f"{CLUSTER_DB}/{TEST_ID_PREFIX}"):
             written.append(pod)
         return proceed()
 
@@ -135,11 +135,11 @@ def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
 def test_a_document_that_stays_after_its_deletion(make_sandbox: Make) -> None:
     """The list also has a document whose id has no time. It is not ours, and must stay."""
     sandbox = form_cluster(make_sandbox(1))
-    foreign = f"{VOLUME}/{TEST_ID_PREFIX}by-hand"
+    foreign = f"{NODE_LOCAL_DB}/{TEST_ID_PREFIX}by-hand"
     put(sandbox, "couchdb-0", foreign, {})
 
     def ignore_deletion(_: str, request: Request) -> Response | None:
-        is_ignored = request.method == "DELETE" and request.path.startswith(CLUSTER)
+        is_ignored = request.method == "DELETE" and request.path.startswith(CLUSTER_DB)
         return Response(200, {"ok": True}) if is_ignored else None
 
     intercept(sandbox, ignore_deletion)

@@ -31,14 +31,14 @@ def _small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search_module, "SAMPLE", 1)
 
 
-def three(maps: Iterable[ShardMap], *, ready_pods: int = 2, **changes: Any) -> FakeNodes:
+def three(maps: Iterable[ShardMap], *, ready_count: int = 2, **changes: Any) -> FakeNodes:
     """Each copy has one document, and no checkpoint. ``changes`` concern couchdb-0."""
     records = (
         node(0, 1, 2, maps=maps, **changes),
         node(1, 0, 2, maps=maps),
         node(2, 0, 1, maps=maps),
     )
-    nodes = FakeNodes(observation(*records, own_pod=2, ready_count=ready_pods))
+    nodes = FakeNodes(observation(*records, own_pod=2, ready_count=ready_count))
     for ordinal, record in enumerate(records):
         for file in record.files:
             nodes[ordinal].files[file].documents.append("old")
@@ -52,13 +52,13 @@ def begin(nodes: FakeNodes, **fields: Any) -> Search:
 
 
 def read(search: Search, nodes: FakeNodes) -> list[Findings]:
-    return [*search.advance(nodes.readers, math.inf)]
+    return [*search.read_batches(nodes.readers, math.inf)]
 
 
 def read_and_compare(search: Search, nodes: FakeNodes) -> list[Transfer]:
     return [
         transfer
-        for findings in search.advance(nodes.readers, math.inf)
+        for findings in search.read_batches(nodes.readers, math.inf)
         for transfer in search.find_behind(nodes.readers, findings, DEPTH)
     ]
 
@@ -203,7 +203,7 @@ def test_the_search_begins_again_if_another_source_answers() -> None:
             SearchScope.EVERYTHING,
             id="writes skip a node",
         ),
-        pytest.param({"ready_pods": 0}, SearchScope.EVERYTHING, id="clients wait for the pod"),
+        pytest.param({"ready_count": 0}, SearchScope.EVERYTHING, id="clients wait for the pod"),
     ],
 )
 def test_how_the_search_goes_on_if_the_node_lags(
@@ -240,7 +240,7 @@ def test_the_second_sample_must_find_nothing(change: Change, scope: SearchScope)
     search = begin(nodes, lagging={name(2)})
     search.scope = SearchScope.SECOND_SAMPLE
     change(nodes)
-    search.find_behind(nodes.readers, next(search.advance(nodes.readers, math.inf)), DEPTH)
+    search.find_behind(nodes.readers, next(search.read_batches(nodes.readers, math.inf)), DEPTH)
     assert search.scope is scope
 
 
@@ -259,9 +259,9 @@ def test_the_scope_after_half_of_the_timeout(
     nodes[0].backlog = backlog
     search = begin(nodes, lagging={name(2)})
     search.files_read = FileSet(shard_map.file(RANGE) for shard_map in FIVE[:databases_read])
-    search.follow_couchdb(nodes.readers)
+    search.poll_couchdb(nodes.readers)
     nodes.sleep(nodes.readers.observation.policy.timeout / 2)
-    search.follow_couchdb(nodes.readers)
+    search.poll_couchdb(nodes.readers)
     assert search.scope is scope
 
 
@@ -273,7 +273,7 @@ def test_the_search_does_not_await_the_push_of_a_range_with_two_copies() -> None
     search = begin(nodes)
     behind = read_and_compare(search, nodes)
     assert [transfer.file.database for transfer in behind] == ["pair"]
-    search.follow_couchdb(nodes.readers)
+    search.poll_couchdb(nodes.readers)
     assert any(path.endswith("/_system") for path in nodes[0].paths), "it awaits only the queue"
 
 
@@ -282,16 +282,16 @@ def test_a_pod_reads_only_a_sample_of_its_own_copies_if_none_is_behind() -> None
     search = begin(nodes)
     [findings] = read(search, nodes)
     assert (len(findings.files), findings.older, findings.empty) == (1, set(), set())
-    routes = {(source.node, target.node) for source, target in findings.goals}
+    routes = {(source.node, target.node) for source, target in findings.source_seqs}
     assert routes == {(name(0), name(2)), (name(1), name(2))}
-    search.follow_couchdb(nodes.readers)
+    search.poll_couchdb(nodes.readers)
     assert search.scope is SearchScope.SAMPLE
 
 
 @pytest.mark.parametrize(
     ("depth", "changes", "is_limited"),
     [
-        pytest.param(DEPTH, {"ready_pods": 1}, False, id="another pod serves clients"),
+        pytest.param(DEPTH, {"ready_count": 1}, False, id="another pod serves clients"),
         pytest.param(DEPTH, {}, True, id="clients wait for this pod"),
         pytest.param(DEPTH, {"own_pod": None}, False, id="no pod waits for the run"),
         pytest.param(DEPTH, {"all_copies": True}, False, id="the user wants all copies"),
@@ -325,4 +325,4 @@ def test_which_volumes_are_new(
     search = Search()
     nodes = FakeNodes(observation(node(0, 1, volume_marker=marker), prior_members=prior))
     search.prepare(nodes.readers, Depth.NEW_VOLUMES)
-    assert bool(search.names) is is_searched
+    assert bool(search.nodes) is is_searched

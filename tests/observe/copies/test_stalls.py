@@ -52,7 +52,7 @@ def test_a_refill_is_stalled_after_a_while_without_progress(
     received: int, left: int, now: float, expected: bool
 ) -> None:
     stalls = Stalls()
-    stalls.note(received=5, left=2, now=0.0)
+    stalls.note(mark=5, incomplete=2, now=0.0)
     stalls.note(received, left, now)
     assert stalls.is_stalled == expected
 

@@ -41,7 +41,7 @@ def test_only_a_lasting_error_makes_a_file_unreadable(
     files = UnreadableFiles()
     for now in (0, seconds):
         files.now = now
-        files.read(nodes.readers, [PUSH.source], {})
+        files.probe(nodes.readers, [PUSH.source], {})
     assert [*files.failing] == [PUSH.source]
     assert files.unreadable.get(PUSH.source) == reason
 
@@ -52,16 +52,16 @@ def test_a_damaged_file_that_tells_its_counts_fails_until_it_is_repaired(
 ) -> None:
     nodes[ordinal].failures["_changes"] = DAMAGED
     files = UnreadableFiles(grace=0)
-    files.read(nodes.readers, [], {PUSH: 0})
-    files.read(nodes.readers, [], {})
+    files.probe(nodes.readers, [], {PUSH: 0})
+    files.probe(nodes.readers, [], {})
     assert files.unreadable == {PUSH[ordinal]: REASON}
     nodes[ordinal].failures.clear()
-    files.read(nodes.readers, [], {})
+    files.probe(nodes.readers, [], {})
     assert not files.failing
 
 
 def test_a_missing_file_is_not_damaged(nodes: FakeNodes) -> None:
     nodes[1].remove("shop")
     files = UnreadableFiles(grace=0)
-    files.read(nodes.readers, [], {PUSH: 0})
+    files.probe(nodes.readers, [], {PUSH: 0})
     assert not files.failing

@@ -23,7 +23,7 @@ from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.missing_maps import RING_SECONDS
 
-WAITING_TO = "to use the new shard maps"
+_WAITING_TO = "to use the new shard maps"
 """Completes the message "waiting for POD"."""
 
 FindBehind = Callable[[Collection[str]], list[str]]
@@ -38,8 +38,8 @@ def edit_maps(
     If the copies of the users database change, this also restarts ``couch_peruser``, which does not
     follow the shard map by itself. Raises CouchFailure.
     """
-    context.renew_lease()
-    documents = _changed_documents(context, databases, change)
+    context.run_due_checks()  # raises if another run could be moving data, or a shard is splitting
+    documents = _prepare_edits(context, databases, change)
     if not documents:
         return
     # `couch_peruser` creates a database for each new user. If the users database is among these, we
@@ -50,10 +50,12 @@ def edit_maps(
     *others, last = documents
     try:
         if others:
-            context.first_node.put_maps(others)
+            context.first_writer.put_maps(others)
             _wait_until_replicated(context, [document["_id"] for document in others])
         _put_and_wait_until_used(context, last)
-    finally:  # the maps may have changed even if a response was lost, or a node is unreachable
+    finally:
+        # The planner waits from this time on for the requests that still use the old maps. The maps
+        # may have changed even if a response was lost, or a node is unreachable.
         context.journal.maps.changed_at = context.clock.now()
     # The planner would also find the note, but its next look at the cluster can be hours away.
     for name in peruser_nodes:
@@ -63,7 +65,8 @@ def edit_maps(
 def _changes_copies(context: MoveContext, document: Document) -> bool:
     """Whether an edit changes the real copies, instead of only adding or removing placeholders.
 
-    A *placeholder* is a made-up node name (``internals.py``), so it is never an available node.
+    A *placeholder* is a made-up node name with which a move steers CouchDB's replication and
+    quorum. It is never an available node, so comparing only those leaves it out.
     """
 
     def copies_in(shard_map: ShardMap) -> dict[str, NodeNames]:
@@ -77,37 +80,43 @@ def _changes_copies(context: MoveContext, document: Document) -> bool:
 def edit_maps_without_waiting(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> None:
-    """Edits shard maps without waiting for the other nodes. Use it only at the end of a run.
+    """Edits shard maps without waiting for the other nodes, to clean up after a volume filled up.
 
-    A node with a full volume cannot store the new maps, so ``edit_maps`` would wait in vain.
+    That node cannot store the new maps, so ``edit_maps`` would wait in vain. Nothing may rely on
+    the edit afterwards, so use this only when the run is about to fail. It does not restart
+    ``couch_peruser``, so ``change`` must leave the real copies as they are.
     """
-    context.lease.confirm_if_due()
-    if databases and (documents := _changed_documents(context, databases, change)):
-        context.first_node.put_maps(documents)
+    context.lease.confirm_if_due()  # only the lease, so a shard split cannot stop the cleanup
+    if databases and (documents := _prepare_edits(context, databases, change)):
+        context.first_writer.put_maps(documents)
 
 
-def _changed_documents(
+def _prepare_edits(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
-    """Reads the current shard maps, and returns the edited documents of those that change.
-
-    An edit can win against a client's simultaneous deletion of the database. If an earlier edit has
-    revived a database in this way, this deletes it again and raises CouchFailure.
-    """
-    # One deletion is enough: the failure leads to a new plan, which deletes any others.
-    for shard_map in context.map_edits.find_revived(context.readers):
-        context.first_node.delete_map(shard_map.database, shard_map.revision)
-        raise CouchFailure(f"{shard_map.database} was deleted")
+    """Returns the edited documents of the shard maps that change, after checking earlier edits."""
+    _fail_if_database_revived(context)
     documents = list[Document]()
-    for document in context.first_node.map_documents(databases).values():
+    for document in context.first_writer.map_documents(databases).values():
         shard_map = shard_map_of(document)
-        # Lets `find_revived` recognize a deletion that conflicts with this edit.
+        # Lets the next check recognize a deletion that conflicts with this edit.
         context.map_edits.add(shard_map)
         changed = change(shard_map)
         # `edited_map_document` returns None if nothing would change.
         if updated := edited_map_document(document, changed.by_range, changed.moving):
             documents.append(updated)
     return documents
+
+
+def _fail_if_database_revived(context: MoveContext) -> None:
+    """If an earlier edit has revived a database, deletes it again and raises CouchFailure.
+
+    An edit of a shard map can win against a client's simultaneous deletion of the database. We
+    delete only the first such database, because the failure leads to a new plan for any others.
+    """
+    for shard_map in context.map_edits.find_revived(context.readers):
+        context.first_writer.delete_map(shard_map.database, shard_map.revision)
+        raise CouchFailure(f"{shard_map.database} was deleted")
 
 
 def _wait_until_replicated(context: MoveContext, databases: Sequence[str]) -> None:
@@ -131,7 +140,7 @@ def _put_and_wait_until_used(context: MoveContext, document: Document) -> None:
         return [name for name in names if used[name] != wanted]
 
     _fill_shard_caches(context, database)
-    context.first_node.put_maps([document])
+    context.first_writer.put_maps([document])
     _wait_for_maps(context, [database], find_behind)
 
 
@@ -148,8 +157,8 @@ def _fill_shard_caches(context: MoveContext, database: str) -> None:
 def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:
     """Waits until no node is behind. A node that has caught up is not queried again.
 
-    CouchDB's replication of ``_dbs`` can get stuck, so every ``RING_SECONDS`` we copy the maps
-    directly to the nodes that are still behind.
+    CouchDB replicates ``_dbs`` in a ring, from each node to the next, and that can get stuck. So
+    every ``RING_SECONDS``, we copy the maps directly to the nodes that are still behind.
     """
     behind = sorted(context.observation.available_names)
     copy_at = context.clock.now() + RING_SECONDS
@@ -159,8 +168,8 @@ def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: 
         behind = find_behind(behind)
         if behind and context.clock.now() >= copy_at:
             for name in behind:
-                context.writer(name).copy_maps(context.first_node, databases)
+                context.writer(name).copy_maps(context.first_writer, databases)
             copy_at = context.clock.now() + RING_SECONDS
-        return context.pending(behind, WAITING_TO, len(behind))
+        return context.still_waiting_for(behind, _WAITING_TO, left=len(behind))
 
     context.wait(poll)

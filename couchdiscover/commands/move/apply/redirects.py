@@ -2,12 +2,19 @@
 
 CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
 nodes, so listing the new node would expose its empty copy. Instead, we list a made-up node name,
-the *placeholder*, and use ``[mem3.redirects]`` on the source to send its traffic to the new node.
+the *placeholder*, and use ``[mem3.redirects]`` on one existing copy, the *source*, to send its
+traffic to the new node, the *target*. We call this a *fill*.
 
 The range's other copies also replicate to the placeholder, and before CouchDB 3.5.1, a failed
-replication is retried until it succeeds or the node restarts. So each of these copies gets a
-redirect to a real node as well, as do the copies in a range whose placeholder only raises the
-quorum. ``commands/move/internals.py`` decides where each redirect points.
+replication is retried until it succeeds or the node restarts. So they need a redirect as well. For
+example, to fill couchdb-3 from couchdb-2, we redirect the placeholder to couchdb-3 on couchdb-2,
+and to couchdb-2 on couchdb-0 and couchdb-1.
+
+A second kind of placeholder stands for no target at all. CouchDB derives a database's quorum from
+one particular range, so while other ranges have an extra copy, a placeholder gives that range an
+extra member too. Its copies are redirected in a ring, each to the next.
+
+This module sets the redirects, and ``commands/move/internals.py`` decides where each one points.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -24,28 +31,28 @@ def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> Non
     """Sets the redirects for the placeholders that are currently in these databases' shard maps.
 
     A node forgets its redirects when it restarts, so call this before each ``_sync_shards``. Also
-    call it before removing placeholders, because somebody else may have sent ``_sync_shards``.
+    call it before removing placeholders. Somebody else may have sent ``_sync_shards`` after such a
+    restart, and older releases would go on retrying that replication even when the placeholder is
+    gone.
     """
     redirects = dict[Copy, internals.Redirect]()
-    for document in context.first_node.map_documents(databases).values():
+    for document in context.first_writer.map_documents(databases).values():
         shard_map = shard_map_of(document)
         redirects |= internals.redirects_of(shard_map, context.observation.available_names)
     _set_redirects(context, redirects)
 
 
 def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
-    """Stops the replication to these unmapped targets, by redirecting each source to itself.
+    """Stops these fills, by redirecting each source to itself instead of to its target.
 
-    A redirect applies to all files that are filled between the same two nodes, but each file needs
-    its own checkpoints in order to replicate to itself. So pass all transfers between those nodes
-    that could still be running.
+    All files that are filled between the same two nodes share one redirect, so stopping one fill
+    stops all of them. But a file can replicate to itself only after we have prepared it
+    (``_set_redirects``). So pass all transfers between those nodes that could still be running.
     """
-    redirects = {
-        source: internals.Redirect(
-            source.node, internals.fill_placeholder(source.node, target.node), source.node
-        )
-        for source, target in transfers
-    }
+    redirects = dict[Copy, internals.Redirect]()
+    for source, target in transfers:
+        name = internals.fill_placeholder(source.node, target.node)
+        redirects[source] = internals.Redirect(node=source.node, placeholder=name, to=source.node)
     _set_redirects(context, redirects)
 
 
@@ -57,9 +64,8 @@ def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redi
     """
 
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:
-        for name, document in internals.checkpoints_to_itself(
-            copy, reader.file_info(copy.file)
-        ).items():
+        checkpoints = internals.checkpoints_to_itself(copy, reader.file_info(copy.file))
+        for name, document in checkpoints.items():
             NodeWriter(reader).put_local_document(f"{path_of(copy.file)}/{name}", document)
 
     def put_redirect(reader: NodeReader, redirect: internals.Redirect) -> None:

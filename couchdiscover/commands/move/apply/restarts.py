@@ -1,13 +1,15 @@
 """Restarts CouchDB on a drained node, after taking its pod out of the Service.
 
-The restart ends the node's running requests, which could still write to old copies only. So that
-the Service does not send clients to a node that is down, we first set ``maintenance_mode = nolb``,
-which fails only ``/_up``, and wait as long as the readiness probe needs to notice. This is skipped
-if it would not take the pod out of the Service, or if it would make Kubernetes restart the pod.
+A request keeps the shard map with which it began, so it could write to a copy that is moving away
+and miss its replacement. The restart ends the node's running requests.
+
+So that the Service does not send clients to a node that is down, we first set ``maintenance_mode =
+nolb``, which fails only ``/_up``, and wait as long as the readiness probe needs to notice. This is
+skipped if it would not take the pod out of the Service, or would make Kubernetes restart the pod.
 
 Together with the mode, we set an *owner* that attributes it to a drain. Both are only in the node's
 memory, so the restart clears them. If the run is killed before the restart, the owner shows the
-next run that no operator has set the mode, so that it may end it.
+next run that no operator has set the mode, so that run may end the maintenance.
 """
 
 from contextlib import ExitStack, suppress
@@ -27,12 +29,13 @@ from couchdiscover.observe.readers import Readers
 def restart(context: MoveContext, name: str) -> None:
     """Restarts a node. If that fails, tries to return its pod to the Service.
 
-    It first writes the *restart record*, a local document which shows later runs that they need not
-    restart the node again for these moves.
+    Right before the restart, we copy the changed settings and local documents from the node's shard
+    files to the copies that stay. We then write the *restart record*, a local document which shows
+    later runs that they need not restart the node again for these moves.
     """
     writer = context.writer(name)
-    # The update sequence of the node's `_dbs`, which tells which shard maps the restart covers.
-    seq = next(node.dbs_seq for node in context.observation.nodes if node.name == name)
+    # The restart only counts for moves that were in the node's `_dbs` by this update sequence.
+    dbs_seq = next(node.dbs_seq for node in context.observation.nodes if node.name == name)
     with ExitStack() as after_failure:
         # This is 0 if the pod cannot be taken out of the Service.
         if seconds := seconds_to_leave(context.observation.topology):
@@ -40,7 +43,7 @@ def restart(context: MoveContext, name: str) -> None:
             _leave_service(context, name, seconds)
         copy_before_restart(context, name)
         with suppress(CouchFailure):  # without the restart record, a later run restarts it again
-            writer.put_restart_record(seq)
+            writer.put_restart_record(dbs_seq)
         with suppress(NoAnswer):  # the restart can close the connection before the response
             writer.restart()
         after_failure.pop_all()  # success: the restart itself ends the maintenance mode
@@ -48,8 +51,9 @@ def restart(context: MoveContext, name: str) -> None:
 
 def _try_to_resume(context: MoveContext, name: str) -> None:
     """Tries to return the pod to the Service, with a new deadline in case the run has timed out."""
+    # A deadline of 0 is special: it forbids waiting, but gives each request its full time.
     pool = context.readers.pool.with_deadline(Deadline(0, context.clock))
-    with suppress(CouchFailure):  # then the next observation shows the mode
+    with suppress(CouchFailure):  # a later plan then finds the mode, and ends it
         writer = NodeWriter(Readers(context.observation, pool).of_node(name))
         end_maintenance(writer, MaintenanceOwner.DRAIN)
 
@@ -60,6 +64,6 @@ def _leave_service(context: MoveContext, name: str, seconds: float) -> None:
 
     def poll() -> Wait | None:
         left = ends_at - context.clock.now()
-        return context.pending([name], "to leave the Service", left) if left > 0 else None
+        return context.still_waiting_for([name], "to leave the Service", left) if left > 0 else None
 
     context.wait(poll)

@@ -25,15 +25,19 @@ from couchdiscover.observe.readers import Readers
 def record_pending_restart(readers: Readers, shard_maps: Iterable[Document]) -> Collection[str]:
     """Notes on the nodes that ``couch_peruser`` must restart once these shard maps are written.
 
-    Call this before writing the maps. The note is kept in each node's memory, so that a later run
-    performs the restart if this run is killed. Returns the names of the affected nodes.
+    Call this before writing the maps. The note is an unpersisted setting on each node, so that a
+    later run performs the restart if this run is killed. Returns the names of the affected nodes.
+
+    A restart helps only after the node has received the edited map. So the note holds the revision
+    from before the edit, and ``repair/plan.py`` plans the restart once the node has another one.
     """
-    # The note is the revision from before the edit, or "0" for a map that does not exist yet.
+    # "0" stands for a map that does not exist yet.
     revisions = {document["_id"]: document.get("_rev", "0") for document in shard_maps}
     names = list[str]()
     for node in readers.observation.nodes:
-        if node.config.peruser == "true" and (revision := revisions.get(node.config.users)):
-            NodeWriter(readers.of_pod(node.pod)).set_in_memory(*PERUSER_MAP, revision)
+        users_map_revision = revisions.get(node.config.users)  # None if that map is not edited
+        if node.config.peruser == "true" and users_map_revision:
+            NodeWriter(readers.of_pod(node.pod)).set_in_memory(*PERUSER_MAP, users_map_revision)
             names.append(node.name)
     return names
 
@@ -60,11 +64,10 @@ def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
     revision = f"1-{secrets.token_hex(16)}"
 
     def wake(reader: NodeReader, file: ShardFile) -> None:
-        if reader.holds_documents(file.database, file):
-            names = (f"_design/couchdiscover-{number}" for number in count())
-            name = next(name for name in names if has_hash(file.range, name, partitioned=False))
-            NodeWriter(reader).put_deletion(file, name, revision)
+        if reader.holds_documents(file.database, file):  # an empty file has nothing to start
+            doc_ids = (f"_design/couchdiscover-{number}" for number in count())
+            doc_id = next(each for each in doc_ids if has_hash(file.range, each, partitioned=False))
+            NodeWriter(reader).put_deletion(file, doc_id, revision)
 
-    readers.ask_copies(
-        (copy for copy in copies if is_replicator(copy.file.database)), wake
-    ).or_raise()
+    replicator_copies = (copy for copy in copies if is_replicator(copy.file.database))
+    readers.ask_copies(replicator_copies, wake).or_raise()

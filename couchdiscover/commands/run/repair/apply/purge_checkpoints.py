@@ -15,8 +15,9 @@ a member. Therefore we correct the checkpoints first, and remove the member afte
 is killed in between, the next run finds the member and repeats both. Correcting them right after a
 move would be too early, because replications that are still queued write them again.
 
-The placeholders of a move never appear in a checkpoint: CouchDB resolves a redirect before it
-starts to replicate (src/mem3/src/mem3_sync.erl, ``maybe_redirect``).
+Only real members need this treatment. The made-up node names that a shard move puts into a shard
+map never appear in a checkpoint, because CouchDB resolves them to the real node before it starts to
+replicate (src/mem3/src/mem3_sync.erl, ``maybe_redirect``).
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -55,17 +56,21 @@ def correct_before_removal(
     Raises CouchFailure if a file cannot be read or corrected. The names must then stay members.
     """
     observation = readers.observation
-    if (observation.cordoned | volumes.names_before_adoption(observation)).isdisjoint(removed):
+    drained_or_renamed = observation.cordoned | volumes.names_before_adoption(observation)
+    if drained_or_renamed.isdisjoint(removed):
         return
-    # For a member outside the StatefulSet, only the shard maps show which files it stores.
-    files = {name: observation.mapped_on(name) for name in observation.connected}
-    files |= {node.name: node.files for node in observation.nodes}
-    files = {name: stored.union(REPLICATED_FILES) for name, stored in files.items() if stored}
-    all_files = FileSet().union(*files.values())
+    # Collect the files by node name. For a member outside the StatefulSet, only the shard maps show
+    # which files it stores. Nodes without any files are left out.
+    stored = {name: observation.mapped_on(name) for name in observation.connected}
+    stored |= {node.name: node.files for node in observation.nodes}
+    files_on = {name: files.union(REPLICATED_FILES) for name, files in stored.items() if files}
+    all_files = FileSet().union(*files_on.values())
+    # With relays, our own nodes forward requests to the members outside the StatefulSet. There are
+    # many files, so we use several connections to each node.
     readers = replace(readers.with_relays(), connections=CONNECTIONS)
     batches = report_batches(report, Work.PURGE_CHECKPOINTS, all_files, FILES_PER_REPORT, "files")
     for batch in batches:
-        copies = (Copy(name, file) for file in batch for name in files if file in files[name])
+        copies = (Copy(node, file) for file in batch for node in files_on if file in files_on[node])
         correct_purge_checkpoints(readers, copies, removed)
 
 
@@ -89,8 +94,8 @@ def _correct_file(
     purges to it again, which could remove documents that clients have created again since.
     """
     writer, outdated = NodeWriter(reader), _outdated_checkpoints(reader, file, members)
-    for name, checkpoint in outdated.items():
-        path = document_path(path_of(file), name)
+    for doc_id, checkpoint in outdated.items():
+        path = document_path(path_of(file), doc_id)
         if new_name := new_names.get(str(checkpoint["target"])):
             writer.put_local_document(path, {**checkpoint, "target": new_name})
         else:
@@ -103,7 +108,7 @@ def _outdated_checkpoints(
     reader: NodeReader, file: ShardFile, members: NodeNames
 ) -> dict[str, Document]:
     return {
-        name: checkpoint
-        for name, checkpoint in reader.purge_checkpoint_documents(file).items()
+        doc_id: checkpoint
+        for doc_id, checkpoint in reader.purge_checkpoint_documents(file).items()
         if "target" in checkpoint and str(checkpoint["target"]) not in members
     }

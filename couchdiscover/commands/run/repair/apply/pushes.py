@@ -1,4 +1,4 @@
-"""Starts CouchDB's internal replication, even if a node that stores a copy is silent.
+"""Starts CouchDB's internal replication (*pushes*), even if a node that stores a copy is silent.
 
 ``POST /{db}/_sync_shards`` goes through the ranges one by one, and calls the source node of each
 replication in turn (src/mem3/src/mem3_httpd.erl, ``sync_shard``). A call to a node that refuses
@@ -6,8 +6,8 @@ connections fails at once. A call to a silent node, such as a pod on a dead Kube
 only after 7 s. With three copies that is 14 s for each range, so the request always times out.
 
 The request still does its job, because CouchDB continues after the client has left, and starts
-the replications between the other nodes when their turn comes. So we send the request for each
-database without waiting for the response, and CouchDB waits for all of them at the same time.
+the replications between the other nodes when their turn comes. So after the first timeout, we
+abandon each further request almost at once, and CouchDB waits for all of them at the same time.
 """
 
 from collections.abc import Sequence
@@ -22,8 +22,8 @@ SECONDS_PER_RANGE = 0.1
 """How long to wait for a response once a request has timed out, for each range of the database.
 
 This wait limits the load. Each abandoned request occupies one of CouchDB's connections for 14 s per
-range, so about 140 are open at a time, however many databases and ranges there are. In the first
-minute after a peer has gone silent, no request ends, so up to 600 can be open.
+range, so about 14 / 0.1 = 140 are open at a time, however many databases and ranges there are. In
+the first minute after a peer has gone silent, no request ends, so up to 60 / 0.1 = 600 can be open.
 """
 
 
@@ -35,30 +35,34 @@ def request_pushes(
     Returning proves nothing: only a later observation shows whether the copies have caught up.
     Raises CouchFailure if the node returns an error or is silent itself, or if the time is up.
     """
-    # ``all`` stops at the first timeout, so the loop below continues with the next database.
+    # Phase 1: wait for each response. `all` stops at the first timeout, and leaves the databases
+    # after that one in the iterator.
     remaining = iter(databases)
-    if all(_responds_in_time(writer, database) for database in remaining):
+    if all(_request_sync(writer, database) for database in remaining):
         return
     writer.membership()  # raises if this node is the silent one
     LOGGER.info(
         "A request to synchronize shard copies timed out, which happens while a node with a copy "
         "is unreachable. Continuing without waiting for CouchDB's responses."
     )
+    # Phase 2: a peer is silent, so send the other requests and ignore their timeouts.
     for sent, database in enumerate(remaining):
-        if readers.pool.deadline.has_run_out:  # the deadline has passed, so requests would fail
+        if readers.pool.deadline.has_run_out:
             raise CouchFailure("no time is left for the remaining databases")
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
-        _responds_in_time(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
-        # Progress extends --timeout. That is wrong for a run that must not wait for copies, such
-        # as a postStart hook: if the hook is killed for taking too long, so is CouchDB.
+        _request_sync(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
+        # Reporting progress extends --timeout. A run that must not wait for copies reports none,
+        # because it may be a postStart hook, and if that is killed for taking long, so is CouchDB.
         if readers.observation.policy.wait_for_copies:
             report(Progress.reached(Work.REQUESTING_PUSHES, sent))
 
 
 def try_pushes(writer: NodeWriter, databases: Sequence[str]) -> bool:
     """Starts replications that are only an optimization, and only useful if they start at once.
-    Gives up at the first failure, and returns whether all requests have succeeded."""
+
+    Gives up at the first failure, and returns whether all requests have succeeded.
+    """
     try:
         for database in databases:
             writer.sync_shards(database)
@@ -67,9 +71,7 @@ def try_pushes(writer: NodeWriter, databases: Sequence[str]) -> bool:
     return True
 
 
-def _responds_in_time(
-    writer: NodeWriter, database: str, abandon_after: float | None = None
-) -> bool:
+def _request_sync(writer: NodeWriter, database: str, abandon_after: float | None = None) -> bool:
     """Sends ``_sync_shards``. Returns False after a timeout, and raises any other CouchFailure."""
     try:
         writer.sync_shards(database, abandon_after=abandon_after)
