@@ -7,7 +7,16 @@ has stopped, or that an interrupted drain has left a pod out of the Service.
 import pytest
 
 from couchdiscover_sandbox.http import Request, Wire
-from tests.support.nodes import Make, ask, intercept, put, stop_pods
+from tests.support.moves import dies_when_copies_are_named
+from tests.support.nodes import (
+    Make,
+    ask,
+    create_database_on,
+    intercept,
+    put,
+    remove_member,
+    stop_pods,
+)
 from tests.support.orders import FIRST, NEW, POD, SECOND, local_values, with_orders
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -64,6 +73,32 @@ def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox: 
     sandbox.scale(4)
     run(form_cluster(sandbox), "drain", f"--pod={POD}").expect(0)
     assert local_values(sandbox, NEW) == {"cursor": 1}
+
+
+@pytest.mark.parametrize("newer", [FIRST, SECOND])
+def test_a_copy_whose_source_is_gone_gets_the_local_documents_of_all_others(
+    make_sandbox: Make, newer: str
+) -> None:
+    """The two copies that stand in for the source have missed different writes."""
+    sandbox = form_cluster(make_sandbox(4))
+    name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in (FIRST, SECOND, NEW)})
+    dies_when_copies_are_named(sandbox)
+    run(sandbox, "drain", "--replicas=3", "--timeout=3s").expect(4)  # from NEW to POD
+    sandbox.intercept = None
+    suffix = bytes(ask(sandbox, FIRST, f"/_node/_local/_dbs/{name}")["shard_suffix"]).decode()
+    local = f"/_node/_local/shards%2F00000000-ffffffff%2F{name}{suffix}/_local"
+    for pod in (FIRST, SECOND):
+        put(sandbox, pod, f"{local}/only-{pod}", {"at": 1})
+        put(sandbox, pod, f"{local}/cursor", {"at": 1})
+    put(sandbox, newer, f"{local}/cursor", {"at": 2, "_rev": "0-1"})
+    gone = sandbox.nodes[NEW].name
+    sandbox.scale(3)
+    remove_member(sandbox, FIRST, gone)
+    sandbox.network.skip(60)
+    run(sandbox, "rebalance").expect(0)
+    wanted = {"cursor": 2, f"only-{FIRST}": 1, f"only-{SECOND}": 1}
+    found = {key: sandbox.ask(POD, "GET", f"{local}/{key}").get("at") for key in wanted}
+    assert found == wanted
 
 
 @pytest.mark.parametrize("command", ["rebalance", "run"])
