@@ -182,7 +182,7 @@ def test_a_request_for_another_node_connects_to_it(
         assert answer.body["error"] == "nodedown"
 
 
-def test_an_unknown_node_name() -> None:
+def test_a_request_for_an_unknown_node_name_gets_404() -> None:
     (node,) = make_nodes(Clock(), 1)
     answer = call(node, "GET", "/_node/couchdb@nobody.example/_system")
     assert (answer.status, answer.body["reason"]) == (404, "no such node: couchdb@nobody.example")

@@ -61,7 +61,9 @@ def container(**fields: Any) -> Container:
         ),
     ],
 )
-def test_invalid_manifests(text: str, problem: str) -> None:
+def test_an_invalid_manifest_raises_an_error_that_names_the_problem(
+    text: str, problem: str
+) -> None:
     with pytest.raises(ManifestError) as caught:
         manifests(text)
     assert problem in str(caught.value)
@@ -124,7 +126,7 @@ def test_a_reference_to_a_missing_key(entry: dict[str, Any]) -> None:
         PodContext(manifests(), "db", {}).environment(container(env=[{"name": "X", **entry}]))
 
 
-def test_mounted_files() -> None:
+def test_config_map_mounts_become_files_and_other_mounts_are_unknown() -> None:
     volume = {"name": "v", "configMap": {"name": "c"}}
     pod = msgspec.convert({"containers": [], "volumes": [volume]}, PodSpec)
     mounts = [
@@ -167,7 +169,7 @@ def start(
         ({"NODENAME": "a.b", "COUCHDB_ERLANG_COOKIE": "monster"}, [], "couchdb@a.b", "monster"),
     ],
 )
-def test_node_name_and_crashes(
+def test_variables_and_flags_set_the_node_name_or_crash_the_node(
     environment: dict[str, str], args: list[str], name: str, crash: str
 ) -> None:
     startup = start(environment, args=args)
@@ -192,17 +194,17 @@ def test_node_name_and_crashes(
         ("example.com/fabric-couchdb/couchdb:2.5.4", "3.5.2"),  # the version of another program
     ],
 )
-def test_the_version_of_an_image(image: str, version: str) -> None:
+def test_the_version_comes_from_the_image_tag_or_is_the_default(image: str, version: str) -> None:
     assert start({}, image=image).version == version
 
 
 @pytest.mark.parametrize(("version", "zone"), [("3.4.3", None), ("3.5.0", None), ("3.5.1", "")])
-def test_the_zone(version: str, zone: str | None) -> None:
+def test_an_empty_zone_variable_sets_a_zone_from_3_5_1_on(version: str, zone: str | None) -> None:
     """A version that reads COUCHDB_ZONE treats even an empty value as a zone."""
     assert start({"COUCHDB_ZONE": ""}, image=f"couchdb:{version}").zone == zone
 
 
-def test_the_erlang_cookie() -> None:
+def test_a_single_setcookie_flag_overrides_the_cookie_variable() -> None:
     """Erlang ignores a flag that is given twice, even with the same value."""
     variable, twice = {"COUCHDB_ERLANG_COOKIE": "v"}, {"ERL_FLAGS": "-setcookie f -setcookie f"}
     assert start({}).cookie == start({}).cookie
@@ -212,7 +214,7 @@ def test_the_erlang_cookie() -> None:
     assert start(twice).cookie != start(twice).cookie, "each container generates its own"
 
 
-def test_the_order_of_ini_files() -> None:
+def test_later_ini_files_override_earlier_ones() -> None:
     files = {
         f"{ETC}/local.d/a.ini": "[x]\na = 3\n",
         f"{ETC}/default.d/b.ini": "[x]\na = 1\nb = 1\n",

@@ -124,7 +124,9 @@ def variable(**source: Object) -> Object:
         ),
     ],
 )
-def test_faults(place: str, fields: Object, fault: str) -> None:
+def test_a_container_that_cannot_start_is_reported_as_a_fault(
+    place: str, fields: Object, fault: str
+) -> None:
     faults = faults_of(with_helper(place, fields))
     assert fault in faults
     assert bool(faults) == bool(fault)
@@ -154,7 +156,7 @@ def test_the_rehearsal_lists_all_reasons() -> None:
     assert all(text in output for text in ("no such volume", "Secret a is", "Secret b is"))
 
 
-def test_the_pod_of_a_job() -> None:
+def test_a_job_that_mounts_an_unknown_volume_cannot_start() -> None:
     pod = {"containers": [{"name": "run", "image": "couchdiscover", **mount("typo")}]}
     job = {"kind": "Job", "metadata": {"name": "form"}, "spec": {"template": {"spec": pod}}}
     code, output = rehearse([*with_helper("containers", {}), {"apiVersion": "batch/v1", **job}])

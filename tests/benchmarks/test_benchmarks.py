@@ -39,7 +39,7 @@ def test_the_number_of_requests_meets_its_goals(requests: dict[int, tuple[int, i
 @pytest.mark.parametrize(
     "part", ["start-up", "finish", "peers", "reaction", "requests", "scale", "adopt"]
 )
-def test_the_command(
+def test_each_benchmark_prints_its_rows_and_writes_them_as_json(
     part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv("COUCHDB_HOME", raising=False)

@@ -107,7 +107,7 @@ def test_the_message_names_the_invalid_option(make_sandbox: Make, words: str) ->
     assert re.findall("--[a-z-]+", words)[0] in ended.json["message"]
 
 
-def test_ca_certificates(parse: Parse, tmp_path: Path) -> None:
+def test_the_ca_file_is_used_unless_verification_is_skipped(parse: Parse, tmp_path: Path) -> None:
     path = str(tmp_path / "ca.pem")
     trustme.CA().cert_pem.write_to_path(path)
     assert parse("--ca-file", path).verify == path

@@ -59,8 +59,8 @@ INVALID = {
 
 
 @pytest.mark.parametrize("words", INVALID)
-def test_invalid_options(make_sandbox: Make, words: str) -> None:
-    """They are reported like other errors, and no node gets a request."""
+def test_an_invalid_option_exits_with_2_before_any_request(make_sandbox: Make, words: str) -> None:
+    """Invalid options are reported in the same JSON format as other errors."""
     options = [word for word in words.split() if "=" not in word]
     variables = dict(word.split("=") for word in words.split() if "=" in word)
     ended = run(make_sandbox(1), *options, **variables)
@@ -70,7 +70,9 @@ def test_invalid_options(make_sandbox: Make, words: str) -> None:
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "null", "clusters: 5", "\x00"])
-def test_a_malformed_kubeconfig(tmp_path: Path, content: str) -> None:
+def test_a_malformed_kubeconfig_exits_with_2_and_names_the_file(
+    tmp_path: Path, content: str
+) -> None:
     path = tmp_path / "kubeconfig"
     path.write_text(content)
     ended = fork_server()("-s", "couchdb", environment={"KUBECONFIG": str(path)})
@@ -78,7 +80,7 @@ def test_a_malformed_kubeconfig(tmp_path: Path, content: str) -> None:
     assert str(path) in ended.json["message"]
 
 
-def test_help_and_version() -> None:
+def test_help_and_version_are_printed_without_any_configuration() -> None:
     for words in (["--help"], ["-h"], ["run", "--help"], ["check", "-h"]):
         assert fork_server()(*words, environment={}).out.lstrip().startswith("Usage: couchdiscover")
     assert fork_server()("--version", environment={}).out == f"couchdiscover {__version__}\n"

@@ -31,7 +31,7 @@ MAPS = st.builds(
 
 
 @given(st.sets(FILES), st.sets(FILES))
-def test_sets_of_files(one: set[ShardFile], other: set[ShardFile]) -> None:
+def test_a_file_set_behaves_like_a_builtin_set(one: set[ShardFile], other: set[ShardFile]) -> None:
     first, second = FileSet(one), FileSet.of_paths(file.path for file in other)
     assert sorted(first & second) == sorted(one & other)
     assert sorted(first | second) == sorted(one | other)
@@ -43,7 +43,7 @@ def test_sets_of_files(one: set[ShardFile], other: set[ShardFile]) -> None:
 
 
 @given(st.sets(COPIES), st.sets(COPIES))
-def test_sets_of_copies(one: set[Copy], other: set[Copy]) -> None:
+def test_a_copy_set_behaves_like_a_builtin_set(one: set[Copy], other: set[Copy]) -> None:
     first, second = CopySet(one), CopySet(other)
     assert sorted(first | second) == sorted(one | other)
     assert sorted(first - second) == sorted(one - other)

@@ -95,7 +95,7 @@ def test_a_list_of_files_is_complete_or_unknown(api: Api, answer: Answer) -> Non
 
 
 @pytest.mark.parametrize("name", ["couchdb", "a@b\nINFO done"])
-def test_invalid_node_names(api: Api, name: str) -> None:
+def test_an_invalid_node_name_is_treated_as_no_answer(api: Api, name: str) -> None:
     with pytest.raises(NoAnswer, match="invalid node name"):
         client(api, Response(200, {"name": name})).local_name()
 
@@ -253,14 +253,14 @@ def test_a_real_node_finds_documents_with_odd_names(real_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.own_network(IPV6)
-def test_an_ipv6_address(loop: Loop) -> None:
+def test_a_node_is_reachable_at_an_ipv6_address(loop: Loop) -> None:
     server = loop.serve(lambda _: Response(200, {"name": "a@b"}), f"{SIX}1")
     at = Server("couchdb-0", HOST, Address(f"{SIX}1", server.port))
     connection = Connection(at, wire.CouchAccess(ADMIN), Deadline(60, Clock()))
     assert NodeReader(connection).local_name() == "a@b"
 
 
-def test_headers_and_body(api: Api) -> None:
+def test_a_write_sends_json_with_the_host_name_and_credentials(api: Api) -> None:
     node = client(api, Response(200, {"ok": True}, {"SERVER": "CouchDB/3.5.2 (Erlang OTP/27)"}))
     node.put_member("b@x", {"zone": "ä"})
     request = api.requests[0]

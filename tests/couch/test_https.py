@@ -61,7 +61,7 @@ def test_plain_http_needs_no_ca(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [NAMES, [NAMES[1]]], ids=["no ca", "another pod's"])
-def test_invalid_certificates(
+def test_a_node_with_an_invalid_certificate_gets_no_request(
     make_sandbox: Make, authority: trustme.CA, tmp_path: Path, names: list[str]
 ) -> None:
     """A node with an invalid certificate gets no password."""

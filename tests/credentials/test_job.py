@@ -184,5 +184,5 @@ def test_a_release_of_the_official_chart(
     assert create(sandbox, **chart) == 0
 
 
-def test_without_variables(make_sandbox: Make) -> None:
+def test_the_job_exits_with_2_if_no_secret_or_config_map_is_named(make_sandbox: Make) -> None:
     assert create(make_sandbox(0), SECRET_NAME="", UUID_CONFIG_MAP="") == 2

@@ -115,7 +115,7 @@ def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
         ("file_corruption", ["couchdb-0", "couchdb-1"], False),
     ],
 )
-def test_an_unreadable_file(
+def test_moving_a_file_is_advised_only_if_it_is_corrupt_and_has_a_good_copy(
     make_sandbox: Make, error: str, pods: list[str], may_move: bool
 ) -> None:
     sandbox = form_cluster(make_sandbox(2))

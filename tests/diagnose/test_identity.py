@@ -200,7 +200,9 @@ def test_differences_that_are_only_reported() -> None:
         pytest.param(members({ADMIN: OTHER}, {}), {}, id="run repairs our own administrator"),
     ],
 )
-def test_differing_administrators(nodes: list[Node], expected: dict[str, str]) -> None:
+def test_other_administrators_are_reported_if_missing_or_different(
+    nodes: list[Node], expected: dict[str, str]
+) -> None:
     assert differing_administrators(observation(*nodes, size=2)) == expected
 
 
@@ -244,7 +246,9 @@ def test_the_kept_uuid_is_restored(uptime: float, source: str | None, is_restore
         pytest.param(LOCAL_SETTINGS, True, {}, id="a volume keeps the generated UUID"),
     ],
 )
-def test_uuid_at_risk(mount: str, lacked_uuid: bool, expected: dict[str, str]) -> None:
+def test_a_uuid_is_at_risk_if_no_volume_or_mounted_file_keeps_it(
+    mount: str, lacked_uuid: bool, expected: dict[str, str]
+) -> None:
     single = member(0, config=Config(SAME, uuid="u"), lacked_uuid=lacked_uuid)
     observed = observation(single, size=1, volumes={mount: Volume(persistent=True)})
     assert uuid_at_risk(observed) == expected
@@ -267,7 +271,9 @@ def test_only_a_single_node_or_replications_put_the_uuid_at_risk() -> None:
         pytest.param("", ["b", "b"], {}, id="no marker has a UUID"),
     ],
 )
-def test_changed_uuids(kept: str, uuids: list[str], expected: dict[str, str]) -> None:
+def test_a_uuid_has_changed_if_all_nodes_agree_on_another_than_the_marker(
+    kept: str, uuids: list[str], expected: dict[str, str]
+) -> None:
     nodes = [
         with_marker(member(n, 1 - n, config=Config(SAME, uuid=uuids[n])), kept) for n in (0, 1)
     ]
@@ -285,6 +291,8 @@ def test_changed_uuids(kept: str, uuids: list[str], expected: dict[str, str]) ->
         ),
     ],
 )
-def test_nothing_differs(nodes: list[Node], secret_intended: bool) -> None:
+def test_settings_that_need_no_repair_yield_no_differences(
+    nodes: list[Node], secret_intended: bool
+) -> None:
     observed = observation(*nodes, size=len(nodes), secret_intended=secret_intended)
     assert compare_settings(observed) == SettingsDifferences()

@@ -95,5 +95,7 @@ def test_misplaced_copies_are_reported_only_if_a_move_helps(
         pytest.param(PLACEMENT, {}, id="the zones were not read"),
     ],
 )
-def test_zones(settings: dict[str, Any], expected: dict[str, str]) -> None:
+def test_zones_are_failure_domains_only_with_a_placement(
+    settings: dict[str, Any], expected: dict[str, str]
+) -> None:
     assert domains_of(observation(node(0, 1, 2, **settings))).zones == expected

@@ -53,7 +53,9 @@ def test_slices_of_another_kubernetes_cluster(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("draw", range(5))
-def test_random_additional_slices(make_sandbox: Make, draw: int) -> None:
+def test_addresses_in_foreign_endpoint_slices_get_no_requests(
+    make_sandbox: Make, draw: int
+) -> None:
     """Requests only go to addresses that Kubernetes' own controller has published."""
     random = Random(draw)
     sandbox = make_sandbox(3)

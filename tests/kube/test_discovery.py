@@ -185,7 +185,9 @@ def init(*command: str) -> Object:
         ),
     ],
 )
-def test_the_statefulset(kubernetes: Environment, changes: Object, expected: Object | str) -> None:
+def test_the_statefulset_and_options_yield_a_topology_or_an_error(
+    kubernetes: Environment, changes: Object, expected: Object | str
+) -> None:
     """``expected`` has values of the topology, or a part of the error message."""
     patch = {key: value for key, value in changes.items() if key in ("env", "spec", "status")}
     kubernetes.change(**patch)
@@ -735,7 +737,9 @@ def test_the_cookie_variable_of_the_predecessor(kubernetes: Environment) -> None
         ),
     ],
 )
-def test_the_erlang_cookie(changes: Object, lacks_cookie: bool) -> None:
+def test_a_container_lacks_a_cookie_if_no_setting_passes_one_to_erlang(
+    changes: Object, lacks_cookie: bool
+) -> None:
     container = parse({"name": "couchdb", "image": "couchdb", **changes}, Container)
     assert images.lacks_cookie(container) is lacks_cookie
 

@@ -54,7 +54,7 @@ def test_another_couchdb_at_the_address_gets_no_request(
     assert other.requests == []
 
 
-def test_a_missing_kubectl(make_sandbox: Make) -> None:
+def test_a_missing_kubectl_exits_with_2_and_advises_installing_it(make_sandbox: Make) -> None:
     sandbox = make_sandbox(1)
     hide_pods(sandbox)
     ended = run(sandbox, "check", "--via=auto", PATH="")
@@ -80,7 +80,7 @@ def test_a_missing_kubectl(make_sandbox: Make) -> None:
         ),
     ],
 )
-def test_errors_of_kubectl(
+def test_each_kubectl_error_maps_to_an_exit_code_and_message(
     make_sandbox: Make, laptop: Laptop, error: str, code: int, message: str
 ) -> None:
     (laptop.folder / "error").write_text(error)

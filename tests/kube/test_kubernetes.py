@@ -32,10 +32,10 @@ def test_a_missing_object_is_reported_and_run_waits_for_it(
 @pytest.mark.parametrize(
     ("command", "at_least", "at_most"), [("check", 0, 8), ("plan", 0, 8), ("run", 8, 60)]
 )
-def test_a_missing_permission(
+def test_a_missing_permission_exits_with_5_and_only_run_waits_for_it(
     make_sandbox: Make, command: str, at_least: int, at_most: int
 ) -> None:
-    """``run`` waits some seconds for it, because a Job and its Role may be created together."""
+    """``run`` waits a few seconds, because a Job and its Role may be created together."""
     sandbox = make_sandbox(1)
     sandbox.api.forbid("get", "statefulsets")
     ended = run(sandbox, command)

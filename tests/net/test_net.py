@@ -102,7 +102,9 @@ def test_a_request_takes_no_longer_than_the_run() -> None:
 
 @pytest.mark.parametrize("start", [0.0, 6.7, 100.1, 1e5 / 3, 1e9])
 @pytest.mark.parametrize("seconds", [-1.0, 0.0, 1e-15])
-def test_each_wait_advances(start: float, seconds: float) -> None:
+def test_even_a_zero_or_negative_wait_advances_the_simulated_clock(
+    start: float, seconds: float
+) -> None:
     clock = SimulatedTime(0)
     clock.moment = start
     Deadline(3.0, Clock(clock)).sleep(seconds)

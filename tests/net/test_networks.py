@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.own_network(IPV6)
-def test_ipv6_only(any_sandbox: Make) -> None:
+def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(any_sandbox: Make) -> None:
     sandbox = form_cluster(any_sandbox(2, addresses=Addresses(f"{SIX}1")))
     sandbox.scale(3)
     for pod in reversed(sandbox.pods):

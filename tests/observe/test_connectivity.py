@@ -30,7 +30,7 @@ COOKIE = "use the same Erlang cookie"
         pytest.param([], {"service_problem": "no Service"}, "no Service", id="no Service"),
     ],
 )
-def test_the_likeliest_cause(
+def test_dns_and_topology_decide_the_likeliest_cause_of_a_disconnection(
     monkeypatch: pytest.MonkeyPatch, resolving: list[str], topology: dict[str, Any], cause: str
 ) -> None:
     def resolve(host: str, _port: None) -> None:

@@ -25,7 +25,9 @@ REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.
         pytest.param({"config": REFILLING}, False, id="the maintenance mode has begun"),
     ],
 )
-def test_a_database_appears(changes: dict[str, Any], is_new: bool) -> None:
+def test_a_database_is_new_only_if_it_appears_on_an_undisturbed_node(
+    changes: dict[str, Any], is_new: bool
+) -> None:
     databases, before = NewDatabases(), observation(member(0, 1))
     databases.update_and_find_files(before, before)
     now = observation(member(0, 1, maps=[SHOP], **changes))

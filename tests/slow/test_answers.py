@@ -167,8 +167,10 @@ def test_no_harm_and_no_false_success(make_sandbox: Make, name: str, draw: int) 
 
 
 @pytest.mark.parametrize("draw", range(10 * DRAWS))
-def test_odd_kubernetes_objects(make_sandbox: Make, draw: int) -> None:
-    """They must cause no traceback, which ``run`` checks."""
+def test_odd_kubernetes_objects_cause_no_traceback_or_harmful_write(
+    make_sandbox: Make, draw: int
+) -> None:
+    """The ``run`` helper itself fails the test if the command prints a traceback."""
     random.seed(f"objects {draw}")
     sandbox = make_sandbox(2)
 

@@ -27,7 +27,7 @@ def send(sandbox: Sandbox, method: str, path: str, body: object = None) -> None:
     )
 
 
-def test_writes_to_fresh_nodes(make_sandbox: Make) -> None:
+def test_the_guard_flags_harmful_writes_to_fresh_nodes(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     for pod in sandbox.pods[:2]:
         finish_setup(sandbox, pod)
@@ -43,7 +43,7 @@ def test_writes_to_fresh_nodes(make_sandbox: Make) -> None:
         assert error in harmful
 
 
-def test_writes_to_a_cluster(make_sandbox: Make) -> None:
+def test_the_guard_flags_harmful_and_unnecessary_writes_to_a_cluster(make_sandbox: Make) -> None:
     sandbox = make_sandbox(3)
     guard = Guard(sandbox)
     form_cluster(sandbox)

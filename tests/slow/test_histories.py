@@ -149,7 +149,7 @@ def test_a_history_that_has_failed_before(case: str) -> None:
 
 
 @pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
-def test_a_random_history(draw: int) -> None:
+def test_a_random_history_keeps_the_invariants(draw: int) -> None:
     """After a failure, add the shortest history to ``FOUND``."""
     HISTORIES.play_and_shrink(random_for("history", draw))
 

@@ -47,7 +47,9 @@ def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
 
 
 @pytest.mark.parametrize("draw", range(2 * DRAWS))
-def test_two_commands_that_move_data(make_sandbox: Make, draw: int) -> None:
+def test_two_simultaneous_commands_that_move_data_both_succeed(
+    make_sandbox: Make, draw: int
+) -> None:
     """One waits for the other, which can take three minutes, and neither does harm."""
     chance = random_for("movers", draw)
     sandbox = form_cluster(make_sandbox(3))

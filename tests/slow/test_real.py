@@ -32,8 +32,8 @@ def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
 
 
 @pytest.mark.in_ci
-def test_simultaneous_runs(real_sandbox: Make) -> None:
-    """In each pod and in two Jobs. All finish the cluster through the same node."""
+def test_simultaneous_runs_all_succeed_and_finish_through_one_node(real_sandbox: Make) -> None:
+    """The command runs in each of the three pods and in two Jobs at the same time."""
     sandbox = real_sandbox(3)
     results = run_together(sandbox, [*sandbox.pods, None, None])
     assert {result.code for result in results} == {0}, [result.err for result in results]
@@ -84,7 +84,7 @@ def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: 
     assert read() == {200}
 
 
-def test_killed_and_run_again(real_sandbox: Make) -> None:
+def test_a_killed_run_is_completed_by_the_next_run(real_sandbox: Make) -> None:
     for seconds in (0.1, 0.3, 0.6, 1.0):
         sandbox = real_sandbox(3)
         running = start(sandbox)
@@ -97,7 +97,9 @@ def test_killed_and_run_again(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
+def test_volumes_in_another_namespace_are_adopted_without_partial_reads(
+    real_sandbox: Make, killed: bool
+) -> None:
     """Reads during the adoption fail or return all documents."""
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -119,7 +121,7 @@ def test_volumes_in_another_namespace(real_sandbox: Make, killed: bool) -> None:
 
 
 @pytest.mark.real
-def test_an_upgrade_pod_by_pod(make_sandbox: Make) -> None:
+def test_documents_stay_readable_during_an_upgrade_pod_by_pod(make_sandbox: Make) -> None:
     """If COUCHDB_HOME names two releases, upgrades from the older to the newer."""
     if len(homes := chosen_homes()) < 2:
         pytest.skip("COUCHDB_HOME does not name two releases")

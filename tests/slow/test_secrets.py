@@ -39,10 +39,10 @@ def encoded_secrets(sandbox: Sandbox) -> Iterator[str]:
 @pytest.mark.parametrize("status", [401, 500])
 @pytest.mark.parametrize("failing", ["reads", "writes"])
 @pytest.mark.parametrize("filler", [0, 190])
-def test_servers_that_repeat_requests(
+def test_no_secret_is_printed_when_a_server_echoes_the_request(
     make_sandbox: Make, failing: str, status: int, log_format: str, filler: int
 ) -> None:
-    """Long texts are shortened. The rest must not contain a part of a secret."""
+    """Long error texts are truncated, which must not leave a part of a secret visible."""
     sandbox = make_sandbox(3, token=TOKEN)
     form_cluster(sandbox)
     sandbox.restart("couchdb-1")

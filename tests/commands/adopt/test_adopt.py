@@ -84,7 +84,7 @@ RESTORED: dict[str, tuple[list[int | None], dict[str, str]]] = {
 
 
 @pytest.mark.parametrize("case", RESTORED)
-def test_restored_volumes(make_sandbox: Make, case: str) -> None:
+def test_restored_volumes_are_adopted(make_sandbox: Make, case: str) -> None:
     order, options = RESTORED[case]
     sandbox = make_cluster(make_sandbox, 3)
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
@@ -138,7 +138,7 @@ def test_one_docker_node_becomes_one_of_three(make_sandbox: Make) -> None:
     assert_adopted(start_on_volumes(make_sandbox, [sandbox.volume("couchdb-0")], [0, None, None]))
 
 
-def test_two_of_three_volumes(make_sandbox: Make) -> None:
+def test_two_of_three_volumes_are_adopted_with_a_warning(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     copy = start_on_volumes(
         make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods[:2]], [0, 1, None]
@@ -148,7 +148,7 @@ def test_two_of_three_volumes(make_sandbox: Make) -> None:
     assert_adopted(copy, "three")
 
 
-def test_snapshots_of_different_moments(make_sandbox: Make) -> None:
+def test_adopting_snapshots_of_different_ages_keeps_the_newer_changes(make_sandbox: Make) -> None:
     """Deleted and purged documents stay deleted, and new documents are on all nodes."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     older = sandbox.volume("couchdb-0")
@@ -187,7 +187,7 @@ def test_a_rollout_does_not_keep_copies_unequal(newest_or_real: Make) -> None:
     run(restored, "check").expect(0)
 
 
-def test_reads_during_the_adoption(make_sandbox: Make) -> None:
+def test_reads_during_the_adoption_fail_or_return_all_documents(make_sandbox: Make) -> None:
     """Reads fail until the database is adopted. No read returns only some of the documents."""
     sandbox = make_cluster(make_sandbox, 3)
     sandbox.rename(namespace="restored")
@@ -358,7 +358,9 @@ def one_volume_for_two_pods(make: Make, sandbox: Sandbox) -> Sandbox:
 @pytest.mark.parametrize(
     "situation", [unavailable_pod, two_clusters, old_name_in_seedlist, one_volume_for_two_pods]
 )
-def test_blocked_adoptions(make_sandbox: Make, situation: Any) -> None:
+def test_a_blocked_adoption_exits_with_6_and_writes_nothing(
+    make_sandbox: Make, situation: Any
+) -> None:
     sandbox = situation(make_sandbox, make_cluster(make_sandbox, 2, ["three"]))
     ended = run(sandbox, "adopt", *QUICK)
     ended.expect(6, written=set())
@@ -376,7 +378,9 @@ def test_a_volume_named_by_the_user(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("words", ["nonsense", "couchdb@nobody.example=couchdb-0", "{}=couchdb-9"])
-def test_invalid_former_names(make_sandbox: Make, words: str) -> None:
+def test_an_invalid_former_name_exits_with_2_and_writes_nothing(
+    make_sandbox: Make, words: str
+) -> None:
     sandbox = make_cluster(make_sandbox, 2, ["three"])
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")

@@ -49,7 +49,7 @@ def test_each_node_is_written_through_and_read_through_another(make_sandbox: Mak
     assert pods == {"PUT": ["0", "1", "2"], "GET": ["1", "2", "0"]}
 
 
-def test_a_full_volume(make_sandbox: Make) -> None:
+def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     full = Response(500, {"error": "badmatch", "reason": "{error,enospc}"})
 

@@ -300,7 +300,7 @@ def test_to_take_one_drain_back_moves_nothing(make_sandbox: Make) -> None:
     assert holders(sandbox) == THREE
 
 
-def test_a_database_is_deleted_meanwhile(make_sandbox: Make) -> None:
+def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox: Make) -> None:
     """An internal replication from the new copy can create the deleted source file again."""
     sandbox = grown(make_sandbox)
     create_documents(sandbox, "couchdb-0", "more")
@@ -322,7 +322,7 @@ def test_a_database_is_deleted_meanwhile(make_sandbox: Make) -> None:
         assert not [path for path in sandbox.node(pod).volume.shards if "/more." in path], pod
 
 
-def test_a_database_is_replaced_meanwhile(make_sandbox: Make) -> None:
+def test_a_database_recreated_during_a_drain_is_kept(make_sandbox: Make) -> None:
     """Its deletion conflicts with a change of its shard map, which is deleted, too. The new
     database with the same name stays."""
     sandbox = grown(make_sandbox)

@@ -60,7 +60,9 @@ def limit_requests(sandbox: Sandbox, limit: int) -> None:
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_parts_of_a_refill(make_sandbox: Make, event: str) -> None:
+def test_a_refill_copies_local_documents_in_parts_within_the_request_limit(
+    make_sandbox: Make, event: str
+) -> None:
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, FIRST, "/app?q=1")
     for number in range(40):
@@ -77,7 +79,9 @@ def test_parts_of_a_refill(make_sandbox: Make, event: str) -> None:
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_parts_of_a_small_file(make_sandbox: Make, event: str) -> None:
+def test_a_small_file_above_the_request_limit_is_copied_in_parts(
+    make_sandbox: Make, event: str
+) -> None:
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, FIRST, "/app?q=1")
     for number in range(12):
@@ -91,7 +95,9 @@ def test_parts_of_a_small_file(make_sandbox: Make, event: str) -> None:
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_parts_of_late_writes(make_sandbox: Make, event: str) -> None:
+def test_late_writes_above_the_request_limit_are_saved_in_parts(
+    make_sandbox: Make, event: str
+) -> None:
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     add_late_writes(sandbox, "couchdb-3", 60)

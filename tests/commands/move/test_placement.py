@@ -207,8 +207,8 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
 
 @pytest.mark.slow
 @pytest.mark.release
-def test_ten_thousand_databases() -> None:
-    """From three nodes to five."""
+def test_a_plan_for_ten_thousand_databases_moves_nearly_the_minimum() -> None:
+    """The cluster grows from three nodes to five."""
     maps, sizes = many(10_000)
     found = plan_moves(maps, sizes, [f"n{at}" for at in range(5)], Rules(tolerance=0.1))
     least_possible = (sum(sizes.values()) * 3 / 5) * 0.9 * 2

@@ -30,7 +30,7 @@ def test_an_installation_in_zones(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_data_moves(make_sandbox: Make) -> None:
+def test_a_scale_up_without_cookies_moves_data_and_warns(make_sandbox: Make) -> None:
     sandbox = with_data(make_sandbox, 3, ini=NO_COOKIES)
     warnings = run(sandbox, "scale", "--replicas=4").expect(0).json["warnings"]
     assert "this run's requests do not expire" in str(warnings)

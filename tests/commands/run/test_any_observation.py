@@ -178,7 +178,7 @@ join_names = st.frozensets(st.integers(0, 3), max_size=2)
 
 @pytest.mark.slow
 @given(st.lists(made, min_size=1, max_size=5), join_names, join_names, st.booleans())
-def test_the_stages_end(
+def test_any_observation_leads_to_a_finite_number_of_steps(
     pods: list[Made], finished: frozenset[int], holding: frozenset[int], by_pod: bool
 ) -> None:
     """The steps come to an end, both with one run for all pods and with pods that take turns."""

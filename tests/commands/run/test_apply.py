@@ -109,7 +109,9 @@ def test_which_settings_count_as_unsaved(answer: object, shown: str, unsaved: st
         pytest.param("newer", True, False, 0, id="a failed step has replaced nothing"),
     ],
 )
-def test_restoring_the_uuid(present: str, replaces: bool, is_written: bool, warnings: int) -> None:
+def test_restoring_the_uuid_warns_only_if_it_replaces_a_value(
+    present: str, replaces: bool, is_written: bool, warnings: int
+) -> None:
     seen = observation(node(0, config=Config({}, uuid="observed")))
     answers = {f"GET {CONFIG}": {"couchdb": {"uuid": present}}}
     applied = Applied(steps.RestoreUuid(POD, "former", replaces), answers, seen)
@@ -192,7 +194,9 @@ def test_when_the_creation_lock_is_free(entries: dict[str, str], is_free: bool) 
         pytest.param([], {}, id="a new document would add a member"),
     ],
 )
-def test_setting_a_zone(documents: list[dict[str, str]], bodies: object) -> None:
+def test_a_zone_is_set_only_on_an_existing_member_without_one(
+    documents: list[dict[str, str]], bodies: object
+) -> None:
     answers = {f"GET {NODES}/_all_docs": rows(*documents)}
     assert Applied(steps.SetZone(POD, "couchdb-1", "a"), answers).bodies == bodies
 

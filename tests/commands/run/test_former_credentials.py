@@ -81,8 +81,10 @@ def test_the_former_credentials_alone_are_enough(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_on_any_release(any_sandbox: Make, tmp_path: Path) -> None:
-    """It follows the advice, with the password in a file."""
+def test_the_advised_former_password_lets_the_pod_start_on_any_release(
+    any_sandbox: Make, tmp_path: Path
+) -> None:
+    """The test follows the error's advice and passes the former password in a file."""
     sandbox = form_cluster(any_sandbox(3))
     (old,) = begin_rollout(sandbox, 2, password=NEW).values()
     for _ in range(6):  # Kubernetes repeats the container

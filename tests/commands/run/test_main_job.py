@@ -34,7 +34,7 @@ def assert_whole(sandbox: Sandbox) -> None:
     again.expect(0, steps_except_syncs=[])
 
 
-def test_forming(real_sandbox: Make) -> None:
+def test_new_nodes_are_joined_and_replicate_documents(real_sandbox: Make) -> None:
     sandbox = real_sandbox(3)
     ended = run(sandbox)
     ended.expect(0)
@@ -48,7 +48,7 @@ def test_forming(real_sandbox: Make) -> None:
 
 @pytest.mark.slow  # test_run.py has it on simulated nodes for the usual tests
 @pytest.mark.in_ci
-def test_a_scale_up(real_sandbox: Make) -> None:
+def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox: Make) -> None:
     sandbox = form_cluster_with_documents(real_sandbox)
     sandbox.scale(4)
     ended = run(sandbox, pod="couchdb-3")
@@ -59,7 +59,7 @@ def test_a_scale_up(real_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_rolling_restart(real_sandbox: Make) -> None:
+def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox: Make) -> None:
     """A restarted container has another password hash and UUID."""
     sandbox = form_cluster_with_documents(real_sandbox)
     uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
@@ -71,7 +71,7 @@ def test_a_rolling_restart(real_sandbox: Make) -> None:
     assert_whole(sandbox)
 
 
-def test_a_lost_volume(real_sandbox: Make) -> None:
+def test_a_lost_volume_is_refilled_before_run_ends(real_sandbox: Make) -> None:
     sandbox = form_cluster_with_documents(real_sandbox)
     sandbox.lose_volume("couchdb-1")
     ended = run(sandbox)

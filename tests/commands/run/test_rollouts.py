@@ -52,7 +52,7 @@ ROLLOUTS: dict[str, tuple[Callable[[Sandbox], object], Callable[[Sandbox, str], 
 
 
 @pytest.mark.parametrize("kind", ROLLOUTS)
-def test_a_rollout(make_sandbox: Make, kind: str) -> None:
+def test_logins_and_data_survive_each_kind_of_rollout(make_sandbox: Make, kind: str) -> None:
     """An upgrade is also undone: 3.3 does not see what 3.5 has written to its volume."""
     no_lockout = {"chttpd_auth_lockout": {"mode": "off"}}  # all runs have the same address
     sandbox = form_cluster(make_sandbox(3, version=OLD, ini=no_lockout))

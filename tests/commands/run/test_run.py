@@ -97,7 +97,9 @@ def test_a_node_that_is_set_up_as_a_single_one(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_scale_up(any_sandbox: Make, nodes: int) -> None:
+def test_a_scale_up_adds_the_new_nodes_without_finishing_again(
+    any_sandbox: Make, nodes: int
+) -> None:
     """If the cluster had only one node, the system databases also get their missing copies."""
     sandbox = form_cluster(any_sandbox(nodes))
     put(sandbox, "couchdb-0", "/orders")

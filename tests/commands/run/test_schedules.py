@@ -41,7 +41,7 @@ def play(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(len(CASES)))
-def test_each_situation(seed: int) -> None:
+def test_each_situation_keeps_the_invariants_under_a_fixed_schedule(seed: int) -> None:
     play(seed)
 
 
@@ -98,7 +98,7 @@ def test_only_a_warning_of_unready_pods_may_date_from_the_end_of_the_moves() -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("draw", range(RANDOM_SCHEDULES * DRAWS))
-def test_a_random_schedule(draw: int) -> None:
+def test_a_random_schedule_keeps_the_invariants(draw: int) -> None:
     play(random_for("schedules").randrange(10**6) + draw)
 
 

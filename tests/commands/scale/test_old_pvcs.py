@@ -34,7 +34,7 @@ def assert_all_in(cluster: Release) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("old", "new"), [(5, 5), (6, 6), (6, 5), (5, 6), (7, 7)])
-def test_pods_return(kind: str, old: int, new: int) -> None:
+def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(kind: str, old: int, new: int) -> None:
     with SCALING.after(f"replicas={old} {kind}: upgrade 3; apply {new}") as actions:
         assert_all_in(actions.cluster)
 
@@ -119,7 +119,7 @@ def test_the_probe_of_the_example_with_a_job(size: int) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("history", ["upgrade 5", "upgrade 5; before 3"])
 @pytest.mark.release
-def test_healthy_cold_start(kind: str, history: str) -> None:
+def test_all_pods_rejoin_after_a_healthy_cold_start(kind: str, history: str) -> None:
     with SCALING.after(f"{kind}: {history}") as actions:
         start(actions.cluster, 0)
         start(actions.cluster, 5)

@@ -98,7 +98,7 @@ def connected(pod: str) -> Event:
         ),
     ],
 )
-def test_transitions(
+def test_each_event_leads_to_the_expected_phase_and_ignored_pods(
     before: ScaleDown, event: Event, phase: ScaleDownPhase, ignored: set[str]
 ) -> None:
     after = event(before)

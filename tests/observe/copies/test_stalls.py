@@ -31,7 +31,7 @@ UNTOUCHED = {
 
 
 @pytest.mark.parametrize(("sources", "targets", "expected"), UNTOUCHED.values(), ids=UNTOUCHED)
-def test_untouched_copies(
+def test_source_and_target_files_decide_which_copies_are_untouched(
     sources: list[FakeFile], targets: list[FakeFile], expected: set[str]
 ) -> None:
     files = dict(zip([*SOURCES, *TARGETS], [*sources, *targets], strict=True))
@@ -67,7 +67,9 @@ LOSSES = {
 
 
 @pytest.mark.parametrize(("holders", "last_seen", "is_lost"), LOSSES.values(), ids=LOSSES)
-def test_lost_copies(holders: list[int], last_seen: str, is_lost: bool) -> None:
+def test_holders_and_the_age_of_a_replaced_volume_decide_if_a_copy_is_lost(
+    holders: list[int], last_seen: str, is_lost: bool
+) -> None:
     """The node of couchdb-0 remembers another volume of couchdb-1."""
     orders, traces = database("orders", *holders), (Trace(name(1), "old", last_seen),)
     seen = observation(node(0, 1, maps=[orders], traces=traces), node(1, 0, maps=[orders]), size=2)
@@ -94,7 +96,9 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize(("unverified", "files", "lacks"), SETTINGS.values(), ids=SETTINGS)
-def test_missing_settings(unverified: list[Copy], files: list[ShardFile], lacks: bool) -> None:
+def test_files_and_verification_decide_whether_a_copy_lacks_settings(
+    unverified: list[Copy], files: list[ShardFile], lacks: bool
+) -> None:
     readers = with_files(observation(node(0, 1, 2, maps=[ORDERS], files=files)), {}).readers
     evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet(unverified))
     assert evidence.facts_of(FIRST).lacks_settings == lacks
