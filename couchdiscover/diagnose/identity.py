@@ -14,7 +14,8 @@ has run longest is the source. There are three exceptions:
 * A secret from the environment is what the user wants, so it is never overwritten.
 * Two hashes do not reveal whether the passwords differ, or which password is newer. So we copy only
   the hash of couchdiscover's own administrator, unless the user names a source pod
-  (``Policy.sync_settings_from``).
+  (``Policy.sync_settings_from``). That hash is safe to copy between nodes that have accepted our
+  login with the same password.
 * If all nodes restart together, they can all lose the UUID. ``run`` therefore stores it in the
   *volume marker*, a local document on each volume, and we restore this *kept UUID*
   (docs/design/how-it-works.md, "The UUID").
@@ -24,7 +25,9 @@ that can exchange it, and ``_repairs`` to choose the source within each group. T
 sections cover the other administrators and the kept UUID.
 
 We compare *fingerprints*, which are digests of the values, so no secret passes through this module.
-It only computes, and sends no requests.
+``config.fingerprints`` has one for each shared setting that a node has, by ``section/key``, and
+``config.hashes`` is the part of it for the administrators (``admins/USER``). Only the UUID is also
+available in plain text, as ``config.uuid``. This module sends no requests.
 """
 
 from collections import Counter, defaultdict
@@ -45,7 +48,9 @@ restart (Kubernetes 1.34)."""
 
 ESTABLISHED_SECONDS = 3600.0
 """If only one node has a UUID, and has run for this long, its UUID wins over the kept UUID, because
-the user could have set it, and replications use it by now."""
+the user could have set it, and replications use it by now. The hour is a judgement: a shorter
+time would accept more accidentally generated UUIDs, and a longer one would overwrite more UUIDs
+that are in use."""
 
 FIRST_RELEASE_WITH_ALL_SCHEMES = (3, 4)
 """The first CouchDB release that understands every scheme of password hash."""
@@ -65,7 +70,7 @@ class Repair(Struct, frozen=True, order=True):
     """The settings, each as ``section/key``."""
     agreed: bool = True
     """Whether the source was chosen by a majority, by the user or by the kept UUID. False if it is
-    merely the node that has run longest."""
+    merely the node that has run longest, which the step's message then points out."""
 
 
 class SettingsDifferences(Struct, frozen=True):
@@ -83,6 +88,8 @@ class SettingsDifferences(Struct, frozen=True):
     has it any more. That includes pods that have generated another UUID. Otherwise empty."""
 
 
+# Several callers ask about the same observation. The cache is small, because each entry keeps a
+# whole observation in memory.
 @lru_cache(2)
 def compare_settings(observation: Observation) -> SettingsDifferences:
     """Compares the shared settings of the members, and returns what should be copied where.
@@ -165,21 +172,24 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
 
     The repairs have no ``keys`` yet, so that the caller can merge those of several settings.
     """
-    members = _prior_members(observation, group)
-    if not any(key in node.config.fingerprints for node in members):
-        members = group  # only joining nodes have a value
+    # Who can vote and be the source, and has the user named a usable pod?
+    voters = _prior_members(observation, group)
+    if not any(key in node.config.fingerprints for node in voters):
+        voters = group  # only joining nodes have a value
     preferred_source = observation.policy.sync_settings_from
     lacking = {node.pod for node in group if key not in node.config.fingerprints}
     if key == UUID and preferred_source in lacking:
         preferred_source = None  # a named pod without a UUID has none to offer
+
+    # Choose the source.
     if key == UUID and _needs_kept_uuid(observation):
-        source = _node_with_kept_uuid(observation)
+        source = _node_with_kept_uuid(observation)  # rule 1
     else:
-        source = _agreed_source(members, key, preferred_source)
+        source = _agreed_source(voters, key, preferred_source)  # rules 2 and 3
     agreed = source is not None
     # If the user named a pod that we cannot use, we copy nothing instead of guessing.
     if source is None and preferred_source is None:
-        source = _longest_running(members, key)
+        source = _longest_running(voters, key)  # rule 4
     if source is None:
         return []
     value = source.config.fingerprints[key]
@@ -259,6 +269,17 @@ def compare_administrators(nodes: Sequence[Node], own_user: str) -> Mapping[str,
 
 
 # --- the UUID in the volume markers ---
+# `node.kept_uuid` is what one volume's marker stores, and `kept_uuid()` picks the cluster's value
+# from those. Suppose that it is K, and that the user has named no source:
+#
+#   UUIDs of three nodes   what happens
+#   K, K, none             `_needs_kept_uuid` is false, and the majority's K is copied as usual
+#   K, X, Y                it is true, and K is copied from `_node_with_kept_uuid`
+#   X, Y, none             it is true, but no node has K, so all pods are in `without_uuid`
+#   X, X, X                X is taken as configured: `changed_uuids` reports the change, and
+#                          `uuid_to_keep` chooses X for new markers
+#
+# `uuid_at_risk` warns in advance of the cases in which restoring K could fail.
 
 
 def kept_uuid(observation: Observation) -> str:
@@ -350,6 +371,9 @@ def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
     A UUID that seems generated is at risk in two cases. If ``_replicator`` has documents, its
     replications start within seconds, and make the node generate a new UUID. And with a single
     node, we cannot tell a newly generated UUID from a configured one.
+
+    Like ``changed_uuids``, this is a finder: the key is the message's subject, and "" means that it
+    has no detail.
     """
     is_single = not observation.expects_several and len(observation.all_members) == 1
     if not (is_single or observation.has_replications) or not uuid_seems_generated(observation):

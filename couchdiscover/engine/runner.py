@@ -75,10 +75,14 @@ class StepRunner(Generic[OwnStep]):
         self._tried_recording_steps = set[Step]()
 
     def delay_if_just_tried(self, verdict: Verdict[OwnStep]) -> Verdict[OwnStep]:
-        """Replaces an ``Apply`` with a ``Wait`` if it is too early to retry, or no time is left.
+        """Applies the retry policy to a verdict: lets it pass, delays it, or gives up on a step.
 
-        This is also where we give up on a step, which can raise Incomplete or change the session's
-        settings (``_skip_or_give_up``).
+        An ``Apply`` becomes a ``Wait`` if it is too early to retry, or no time is left. If the
+        first step that is due has already been tried ``TRIES`` times, there can be side effects:
+
+        * If the planner can do without the step, we warn, and replace the session's settings so
+          that later plans omit it.
+        * Otherwise, if its last attempt succeeded without an effect, we raise Incomplete.
         """
         if isinstance(verdict, Apply):
             return self._check_attempts(verdict.steps) or verdict

@@ -7,7 +7,15 @@ A timeout is harder to explain than it seems, because requests get almost no tim
 The last observation can therefore fail for reasons that have nothing to do with the real obstacle.
 For example, after five minutes of waiting for couchdb-2, the last request to the Kubernetes API
 times out, although the API is healthy. So we remember the previous wait and the last real failure,
-and report those.
+and report those. A timeout between observations chooses its parts in this order (``_give_up``):
+
+* What we waited for: the previous wait or failed step, or else the final observation's wait.
+* The failure: that of the final observation, or else of the previous wait, or else the failed step.
+* The advice: the wait's own, except that "try again" becomes ``CORRECT_FIRST`` if CouchDB has
+  repeatedly *rejected* the failed request (status 400, 404 or 413).
+
+``session.failures.take()`` returns the last failed CouchDB request, or None, and forgets it. The
+loop moves that failure into ``Wait.failure`` when an observation ends in a ``Wait``.
 
 There are three ways to wait:
 
@@ -17,8 +25,14 @@ There are three ways to wait:
   step calls ``Waiting.until_done``.
 * Work outside the loop that needs only Kubernetes is retried by ``ask_kubernetes``.
 
-The last section helps commands that may not wait at all, such as a dry run, to give up. This module
-only checks the deadline, which ``watchdog.py`` sets.
+``watchdog.py`` owns the deadline, and extends it for the progress that we report to it. A dry run
+or ``--timeout 0`` makes a *single attempt*: it may re-read the cluster, but not wait for a change.
+The last section helps such commands to give up.
+
+    session.deadline    allows_waiting    passed    has_run_out (requests get almost no time)
+    time is left        True              False     False
+    time is up          True              True      True
+    single attempt      False             True      False
 """
 
 import math
@@ -64,11 +78,11 @@ logged, and a dry run pauses this long before its second try.
 """
 
 RETRY_SECONDS = 2.0
-"""Seconds that callers pause after a request to CouchDB has failed. A shorter pause would add load
-to a struggling node, and a longer one would delay the recovery."""
+"""Seconds that other modules pause after a request to CouchDB has failed. A shorter pause would add
+load to a struggling node, and a longer one would delay the recovery."""
 
 CONFIRMATION_SECONDS = 30.0
-"""How long a command without a deadline keeps observing if consecutive observations disagree. A
+"""How long a single attempt keeps observing if consecutive observations disagree. A
 longer time would give a busy cluster more chances to settle, but delay the result."""
 
 SHORTEST_POLL, LONGEST_POLL = 0.1, 5.0
@@ -88,8 +102,8 @@ class Waiting:
         self._session = session
         self._watchdog = session.watchdog
         self._last_wait: Wait | None = None
-        """The latest wait or failed step, which a timeout reports and ``_log`` does not repeat. Set
-        by ``_log`` and by a failed step, and cleared by a successful step."""
+        """The latest wait or failed step, which a timeout reports and the log does not repeat. A
+        successful step clears it."""
         self._failed_outcome: Outcome | None = None
         """The last failed step, until a success makes it obsolete (``note_outcome``)."""
         self._logged_at = -math.inf
@@ -117,6 +131,7 @@ class Waiting:
             self._failed_outcome = None
 
     def _note_failure(self, outcome: Outcome) -> None:
+        """Makes "Failed to ACTION: REASON." the latest wait, which a timeout would report."""
         if self._session.deadline.has_run_out:
             return  # the step had almost no time, so its failure means nothing
         # Discard the last failed request, because the step's own failure is more specific.
@@ -131,7 +146,7 @@ class Waiting:
         wait = Wait(reason=failed_to(outcome.step, outcome.failure))
         # Log only the first failure of a series. A final one becomes the command's error.
         if previous is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
-            self._log(wait)
+            self._log_and_remember(wait)
         self._last_wait = wait
 
     def _count_rejection(self, failure: Failure | None) -> None:
@@ -148,7 +163,10 @@ class Waiting:
     def end_if_timed_out(
         self, verdict: Verdict[OwnStep], planner: Planner[OwnStep]
     ) -> Verdict[OwnStep]:
-        """Replaces a ``Wait`` or ``Confirm`` with a final verdict if no time is left for it."""
+        """Replaces a ``Wait`` or ``Confirm`` with a final verdict if no time is left for it.
+
+        ``Confirm`` asks for a second observation before a suspected problem is believed.
+        """
         if isinstance(verdict, Wait) and self.has_timed_out(verdict):
             return self._give_up(planner, verdict)
         if isinstance(verdict, Confirm) and is_too_late_to_confirm(self._session):
@@ -163,11 +181,14 @@ class Waiting:
         return self._session.deadline.passed
 
     def wait(self, wait: Wait) -> None:
-        """Logs the wait if necessary and pauses. ``ObserveAgain`` needs neither."""
+        """Logs the wait if necessary and pauses.
+
+        ``ObserveAgain`` needs neither: it is a ``Wait`` that only changes which pods are observed.
+        """
         if isinstance(wait, ObserveAgain):
             return
         self._count_rejection(wait.failure)
-        self._log(wait)
+        self._log_and_remember(wait)
         pause = random.uniform(*OBSERVATION_PAUSE) if wait.pause is None else wait.pause  # noqa: S311
         # With a short ``--timeout``, leave time for another observation after the pause.
         self._session.sleep(min(pause, self._session.settings.timeout / 2))
@@ -175,17 +196,17 @@ class Waiting:
     def _give_up(self, planner: Planner[OwnStep], wait: Wait) -> Done[OwnStep] | Refuse:
         """Returns the final verdict for a timeout, which is usually the timeout error."""
         # The deadline may have cut the last observation short, so prefer the previous wait.
-        session, last = self._session, self._last_wait
+        session, previous = self._session, self._last_wait
         # We have applied steps and not waited since, so do not blame the Kubernetes API.
-        if last is None and isinstance(wait, _WaitForApi) and session.history.attempts:
-            last = Wait(reason="No time is left to verify the last step.")
-        wait = self._with_failure(last or wait, newer=wait.failure)
+        if previous is None and isinstance(wait, _WaitForApi) and session.history.attempts:
+            previous = Wait(reason="No time is left to verify the last step.")
+        wait = self._with_failure(previous or wait, preferred=wait.failure)
         # The command may replace the timeout error, for example with a success and a warning.
         return planner.at_timeout(wait) or Refuse(self._timed_out(wait), wait.warnings)
 
-    def _with_failure(self, wait: Wait, newer: Failure | None = None) -> Wait:
-        """Attaches a failure: ``newer``, or else the wait's own, or else the last failed step."""
-        failure = newer or wait.failure
+    def _with_failure(self, wait: Wait, preferred: Failure | None = None) -> Wait:
+        """Attaches a failure: ``preferred``, or else the wait's own, or else the failed step."""
+        failure = preferred or wait.failure
         if failure is None and self._failed_outcome is not None:
             failure = _failure_of(self._failed_outcome)
         return replace(wait, failure=failure)
@@ -197,7 +218,8 @@ class Waiting:
         usual advice, the advice is dropped.
         """
         _warn_of_statefulset_flaws(self._session)
-        # ``describe`` uses the first opening for a list of pods, and the second for a sentence.
+        # ``describe`` yields "Timed out waiting for couchdb-2 to answer" if the wait lists pods, or
+        # else "Timed out: REASON". It places the failure within the first ``room`` characters.
         openings = "Timed out waiting for", "Timed out:"
         # After repeated rejections, running the command again will not help. This advice must
         # survive, so we shorten the description instead.
@@ -209,7 +231,7 @@ class Waiting:
         lacks_room_for_advice = wait.failure is not None and len(f"{text}. {wait.advice}") > LONGEST
         return TimedOut(f"{text}." if lacks_room_for_advice else f"{text}. {wait.advice}".rstrip())
 
-    def _log(self, wait: Wait) -> None:
+    def _log_and_remember(self, wait: Wait) -> None:
         """Logs a wait if it is new. An unchanged wait or a countdown is repeated once a minute."""
         last, now = self._last_wait, self._session.runtime.clock.now()
         # Compare the waits as they are logged: without failures caused by our own node restart.
@@ -237,7 +259,7 @@ class Waiting:
         started = clock.now()
         failure: Failure | None = None
         while (wait := poll()) is not None:
-            yield wait
+            yield wait  # ``until_done`` now reports the progress, which can extend the deadline
             # After the deadline, a poll has too little time to reproduce the failure, so keep it.
             earlier = failure if deadline.has_run_out else None
             latest = self._session.failures.take()
@@ -245,7 +267,7 @@ class Waiting:
             failure = latest or earlier
             wait, waited = replace(wait, failure=failure), clock.now() - started
             if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
-                self._log(wait)
+                self._log_and_remember(wait)
             # Poll less often as the wait gets longer, but at least as often as ``poll`` asks for.
             backoff = min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL)
             clock.sleep(min(backoff, wait.pause or math.inf))
@@ -264,7 +286,7 @@ def ask_kubernetes(session: Session, request: Callable[[], Answer]) -> Answer:
     would.
 
     Raises TimedOut, Forbidden if access is still denied at the deadline, and any other error of
-    ``request``.
+    ``request``. Except in a dry run, the call starts a fresh ``--timeout``.
     """
     if session.settings.dry_run:
         return _ask_twice(session, request)
@@ -322,11 +344,12 @@ def is_too_late_to_confirm(session: Session) -> bool:
 
 def not_confirmed(wait: Wait) -> TimedOut:
     """Returns the error for a result that no second observation has confirmed."""
+    # This wait lists no pods, so the opening for a list of pods stays empty.
     return TimedOut(f"{wait.describe('', before_reason='Timed out:')}. Run the command again.")
 
 
 def has_observed_too_long(session: Session) -> bool:
-    """Whether a command without a deadline should stop observing and give up.
+    """Whether a single attempt should stop observing and give up.
 
     The time starts again whenever more shard copies have been verified, because reading the copies
     of a large cluster can legitimately take much longer than ``CONFIRMATION_SECONDS``.

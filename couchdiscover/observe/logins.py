@@ -200,6 +200,11 @@ def prepare_logins(
     ``members`` are the pods' node names, and ``reader`` is the reader of ``witness``. When we run
     in a pod, the witness is that pod's own node. A pod is left out if its hashes are unknown.
 
+    For example, ``run`` in couchdb-2 has logged in to its own node, the witness. Through it, we
+    read couchdb-0's ``[admins]`` section, and check our passwords against that hash locally. If one
+    matches, we try to sign a session for it. If the hash rules out all, couchdb-0 gets an empty
+    list, and is never sent a wrong password.
+
     Checking a hash costs no failed login. That matters because a pod keeps its address when
     Kubernetes restarts its container, so CouchDB would add up the failures of all attempts.
     """
@@ -207,9 +212,10 @@ def prepare_logins(
     configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
     hashes_of = {pod: config["admins"] for pod, config in configs.items()}
 
-    # A volume marker is our record that a volume is verified. Without one, the witness may have
-    # lost its volume, and be serving empty copies until `run` puts it into maintenance mode. That
-    # is urgent, so we do not spend time now on a hash that is only needed later.
+    # The precomputation is only an optimization, which we skip when in a hurry. The *volume marker*
+    # is a document that `run` stores on a volume once it has verified its copies. A witness without
+    # one may have lost its volume, and be serving empty copies until `run` puts it into maintenance
+    # mode. A hash that is only needed later must not delay that.
     if witness.volume_marker is not None:
         _precompute_hashes(pool, reader, witness, [*hashes_of.values()])
     credentials = pool.access.credentials
@@ -226,6 +232,10 @@ def prepare_logins(
 
 def _sign_session(config: Sections, user: str, server_time: float) -> SignedSession | None:
     """Returns a session for a user whose password ``_matching`` has not ruled out.
+
+    A session cookie is just a user name and a time, signed with the node's ``[chttpd_auth] secret``
+    and the salt of the user's hash. Both are in the member's ``config``, so we can create a cookie
+    that it accepts. ``server_time`` is the witness's clock, in Unix seconds.
 
     Returns None if the member needs a real login. That includes a hash in an unknown format,
     because a session would then grant access without anybody having verified the password.
@@ -266,9 +276,13 @@ def _precompute_hashes(
     """Checks our password against two slow hashes at the same time, only to fill a cache.
 
     A node that hashes its plain password again at each start picks a new salt, so a restarted
-    witness has a different hash than the members. We need both checks: that of the members' hash
-    before we contact them, and that of the witness's hash before the command ``run`` overwrites it
-    with the members' hash. ``is_hash_of`` caches the results until then.
+    witness has a different hash than the members. Two checks then lie ahead:
+
+    1. ``_matching`` checks the members' hash in a moment, before we contact them.
+    2. ``run`` checks the witness's hash later, before it overwrites it with the members' hash.
+
+    Computing both in parallel now saves waiting for them one after the other, because
+    ``is_hash_of`` caches its results. Skipping this function would only cost time.
     """
     user, password = pool.access.credentials.user, pool.access.credentials.password
     differing = (hashes for hashes in of_members if not _has_same_hash(witness, hashes, user))

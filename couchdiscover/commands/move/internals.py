@@ -12,9 +12,12 @@ it solves two problems:
 
 For example, a range on A, B and D gets a fourth copy on C, so a majority is three instead of two.
 If the quorum range still listed three names, CouchDB would keep waiting for only two responses.
+With the placeholder it lists four, so CouchDB waits for three. The quorum range's three real copies
+can still provide these, but none of them can be spared meanwhile.
 
 ``with_new_copies`` adds the targets and placeholders to a shard map, where a ``NewCopy`` entry
-records each range's move. ``redirects_of`` returns the redirects that such a map needs.
+records each range's move. ``redirects_of`` returns the redirects that such a map needs. If a
+redirect points at its own node, the copy first needs ``checkpoints_to_itself``.
 
 All of this relies on undocumented behaviour of CouchDB. docs/design/moves-design.md lists that
 behaviour, and the releases that were tested. This module does no I/O.
@@ -99,14 +102,15 @@ def _quorum_placeholder(owners: Iterable[str]) -> str:
 def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
     """Whether this range sets the database's quorum, and only other ranges get an extra copy.
 
-    Neither a fill nor a *drop*, which only removes a copy, adds a copy that responds to clients.
-    The majority that the range needs therefore stays the same.
+    An entry means an extra copy that responds to clients, except in two cases. In a fill, its
+    target is only a placeholder. In a *drop*, which only removes a copy, its target already stores
+    the range.
     """
-    has_new_copy = any(
+    has_extra_copy = any(
         not (entry.target.endswith(PLACEHOLDER_SUFFIX) or entry.drops)
         for entry in new_copies.values()
     )
-    return has_new_copy and range_ not in new_copies and overlap(range_, QUORUM_RANGE)
+    return has_extra_copy and range_ not in new_copies and overlap(range_, QUORUM_RANGE)
 
 
 def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]) -> MapChange:
@@ -118,7 +122,9 @@ def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]
     moving = {
         file.range: entry
         for file, entry in new_copies.items()
-        if file == shard_map.file(file.range)  # the same database, and not an earlier one
+        # A file name includes the database's creation time, so this also skips the entries of a
+        # deleted database that had the same name.
+        if file == shard_map.file(file.range)
     }
     by_range = {}
     for range_, names in shard_map.by_range.items():
@@ -138,10 +144,13 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
     D:
 
     * With a fill placeholder for a move from D to C: D to C, which is the fill, and A and B to D.
-    * With a quorum placeholder, a ring: A to B, B to D, and D to A. A single copy replicates to
-      itself.
+      Only D sends to C, so the new file has a single source, which lets us purge outdated
+      revisions from it (``apply/outdated.py``).
+    * With a quorum placeholder, a ring: A to B, B to D, and D to A. That way each receiver already
+      stores the range, so no stray file is created. A single copy replicates to itself.
 
-    Only the nodes in ``running`` take part.
+    Only the nodes in ``running`` take part. If C is not among them, the result has no redirect for
+    D. If D is not, it has none for the whole range.
     """
     new_copies, redirects = shard_map.moving or {}, dict[Copy, Redirect]()
     for range_, names in shard_map.by_range.items():
@@ -167,9 +176,14 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
 def checkpoints_to_itself(copy: Copy, info: FileInfo) -> dict[str, Document]:
     """Returns two checkpoints, by ID, that make a copy's replication to itself end at once.
 
-    Without the first, that replication fails (src/mem3/src/mem3_rpc.erl, ``compare_rev_epochs``).
-    Without the second, it leaves a purge checkpoint behind that makes CouchDB remember all later
-    purges.
+    ``apply/redirects.py`` writes them before it redirects a copy to its own node, either to stop a
+    fill or because the copy is alone in its ring. Both claim that the replication has reached
+    ``UNREACHABLE_SEQ`` (2**53), which is beyond any real sequence.
+
+    Without the first, CouchDB looks for the point at which the two files' histories diverge, and
+    crashes because they are identical (src/mem3/src/mem3_rpc.erl, ``compare_rev_epochs``). Without
+    the second, the replication leaves a purge checkpoint behind that makes CouchDB remember all
+    later purges.
     """
     return {
         checkpoint_name(info, info): {"seq": UNREACHABLE_SEQ, "history": {}},

@@ -5,8 +5,9 @@ report the progress, and reading every copy to find out would slow it down. But 
 the order of the database names (src/mem3/src/mem3_sync.erl, ``initial_sync``), so we only need to
 watch a few copies that are behind. For example, once couchdb-0 has pushed ``orders``, it has at
 least begun to push ``accounts`` and ``invoices``. A push that needs several batches goes back into
-the queue, and appears in ``internal_replication_jobs`` from then on, so the last step is to wait
-for that number to reach 0.
+the source's queue. From then on, its remaining changes count towards the source's *backlog*
+(``internal_replication_jobs``, which despite its name counts changes), so the last step is to wait
+for the backlog to reach 0.
 
 CouchDB documents none of this, and only this module relies on it. It was tested with 3.3.1 and
 3.5.2 (tests/observe/copies/test_catch_up.py).
@@ -15,8 +16,9 @@ A client's write also triggers a push, out of order: ``orders`` could arrive whi
 synchronization is still at ``accounts``. So the arrival of a push is evidence of progress only if
 all of the following are true:
 
-* The target lacked the source's *last* change. A write since the node's return would have reached
-  both copies, so there was none.
+* The target lacked the source's *last* change. CouchDB sends a client's write directly to all
+  connected copies, apart from pushing it later. So a last change that the target lacks dates from
+  before its return, and no write since then can have triggered the push.
 * The source has not changed since we read it.
 * The push was still missing after ``PUSH_DELAY``, so it was not triggered by a write just before
   the node returned. We call such a push *overdue*.
@@ -119,8 +121,12 @@ class InitialSync:
     The search for outdated copies (``search.py``) uses it as follows:
 
     1. It reads the files from ``uncovered_files``, and passes those that are behind to ``expect``.
-    2. It calls ``poll`` repeatedly, until that returns True, or until ``has_stalled``.
+    2. It calls ``poll`` repeatedly, until that returns True. If ``has_stalled``, it stops relying
+       on CouchDB and reads all copies, which only costs time.
     3. It calls ``forget_backlogs``, reads a second sample of copies, and polls again to confirm.
+
+    After that, the unread copies are assumed to be complete. If both the estimate and the sample
+    are wrong, a pod can therefore become Ready while CouchDB is still completing some copies.
 
     Times are in seconds, as returned by ``Readers.now``.
     """
@@ -131,8 +137,8 @@ class InitialSync:
         self._has_polled = False
         self._positions = dict[_Route, _Position]()
         self._min_backlogs = dict[str, int]()
-        """By source node, the smallest backlog of changes seen since the last expected push. A node
-        without an entry has not been read yet."""
+        """By source node, the smallest backlog that ``poll`` has read. A new minimum is progress,
+        and 0 means that the source is done. Empty while any push is still expected."""
 
     def expect(self, readers: Readers, behind: Seqs, readings: Readings) -> None:
         """Starts to watch those transfers in ``behind`` whose pushes could become evidence.
@@ -141,8 +147,9 @@ class InitialSync:
         counts and checkpoints of the copies.
         """
         is_past_delay = self._is_past_delay(readers)
-        # Ask each target whether it lacks the one change after `seq - 1`, the source's last. That
-        # check works only between copies of the same range.
+        # Ask each target whether it lacks the one change after `seq - 1`, the source's last. Ranges
+        # differ if only one node has split its shard. We skip such pairs, because the change could
+        # belong to a range that the target does not store.
         last_changes = {
             push: range(seq - 1, seq)
             for push, seq in behind.items()
@@ -160,15 +167,18 @@ class InitialSync:
         """Yields the files in ``not_yet_read`` about which the expected pushes will prove nothing.
 
         The arrival of ``orders`` vouches for ``accounts``, but not for ``users``. So we go
-        backwards from the last name, and the caller reads each file. As soon as it has found one
-        that is behind and passed it to ``expect``, that push covers all earlier names on its route.
-        The iteration ends when every route is covered.
+        backwards from the last name, and the caller reads each file. If it finds ``orders`` behind
+        and passes it to ``expect``, that push covers all earlier names on its route.
+
+        The caller must call ``expect`` *while* it iterates, because the loop below re-reads
+        ``last_expected`` for each database, and ends early only when every route is covered.
 
         Files that no reachable source shares come first, because no push will ever cover them.
         """
         shared = {route: route.files(readers.observation) for route in _routes(readers, targets)}
         yield from not_yet_read.difference(*shared.values())
         for database in reversed(not_yet_read.databases):
+            # `<=`, because the push of one range does not cover the database's other ranges.
             routes = [route for route in shared if self._position(route).last_expected <= database]
             if not routes:
                 return
@@ -179,7 +189,8 @@ class InitialSync:
     def poll(self, readers: Readers, targets: Collection[str]) -> bool:
         """Reads the sources' progress, and returns whether the synchronization seems to be over.
 
-        It is over when each source has made its expected pushes, and has had an empty queue since.
+        It is over when each source has made its expected pushes, and its backlog has since been 0.
+        For example, backlogs of 900, 400, 650 and 0 restart the stall timer at all but 650.
         """
         # The search can take long before the first poll, which must not count as a stall.
         if not self._has_polled:
@@ -188,9 +199,10 @@ class InitialSync:
         positions = [*map(self._position, routes)]
         self._poll_pushes(readers, positions)
         if any(position.expected for position in positions):
+            # A backlog of 0 proves nothing yet, because pushes that have not begun do not count.
             self._min_backlogs.clear()
             return False
-        # A source whose queue we have once seen empty is done, even if clients fill it again.
+        # A source whose backlog was once 0 is done, even if clients' writes raise it again.
         busy = {route.source for route in routes if self._min_backlogs.get(route.source) != 0}
         for name, backlog in readers.ask_nodes(busy, NodeReader.sync_backlog).values.items():
             if name not in self._min_backlogs or backlog < self._min_backlogs[name]:
@@ -198,9 +210,9 @@ class InitialSync:
         return all(self._min_backlogs.get(name) == 0 for name in busy)
 
     def forget_backlogs(self) -> None:
-        """Makes ``poll`` read the queues again.
+        """Makes ``poll`` read the backlogs again.
 
-        A queue can have looked empty too early, because CouchDB does not count a push while its
+        A backlog can have been 0 too early, because CouchDB does not count a push while its
         first batch is running.
         """
         self._min_backlogs.clear()

@@ -5,16 +5,21 @@ nodes, so listing the new node would expose its empty copy. Instead, we list a m
 the *placeholder*, and use ``[mem3.redirects]`` on one existing copy, the *source*, to send its
 traffic to the new node, the *target*. We call this a *fill*.
 
-The range's other copies also replicate to the placeholder, and before CouchDB 3.5.1, a failed
-replication is retried until it succeeds or the node restarts. So they need a redirect as well. For
-example, to fill couchdb-3 from couchdb-2, we redirect the placeholder to couchdb-3 on couchdb-2,
-and to couchdb-2 on couchdb-0 and couchdb-1.
+The range's other copies also replicate to the placeholder. Without a redirect that fails, because
+no such node exists, and before CouchDB 3.5.1 it is retried every 5 s until it succeeds or the node
+restarts, which floods the log. So they are redirected to the source, which already has the file.
+For example, to fill couchdb-3 from couchdb-2, we redirect the placeholder to couchdb-3 on
+couchdb-2, and to couchdb-2 on couchdb-0 and couchdb-1.
 
-A second kind of placeholder stands for no target at all. CouchDB derives a database's quorum from
-one particular range, so while other ranges have an extra copy, a placeholder gives that range an
-extra member too. Its copies are redirected in a ring, each to the next.
+A second kind of placeholder stands for no target at all. After the fill, the shard map lists both
+the old and the new copy for a while. Requests then need three of four responses, or a read could
+miss a write. But CouchDB derives a database's quorum only from the range that would contain
+``_design/foo``. If that range is not moving itself, a placeholder becomes its fourth member. Its
+copies also need a real receiver, so each is redirected to the next one, in a ring.
 
-This module sets the redirects, and ``commands/move/internals.py`` decides where each one points.
+This module sets the redirects, and ``commands/move/internals.py`` decides where each one points. A
+move removes neither the redirects, which last until the node restarts, nor the checkpoints that
+``_set_redirects`` writes.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -45,9 +50,12 @@ def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> Non
 def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
     """Stops these fills, by redirecting each source to itself instead of to its target.
 
-    All files that are filled between the same two nodes share one redirect, so stopping one fill
-    stops all of them. But a file can replicate to itself only after we have prepared it
-    (``_set_redirects``). So pass all transfers between those nodes that could still be running.
+    Deleting the redirect would make the replication fail, and older releases would keep retrying
+    it. A replication to the source itself succeeds without copying anything, provided that the file
+    has the checkpoints that ``_set_redirects`` writes.
+
+    Pass all transfers between the same two nodes that could still be running. They share one
+    redirect, so all of them are stopped, but only those in ``transfers`` get these checkpoints.
     """
     redirects = dict[Copy, internals.Redirect]()
     for source, target in transfers:
@@ -59,8 +67,9 @@ def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
 def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redirect]) -> None:
     """Sets these redirects in the nodes' memory.
 
-    A copy that is redirected to itself first gets checkpoints that make this replication end at
-    once, instead of failing.
+    A copy that is redirected to itself first gets checkpoints that say "nothing left to replicate".
+    Without a checkpoint, CouchDB looks for the point at which the histories of the two files
+    diverge, and crashes because they are identical.
     """
 
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:
