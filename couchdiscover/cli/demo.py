@@ -20,8 +20,8 @@ def demo(
         str,
         typer.Option(
             metavar="NAME",
-            help="fresh (new nodes), lost-volume, rebalance (data moves to new nodes and back), "
-            "restore (copied volumes) or wrong-password",
+            help="What to show: fresh (new nodes join), lost-volume, rebalance (data moves to new "
+            "nodes and back), restore (copied volumes) or wrong-password",
         ),
     ] = "fresh",
     nodes: Annotated[
@@ -65,23 +65,28 @@ def demo(
             parser=parsers.duration,
             metavar="DURATION",
             show_default="60s",
-            help="With --manifest: timeout of run",
+            help="With --manifest: give up after this long without progress",
         ),
     ] = None,
 ) -> int:
-    """Show on your machine what couchdiscover does.
+    """Try couchdiscover on your machine, without Kubernetes.
 
-    The demo starts real CouchDB nodes and a simulated Kubernetes API, and runs couchdiscover on
-    them. It needs no root and touches no cluster. It exits with 0 if everything worked as expected.
+    The demo starts real CouchDB nodes and a simulated Kubernetes API, and shows how couchdiscover
+    handles a scenario, such as a lost volume. It needs no root and touches no cluster. It exits
+    with 0 if everything worked as expected.
 
-    It downloads CouchDB from conda-forge once, to ~/.cache/couchdiscover. With
-    COUCHDB_HOME=/opt/couchdb, it uses that release instead. If no suitable CouchDB is available, it
-    says so and simulates the nodes.
+    It downloads CouchDB from conda-forge once, to ~/.cache/couchdiscover. To use an installed
+    release instead, set a variable such as COUCHDB_HOME=/opt/couchdb. If no suitable CouchDB is
+    available, the demo says so and simulates the nodes.
 
-    With --manifest, it rehearses a deployment before you apply it: it starts simulated nodes from
-    your StatefulSet, Services, Secrets and ConfigMaps, and runs run and check on them. At the end,
-    it lists what it did not simulate. It prints no value of a Secret. It exits like run or check,
-    or with 4 if a pod does not become Ready.
+    Example: `couchdiscover demo --scenario lost-volume`
+
+    With --manifest, it looks for mistakes in your own manifests before you apply them. It starts
+    simulated nodes from your StatefulSet, Services, Secrets and ConfigMaps, tries `run` and `check`
+    on them, and lists what it did not simulate. It prints no value of a Secret. If `run` or `check`
+    fails, it exits with that command's code, and otherwise with 4 if a pod does not become Ready.
+
+    Example: `couchdiscover demo --manifest couchdb.yaml secret.yaml`
     """
     if find_spec("couchdiscover_sandbox") is None:
         raise InvalidConfig(

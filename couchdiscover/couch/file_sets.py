@@ -366,7 +366,12 @@ class CopySet(MutableSet[Copy]):
 
 
 class _Route(NamedTuple):
-    """The part of a transfer that is the same for many databases."""
+    """The part of a transfer that is the same for many databases.
+
+    The target's range is not part of it, because the target file carries that range. The two ranges
+    are equal unless one of the copies was split: a source with 00000000-7fffffff can then have a
+    target with 00000000-3fffffff.
+    """
 
     source_node: str
     source_range: str
@@ -389,7 +394,8 @@ class TransferSet:
     def targets_like(self, transfer: Transfer) -> FileSet:
         """Returns the target files of all transfers with this transfer's nodes and source range.
 
-        Do not modify the result.
+        This lets a caller answer "is this transfer in the set?" for thousands of databases at once,
+        by passing the result to ``FileGroup.is_in``. Do not modify the result.
         """
         return self._targets.get(_Route.of(transfer), FileSet())
 

@@ -3,11 +3,13 @@
 A cluster can have a hundred thousand shard maps, but most of them differ only in the database's
 name, the revision, and the suffix (the creation time in the names of its files). We call the rest
 the *layout*: the nodes of each range, any unfinished moves of copies, and whether the document has
-conflicts. For example, if all databases have the same two ranges on the same three nodes, there is
-one layout.
+losing revisions that could differ from the winner (``conflicting``) or are known to equal it
+(``has_duplicates``). For example, if all databases have the same two ranges on the same three
+nodes, there is one layout.
 
 ``ShardMaps`` stores each layout once, with a bitmap of the databases that use it. In that bitmap, a
 database is a number, which the process-wide ``CATALOG`` assigns to each pair of name and suffix.
+The catalog never shrinks, so a number keeps its meaning, even after its database is deleted.
 ``_put`` takes a shard map apart in this way, and ``_map`` puts it together again.
 
 Prefer ``where`` or ``groups`` to iterating, because they examine each layout only once.
@@ -75,8 +77,9 @@ class ShardMaps(Mapping[str, ShardMap]):
     def differences(self, other: "ShardMaps") -> list[str]:
         """Returns the sorted databases whose shard maps could differ, or exist on one side only.
 
-        For speed, we compare the numbers that the catalog has given to the revisions. The same
-        revision can have received two numbers, so the result can include maps that are equal.
+        For speed, we compare the numbers that the catalog has given to the revisions. The catalog
+        only recognizes the revision that it saw last for a database, so after reading revisions A,
+        B and A again, A has two numbers. The result can therefore include maps that are equal.
         """
         if other is self:
             return []

@@ -18,7 +18,7 @@ has run longest is the source. There are three exceptions:
   login with the same password.
 * If all nodes restart together, they can all lose the UUID. ``run`` therefore stores it in the
   *volume marker*, a local document on each volume, and we restore this *kept UUID*
-  (docs/design/how-it-works.md, "The UUID").
+  (docs/design/run-design.md#the-uuid).
 
 Start at ``compare_settings``. For each setting, it calls ``_groups_that_share`` to find the nodes
 that can exchange it, and ``_repairs`` to choose the source within each group. The two later

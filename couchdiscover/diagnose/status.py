@@ -56,6 +56,7 @@ def status_of(observation: Observation, pod: str) -> NodeStatus:
     applies = {
         NodeStatus.RENAMED: pod in renamed_pods(observation),
         NodeStatus.NOT_JOINED: not _has_joined(observation, node),
+        # `is_refilling`: `run` keeps it in maintenance mode while CouchDB refills its lost volume.
         NodeStatus.REFILLING: node.is_refilling or (has_lost_volume and is_behind),
         # If a drain is taking the pod out of the Service (`is_leaving`), we show the drain instead.
         NodeStatus.MAINTENANCE: is_out_of_service and not node.is_leaving,
@@ -100,9 +101,10 @@ def _has_joined(observation: Observation, node: Node) -> bool:
     if cluster is not largest or not cluster.finished:
         return False
     peers = [other for other in cluster.nodes if other is not node and not other.is_standalone]
-    # A node that lists only itself has joined only if it is a whole cluster of one. It must then
-    # have data or other members (`cluster.exists`), or be the only expected pod.
-    if node.is_standalone:
+    if node.is_standalone:  # it lists no other member
+        # This is only right for a cluster of one: the node has finished its own setup, and has no
+        # peers. If several pods are expected, a lone node without data (`exists` is false) is just
+        # a new node that still has to join.
         return node.finished and not peers and (cluster.exists or not observation.expects_several)
     return not peers or any(node.name in peer.members for peer in peers)
 
@@ -128,7 +130,9 @@ def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
     listed = [name for name, owner in observation.pod_by_name.items() if owner == pod]
     names = [node.name] if node else listed
     # The total is right only if we have seen all shard maps. While nodes are unavailable, that
-    # takes an established node, because a new or emptied node could still lack some maps.
+    # takes an established node, because a new or emptied node could still lack some maps. So it
+    # must have been set up by somebody, and not just by itself through `single_node`
+    # (`has_seen_setup`), and must not be recovering from a lost volume (`is_refilling`).
     has_all_maps = not observation.unavailable or any(
         other.has_seen_setup and other.maps and not other.is_refilling
         for other in observation.nodes

@@ -23,15 +23,20 @@ class Lock:
 
     taken_at = -math.inf
     """From this time on (on the program's clock), no other run has held the lock. Minus infinity
-    means that no other holder is known."""
+    means that no other holder is known.
+
+    A drain ends by waiting until the shard maps have been unchanged for a while. It counts from no
+    earlier than this time, because until then another run could have edited them."""
 
     def take(self, observation: Observation) -> bool:
         """Acquires the lock unless this run holds it. Returns whether it was newly acquired.
 
-        True means that the caller must observe again, because another run could have changed the
-        cluster during ``observation``. If another run holds the lock, this raises NotReadyYet, and
-        the loop waits. False does not prove that we hold the lock, because the node that stores it
-        can be unavailable. Only ``confirm`` proves that.
+        * True: the caller must read the cluster again, because another run could have changed it
+          while ``observation`` was being read.
+        * False: nothing was acquired, for example because we hold the lock already, or because the
+          node that stores it is unavailable. Call ``confirm`` before relying on the lock.
+
+        Raises NotReadyYet if another run holds the lock, which makes the loop wait.
         """
         return False
 

@@ -22,7 +22,10 @@ RESTART_PHRASE = "to finish restarting"
 
 
 class OwnRestarts:
-    """Tracks the node that this run has restarted last. ``now`` returns the time in seconds."""
+    """Tracks the node that this run has restarted last. ``now`` returns the time in seconds.
+
+    One node is enough, because a drain restarts its nodes one at a time.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -51,14 +54,19 @@ class OwnRestarts:
             self._pod = None
 
     def reword(self, wait: Wait) -> Wait:
-        """Returns the wait as the log shows it, without the failures that the restart explains."""
+        """Returns the wait as the log shows it, without the failures that the restart explains.
+
+        A wait has either a phrase for each awaited pod (``pods``) or one sentence (``reason``), and
+        can also carry the last failed request (``failure``). The outage can show in any of them.
+        """
         if (pod := self.pod) is None:
             return wait
         # Hide a failed request to the restarting pod. If it was the whole reason, name the restart.
         if (failure := wait.failure) is not None and failure.action == Failure.asking(pod):
             is_only_reason = wait.reason == failure.reason
             wait = Wait({pod: RESTART_PHRASE}) if is_only_reason else replace(wait, failure=None)
-        # ``pods`` has a phrase for each awaited pod. "to answer" begins that of a silent node.
+        # ``observe/observer.py`` describes a silent node with phrases such as "to answer in time"
+        # or "to answer: connection refused". A wait for anything else keeps its phrase.
         if wait.pods.get(pod, "").startswith("to answer"):
             wait = replace(wait, pods={**wait.pods, pod: RESTART_PHRASE})
         return wait

@@ -19,7 +19,8 @@ Steps come from four sources:
 | ``Planner.recording_steps`` | write a marker | after each observation | a warning |
 | ``Done.closing`` | mark volumes as verified | after the success | a warning |
 
-For a verdict, the loop calls ``delay_if_just_tried`` and then ``apply``. All steps go through
+For a verdict, the loop first calls ``delay_if_just_tried``, which enforces the pauses and
+``TRIES``, and then ``apply``, which gives up at once if a retry cannot help. All steps go through
 ``_run_applier``. After SIGTERM or SIGINT, no further step begins.
 """
 
@@ -91,7 +92,9 @@ class StepRunner(Generic[OwnStep]):
     def _check_attempts(self, steps: Sequence[Step]) -> Wait | None:
         """Returns why these steps cannot be applied now, or None if at least one of them is due.
 
-        Raises Incomplete if a step has been applied ``TRIES`` times without any effect.
+        Only the first due step is checked against ``TRIES``, which can raise Incomplete or change
+        the settings (``_skip_or_give_up``). A later step gets its turn once the steps before it are
+        no longer planned or not due, so it can be tried more often than that.
         """
         due = next(filter(self._is_due, steps), None)
         if due is None:

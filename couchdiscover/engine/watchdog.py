@@ -12,13 +12,9 @@ a *step* (one change to the cluster) can declare with ``completes_work`` that it
 piece of work, and we then forget how far each kind had come. A step may also wait for something
 while it is applied, and each such wait starts from zero as well.
 
-Retries must not keep a command alive. So once a step has failed, and until a step with
-``completes_work`` succeeds:
-
-* Work only counts where it gets further than before the failure.
-* Waits within steps do not count at all.
-
-``note_step`` makes one exception, for a countdown that the first retry has to repeat.
+A step that fails again and again must not keep the command alive with the waits that it repeats. So
+after a failure, we ignore all waits within steps, until ``begin_new_work`` is called, normally
+because a step with ``completes_work`` has succeeded.
 
 Only this module moves the deadline. docs/reference/timeouts.md lists what counts as progress.
 """
@@ -73,9 +69,10 @@ class Watchdog:
     def note_step(self, outcome: Outcome) -> None:
         """Restarts the deadline if a step has completed work, or notes that a retry follows."""
         if outcome.failure and not self._is_retry:
-            # After changing a shard map, a move waits a fixed time for the client requests that
-            # still use the old map. A repeat of that countdown would never get further than before,
-            # so let it count once more, but only after the first failure.
+            # OLD_REQUESTS is a fixed countdown: after changing a shard map, a move waits for the
+            # client requests that still use the old map. The retry may repeat that countdown, which
+            # cannot get further than its end, so the command could time out in a healthy wait. We
+            # therefore forget the countdown, but only once, so that repeated failures time out.
             self._furthest.pop(Work.OLD_REQUESTS, None)
             self._is_retry = True
         elif not outcome.failure and outcome.step.completes_work:
@@ -85,9 +82,12 @@ class Watchdog:
     def waiting_in_step(self) -> Iterator[ReportProgress]:
         """Yields the function to which a wait within a step reports its progress.
 
-        The deadline also restarts when the wait ends normally. But a wait that is nested in another
-        wait, or is part of a retry, is not new work, so its end is ignored, and its reports
-        neither extend the deadline nor reach the display.
+        The deadline also restarts when the wait ends normally. Two kinds of wait are ignored:
+
+        * A wait after a failed step, because each retry would extend the deadline again.
+        * A wait inside another wait, because each poll of the outer wait could start a new one.
+
+        Their reports are discarded, so they do not appear in the display either.
         """
         if self._is_in_wait or self._is_retry:
             yield lambda _: None

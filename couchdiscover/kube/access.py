@@ -1,10 +1,13 @@
 """Finds the Kubernetes API server and our credentials for it, in a service account or a kubeconfig.
 
-The library pykube can read both, but it differs from kubectl in ways that matter. For example, it
-cannot merge several kubeconfig files, ignores ``tokenFile``, and leaves a client's private key in a
-file that all users can read. We therefore use pykube only for what it does correctly, and do the
-rest by hand. Each workaround states its reason, and ``tests/kube/test_pykube.py`` demonstrates
-pykube's behaviour.
+pykube, the library with which ``client.py`` queries the API, can read both. Here it reads the
+service account's files, and loads the certificates and keys that a kubeconfig refers to. We do the
+rest by hand, because pykube differs from kubectl in ways that matter. For example, it cannot merge
+several kubeconfig files, ignores ``tokenFile``, and leaves a client's private key in a file that
+all users can read. ``tests/kube/test_pykube.py`` demonstrates pykube's behaviour.
+
+An ``Access`` is a snapshot, so its token can expire during a long run. The client therefore calls
+``read_access`` again after each 401, which re-reads the files or reruns the credential plugin.
 
 ``read_access`` is the entry point, and chooses ``_read_service_account`` or ``_read_kubeconfig``.
 """

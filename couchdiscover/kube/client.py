@@ -1,5 +1,8 @@
 """The client for the Kubernetes API, which wraps pykube in time limits and useful errors.
 
+pykube builds the URLs and queries for each kind of object. We replace its HTTP session and its
+handling of credentials (``access.py``) and of errors.
+
 A request can fail with an exception of pykube, requests or the standard library, which tells the
 user little and may even contain the token. We convert each into one of our own errors, whose
 message states the verb, the object and the fix.
@@ -8,7 +11,9 @@ The error's class tells the caller whether to try again, because this client nev
 itself. Subclasses of ``NotReadyYet`` are temporary, while ``Forbidden`` is final. A 403 can be
 either: right after ``helm install``, for example, the RoleBinding may not be in effect yet. A
 request with ``retry_403`` therefore raises ``DeniedForNow`` until the denial has lasted
-``DENIAL_SECONDS``. Methods that say "A 403 is final" raise ``Forbidden`` at once.
+``DENIAL_SECONDS``. It is set for reading one StatefulSet, Job, Secret or ConfigMap, and for
+creating the last two. All other requests raise ``Forbidden`` at once ("A 403 is final"), which lets
+a caller fall back without delay, for example from EndpointSlices to Endpoints.
 
 Every request goes through ``Kube._send``, and ``Kube._failure`` chooses the error.
 """
@@ -98,7 +103,10 @@ class _Request(Struct, frozen=True):
 
 
 class _Unexpected(Exception):
-    """The response has an error status, or is not the requested object."""
+    """The response has an error status, or is not the requested object.
+
+    A ``status`` of 200 means the latter: the request succeeded, but its body is something else.
+    """
 
     def __init__(self, status: int) -> None:
         super().__init__(status)
@@ -268,7 +276,7 @@ class Kube:
         self._client.timeout = self._deadline.cap(self._settings.request_timeout)
         try:
             content = query()
-            # The real status is no longer known here. `_failure` reports 200 as a wrong object.
+            # `_require_object` has let only a 200 or 201 through, so we report either as 200.
             if content["kind"] != request.kind:
                 raise _Unexpected(200)  # noqa: TRY301
         except Exception as error:  # noqa: BLE001 - an answer may be wrong in any way

@@ -1,9 +1,10 @@
 """Answers questions about a StatefulSet from its pod template and its status.
 
-couchdiscover does not read the Pod objects themselves, but infers their state from the
-StatefulSet. The status contains only counters, however, so some answers are indirect. For example,
-a terminating pod shows only as a replica that is counted for no revision. The meaning of the
-counters is taken from Kubernetes' pkg/controller/statefulset/stateful_set_control.go.
+We infer the pods' state from the StatefulSet, so that couchdiscover needs no permission to read Pod
+objects inside the cluster. The status contains only counters, however, so some answers are
+indirect. For example, a terminating pod shows only as a replica that is counted for no revision
+(version of the template). The meaning of the counters is taken from Kubernetes'
+pkg/controller/statefulset/stateful_set_control.go.
 
 The first half of the class interprets the status. The second half reads the pod template, which
 shows which container runs CouchDB, which volumes it has, and whether it can start.
@@ -60,7 +61,8 @@ class StatefulSet(Object):
         """Whether the status suggests that some pod is terminating.
 
         The controller counts such a pod in ``replicas``, but not for the current or the updated
-        revision.
+        revision. The same is true of a pod with a third revision, after the template has changed
+        again in the middle of a rollout, so the answer can be a false alarm.
         """
         status = self.status
         if not status.update_revision:
@@ -247,7 +249,7 @@ class StatefulSet(Object):
         }
         templates = [template.metadata.name for template in self.spec.volume_claim_templates]
         # Claim templates, like mounts of undeclared volumes, get the kind "". It is in neither set
-        # of kinds, so they come out as persistent, and `shared=""` means that none is shared.
+        # of kinds, so they come out as persistent and not shared.
         kinds |= dict.fromkeys(templates, "")
         volumes = {}
         for mount in container.volume_mounts:
@@ -256,6 +258,7 @@ class StatefulSet(Object):
             volumes[mount.mount_path] = Volume(
                 # A hostPath keeps the data only if the pod returns to the same machine.
                 persistent=None if kind == "hostPath" else not ends_with_pod,
+                # The kind, such as "nfs", if pods could use the same directory, and otherwise "".
                 shared="" if ends_with_pod or mount.sub_path_expr else kind,
                 read_only=mount.read_only or kind in _READ_ONLY_KINDS,
                 pvc_template=mount.name if mount.name in templates else "",

@@ -18,6 +18,7 @@ The file has three independent parts, which ``observer.py`` calls:
 1. ``Logins`` paces the logins to one pod, and decides when to give up.
 2. ``prepare_logins`` and ``is_still_hashing`` read a node's password hashes without logging in to
    it. They go through a *witness*: a node that has accepted our login and is connected to that one.
+   Where a hash matches, a session cookie that we sign ourselves can replace the login altogether.
 3. ``wrong_credentials`` and ``explain_refusal`` tell the operator what to fix.
 """
 
@@ -86,9 +87,11 @@ def login_tries(pool: ReaderPool, *, is_in_pod: bool) -> int:
 class Logins(Struct):
     """The history of our logins to one pod, which determines when we may try again.
 
-    The caller asks ``blocking_failure`` before each login. After a failed one, it calls
-    ``count_failure`` and then ``schedule_retry``. If it tries other credentials right away, it
-    calls only ``count_failure``.
+    For each attempt, the caller does the following:
+
+    1. It asks ``blocking_failure``, and logs in only if that returns None.
+    2. It calls ``count_failure`` for each of the credentials (current, former) that fail.
+    3. If none were accepted, it calls ``schedule_retry``, which picks the pause from that count.
 
     For example, with three tries, the logins are sent after about 0, 1 and 6 seconds. If all three
     fail outside a rolling update, we give up on the pod until it gets another address.
@@ -208,21 +211,22 @@ def prepare_logins(
     Checking a hash costs no failed login. That matters because a pod keeps its address when
     Kubernetes restarts its container, so CouchDB would add up the failures of all attempts.
     """
+    # 1. Read the members' hashes through the witness.
     answers = {pod: _read_config(pool, reader, witness, name) for pod, name in members.items()}
     configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
     hashes_of = {pod: config["admins"] for pod, config in configs.items()}
 
-    # The precomputation is only an optimization, which we skip when in a hurry. The *volume marker*
-    # is a document that `run` stores on a volume once it has verified its copies. A witness without
-    # one may have lost its volume, and be serving empty copies until `run` puts it into maintenance
-    # mode. A hash that is only needed later must not delay that.
+    # 2. Check our passwords against the hashes. Precomputing includes a hash that is only needed
+    # later, so we skip it if the witness lacks the *volume marker*, the document that we store on
+    # each member's volume. Such a witness may have lost its volume and be serving empty copies, and
+    # nothing must delay `run` from putting it into maintenance mode.
     if witness.volume_marker is not None:
         _precompute_hashes(pool, reader, witness, [*hashes_of.values()])
     credentials = pool.access.credentials
     possible = {pod: _matching(credentials, hashes, witness) for pod, hashes in hashes_of.items()}
 
-    # A real login would only make each member compute the slow hash that we have just checked. So
-    # we sign a session cookie with the member's secret, and leave it in the pool for later use.
+    # 3. Leave signed session cookies in the pool, to be used instead of logins. A real login would
+    # only make each member compute the slow hash that we have just checked.
     for pod, candidates in possible.items():
         for candidate in candidates:
             if session := _sign_session(configs[pod], candidate.user, reader.server_time):
@@ -273,16 +277,13 @@ def _administrators(config: Sections | None) -> Mapping[str, str] | None:
 def _precompute_hashes(
     pool: ReaderPool, reader: NodeReader, witness: Node, of_members: Sequence[Mapping[str, str]]
 ) -> None:
-    """Checks our password against two slow hashes at the same time, only to fill a cache.
+    """Speeds up a pod's start by running two slow password checks in parallel. Decides nothing.
 
-    A node that hashes its plain password again at each start picks a new salt, so a restarted
-    witness has a different hash than the members. Two checks then lie ahead:
-
-    1. ``_matching`` checks the members' hash in a moment, before we contact them.
-    2. ``run`` checks the witness's hash later, before it overwrites it with the members' hash.
-
-    Computing both in parallel now saves waiting for them one after the other, because
-    ``is_hash_of`` caches its results. Skipping this function would only cost time.
+    Suppose that couchdb-2, the witness, has restarted and hashed its plain password with a new
+    salt, so that its hash differs from couchdb-0's. We will have to check our password against
+    both: against couchdb-0's in ``_matching``, and against couchdb-2's later, before ``run``
+    overwrites it with couchdb-0's. ``is_hash_of`` caches its results, so if we run both checks
+    now, neither has to be waited for again.
     """
     user, password = pool.access.credentials.user, pool.access.credentials.password
     differing = (hashes for hashes in of_members if not _has_same_hash(witness, hashes, user))

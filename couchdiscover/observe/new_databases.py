@@ -4,8 +4,9 @@ An observation is not atomic. If a client creates a database between two of our 
 database can appear to lack files, a shard map or documents on some node. On a cluster where clients
 keep creating databases, every observation could find another one, and the run would never end.
 
-Such a database needs no verification, as long as all nodes were present when it was created. So we
-remember which databases existed when a node last came or went, and treat later ones as *new*.
+We verify copies in order to find what a node has missed while it was away. If no node has come or
+gone since a database was created, there is no such absence to make up for. So we remember which
+databases existed when a node last came or went (the *baseline*), and treat later ones as *new*.
 """
 
 from msgspec import Struct
@@ -20,20 +21,27 @@ class NewDatabases(Struct):
     """Tells new databases from those that existed when a node last came or went."""
 
     _baseline: FileSet | None = None
-    """The files in the first observation since that change. None before the first observation."""
+    """The shard files in the first observation since that change. None before any observation.
+
+    Unlike a database's name, its files' names include its creation time. So a database that a
+    client has deleted and created again is recognized as new.
+    """
 
     def update_and_find_files(self, observation: Observation, previous: Observation) -> FileSet:
         """Resets the baseline if necessary, and returns the files of the databases created since.
 
-        A node that was away can bring or lack any database, so nothing is treated as new if the
-        nodes have changed since ``previous``. A connected member outside the StatefulSet has the
-        same effect, because we do not observe it, and it could have brought the database. The
-        exception is while a node is being refilled.
+        After a reset, no existing database is new. We reset the baseline in two cases:
+
+        * The nodes have changed since ``previous``. A node that was away can bring or lack any
+          database.
+        * A member outside the StatefulSet is connected, and no node is being refilled. We do not
+          observe that member, so a database that looks new could be an old one that it has brought.
         """
         files = observation.maps.files | observation.files
         has_outside_member = bool(observation.members_without_pod & observation.connected)
-        # While a node that lost its volume is refilled in maintenance mode, we can ignore outside
-        # members, because all databases are compared after that mode ends.
+        # `run` keeps a node that lost its volume in maintenance mode while CouchDB *refills* it.
+        # Mistaking an old database for a new one then only postpones its check: the end of that
+        # mode is a change of the nodes, which resets the baseline.
         is_refilling = any(node.is_refilling for node in observation.nodes)
         distrusts_new = has_outside_member and not is_refilling
         if self._baseline is None or distrusts_new or not has_same_nodes(observation, previous):

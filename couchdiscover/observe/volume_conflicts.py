@@ -53,7 +53,8 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
     for node, own_map, holder in differences:
         is_unrelated = own_map.revision in unknown_to[holder].get(own_map.database, ())
         if is_unrelated or _is_replaced_by_mistake(observation, own_map, holder):
-            # The message means that the holder has a different database with the same name.
+            # For example, "orders is another one on couchdb-0" says that couchdb-0's `orders` is a
+            # different database than this node's, although the name is the same.
             conflicts[node.pod] = f"{own_map.database} is another one on {holder.pod}"
     return conflicts
 
@@ -76,17 +77,22 @@ def _is_replaced_by_mistake(observation: Observation, old_map: ShardMap, holder:
 
 
 def _is_adopted(observation: Observation, node: Node, old_map: ShardMap) -> bool:
-    """Whether ``adopt`` has taken over the node's volume from the names in ``old_map``.
+    """Whether ``adopt`` has already moved the node from the old names in ``old_map`` to new ones.
 
-    The node then has a volume marker (our record of the node to which a volume belongs), and lists
-    none of those old names as members.
+    For example, a volume that was restored from the namespace prod into staging still lists the
+    prod nodes as members. After its adoption, it lists none of them, and it has a *volume marker*,
+    the document in which we record to which node a volume belongs.
     """
+    # A name is old unless the node or one of its peers could be running under it now.
     old_names = old_map.names - observation.present_names_for(node)
     return node.volume_marker is not None and not old_names & node.members
 
 
 def _find_differences(observation: Observation) -> list[_Difference]:
-    """Finds the maps that list other copies than the preferred map in ``observation.maps``."""
+    """Finds the maps that list other copies than the *preferred* map of their database.
+
+    The preferred maps, which CouchDB would keep in a join, are in ``observation.maps``.
+    """
     # A node with duplicates has no databases of its own except empty system databases (see
     # `join_conflicts.py`), so a join cannot hide any of its documents.
     with_duplicates = observation.duplicate_system_databases

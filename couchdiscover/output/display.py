@@ -84,10 +84,14 @@ class _Schedule(Struct):
 class ProgressDisplay:
     """Shows the progress of one piece of work at a time. ``now`` returns the time in seconds.
 
-    Work either stands alone, or is one phase under a *heading*, such as "Moving 24 shard copies
-    (400.0 MB), phase 1 of 5". Work that stands alone appears after ``QUIET_SECONDS``, and ends when
-    nothing is left. Under a heading, it appears at once, stays when it reaches 0, and shows only
-    what is left, with a rate while copying.
+    Three things determine what is shown, and when:
+
+    * The *heading*, such as "Moving 24 shard copies (400.0 MB), phase 1 of 5". Work without one
+      appears after ``QUIET_SECONDS``, and ends when nothing is left. Under a heading, it appears at
+      once, stays when it reaches 0, and shows only what is left, with a rate while copying.
+    * The *schedules*, which say when a line is due. Each title has its own, so that two kinds of
+      work that report in turns do not reset each other's timer.
+    * The *countdown* of a wait. If "30 s left" was reported 10 s ago, ``repeat`` shows "20 s left".
 
     Only ``repeat`` takes the mutex, which keeps two threads from logging the same line. The other
     methods can change the fields meanwhile, so ``repeat`` reads the line, the countdown and the bar
@@ -246,9 +250,11 @@ def _start_bar(output: Output) -> "rich.progress.Progress":
         redirect_stderr=False,
     )
     bar.add_task("")
-    # The log holds its introductory lines back until there is real work, which the bar now shows.
+    # `output` is the log's handler. It holds back the lines that introduce a command until there is
+    # real work, so that a quick run stays quiet. A bar is such work, so we let it write them now.
     output.stop_holding()
     bar.start()
-    # This is never undone, because the console prints ordinary lines once the bar has stopped.
+    # The handler normally writes straight to stderr, which would garble the bar. We never undo this
+    # replacement, because the console prints ordinary lines once the bar has stopped.
     output.write = partial(console.print, markup=False, highlight=False, emoji=False)
     return bar

@@ -5,9 +5,11 @@ node names, so CouchDB cannot find the files. An *adoption* writes the new names
 makes the copies equal.
 
 The engine's loop repeatedly reads all nodes, passes that *observation* through
-``Adoption.read_more``, and asks ``Adoption.plan`` what to do next. The steps themselves come from
-the module ``plan.py``. This file adds the checks that precede them, because rewriting shard maps
-from incomplete knowledge could hide data. Among other cases, it refuses if:
+``Adoption.read_more``, and asks ``Adoption.plan`` what to do next. That method takes the steps from
+the module ``plan.py``, to which ``plan.`` refers in the code below.
+
+This file adds the checks that precede the steps, because rewriting shard maps from incomplete
+knowledge could hide data. Among other cases, it refuses if:
 
 * A ``--former-name``, with which the user assigns an old node name to a pod, is wrong.
 * Only outdated files of a database are left. Deleted documents could come back from them, so the
@@ -97,8 +99,11 @@ class Adoption(Planner[AdoptStep]):
         return Refuse(Unsafe(text, ProblemKey.NODES_UNRESPONSIVE))
 
     def read_more(self, observation: Observation) -> Observation:
-        """Adds the facts that only an adoption needs to an observation, and updates
-        ``record.begun``.
+        """Returns the observation with the facts that only an adoption needs.
+
+        These are the conflicts between the volumes and, once per run, the states of all copies if
+        all pods respond and there is no renaming to begin or finish. As a side effect, it notes in
+        ``record.begun`` whether an adoption is under way.
         """
         if not observation.topology.expected:
             return observation
@@ -107,6 +112,8 @@ class Adoption(Planner[AdoptStep]):
         readers = self.session.readers(observation)
         # After a restore under the same names, nothing needs renaming, but a copy can lack writes
         # that its peers believe it has received. To find such copies, we read them all once.
+        # An unavailable pod could have a renamed volume, so we cannot yet tell that this is such a
+        # restore.
         could_need_renaming = self.record.begun or new_names(observation) or observation.unavailable
         if not could_need_renaming and not self._has_read_all_copies:
             all_copies = self.session.observer.copies.read_all(readers)
@@ -115,6 +122,7 @@ class Adoption(Planner[AdoptStep]):
         # Both kinds of conflict say that joining the nodes would hide a database. But snapshots are
         # never from the same moment, so their shard maps differ in ways that the check of ``run``
         # (``join_conflicts``) would refuse. The more lenient ``volume_conflicts`` take its place.
+        # The observer has already looked for them if it has seen a pod with a renamed volume.
         conflicts = observation.volume_conflicts or find_volume_conflicts(readers)
         return replace(observation, join_conflicts={}, volume_conflicts=conflicts)
 

@@ -41,8 +41,11 @@ class EqualizeCopies(Step, frozen=True):
     databases: tuple[str, ...]
 
     def remember(self, memory: Memory) -> Memory:
-        # None would mean that replication was never requested. 0 means that it was, before any
-        # stall (a period without progress).
+        # Dates the last request for replication before the first *stall* (a period in which no copy
+        # advances). Afterwards, ``adopt`` waits for the copies with the repair code of ``run``
+        # (commands/run/repair/plan.py), which skips the databases in ``memory.pushes_requested``
+        # while the number of stalls equals this one. This step does not add its databases there, so
+        # that code can request them again even without a stall.
         return replace(memory, stalls_at_request=0)
 
 

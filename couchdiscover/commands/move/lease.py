@@ -4,7 +4,9 @@ Moves are only safe while at most one copy of each range is moving (``phases.py`
 independent runs could not ensure. So we keep a *lease* as an in-memory setting of the first pod's
 node, the *lease node*. For example, ``[couchdiscover] moving = 5020 9f3c…`` means that the run with
 the random name 9f3c… holds the lease until that node has been up for 5020 seconds. Using the node's
-uptime avoids comparing the clocks of different machines.
+uptime avoids comparing the clocks of different machines. Unlike a document, a setting in memory can
+still be written when the node's volume is full. In return, it has no ``_rev`` that would reject a
+simultaneous write, so a run must read its name back before it acts (``Lease.confirm``).
 
 The setting keeps the name of its last owner after it has expired. So a run that reads its own name
 knows that no other run has held the lease in between, and a run that reads no name knows that the
@@ -211,9 +213,11 @@ class Lease(Lock):
         """Checks that this run still holds the lease, and renews it. Raises CouchFailure if that
         fails.
 
-        Reading and writing the setting is not atomic, so two runs can take the lease at once. The
-        loser finds out here, before it has changed anything, and then waits like any run that comes
-        second.
+        Reading and writing the setting is not atomic, so two runs can both find the lease free and
+        write their names. The later write wins. A whole observation of the cluster lies between
+        ``take`` and this check, so normally both writes have arrived, and the loser finds out here,
+        before it has changed anything. It then waits like any run that comes second. If the other
+        write arrives even later, the next renewal that reads the other name stops this run.
         """
         with self._mutex:
             self._renew()
@@ -271,8 +275,10 @@ class Lease(Lock):
             self._state = _State.NOT_TAKEN
         self._write(lease_node, stored.uptime + LEASE_SECONDS)
         self._renewed_at = self._tried_at = self._clock.now()
-        # `taken_at` is the time since which no other run has held the lease. It stays the same
-        # after a restart of the lease node, because we have found no other owner.
+        # `taken_at`, inherited from `Lock`, is the time since which no other run has held the
+        # lease. A drain counts its last wait from no earlier than this (`command.py`), because
+        # until then another run could have edited the shard maps. The time stays the same after a
+        # restart of the lease node, because we have found no other owner.
         if self._state is _State.FORGOTTEN:
             self._state = _State.CONFIRMED
         else:

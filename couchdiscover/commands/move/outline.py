@@ -54,8 +54,8 @@ class PhaseDisplay:
     """Shows the phases of one ``rebalance`` or ``drain``, by following its planner's decisions.
 
     Each time it plans, the planner calls ``note_plan``, and then passes its decision, the
-    *verdict*, to ``follow``. At the end of a drain, it calls ``enter_last_phase`` and
-    ``show_verification``.
+    *verdict*, to ``follow``. The last phase of a drain has two parts, which the planner announces
+    itself: ``enter_last_phase`` for the wait, if one is needed, and then ``show_verification``.
 
     Rounds are numbered, but have no total. The moves are planned again after each observation, so a
     failed copy can add a round, and a deleted database can save one.
@@ -95,12 +95,16 @@ class PhaseDisplay:
                 pass
 
     def enter_last_phase(self) -> None:
-        """Shows that all rounds are finished. Only a drain has this phase, and may call this."""
+        """Enters ``VERIFYING``, once all rounds are finished. Only a drain may call this."""
         self._enter(ShownPhase.VERIFYING)
 
     def show_verification(self, databases: Sized) -> None:
-        """Shows that the old files of these databases are verified now, unless the command has had
-        nothing else to do."""
+        """Shows that these databases' *old files*, which the moved copies left behind, are being
+        checked for writes that the new copies lack.
+
+        Shows nothing if this run has not entered any phase, as when a drain is repeated long after
+        it has finished.
+        """
         if self._phase is not None and ShownPhase.VERIFYING in self._phases:
             self.enter_last_phase()
             self._display.show(Progress(Work.VERIFYING_OLD_FILES, len(databases), len(databases)))

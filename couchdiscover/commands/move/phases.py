@@ -14,6 +14,13 @@ In this example, D is the move's *source* and C its *target*. A move that *drops
 new one: its target is a node that already stores the range. A node that is being drained is
 *cordoned*, which means that it receives no new databases or copies.
 
+The wait is only an assumption about how long a request takes, and a slow upload can outlast it. So
+if D is being emptied for removal, we also restart it, which ends all requests that run on it:
+
+     0 s   the map A B C D is first seen
+    40 s   D restarts (``RESTART_SECONDS``), after its pod has left the Service, if it can
+    60 s   the wait ends (``REQUEST_SECONDS``), and the map can become A B C
+
 The move is stored in the shard map itself, as a ``NewCopy`` entry in ``moving``, so that any later
 run can continue it. The entry has no timestamp, because the clocks of two runs can differ, and a
 map can reach a node long after it was written. Instead, each run measures the wait itself, from the
@@ -108,9 +115,10 @@ def find_begun_moves(
     in the result. ``seconds_since_change`` is how long the maps have certainly been unchanged, and
     ``to_restart`` are the sources that must be restarted.
     """
-    # A node counts as restarted if it started in the second half of the wait, or later. For
-    # example, 50 s after the change, its uptime must be below 20 s. The margin covers differences
-    # between the clocks, and the age of the observation.
+    # The uptime shows whether a source has had its restart. That is due 40 s after the change, but
+    # we accept any start later than 30 s after it. The 10 s in between cover differences between
+    # the clocks, and the age of the observation. For example, 50 s after the change, a node counts
+    # as restarted if its uptime is below 20 s.
     uptime_limit = seconds_since_change - REQUEST_SECONDS / 2
     restarted = {node.name for node in observation.nodes if node.uptime < uptime_limit}
     not_restarted = (to_restart & observation.available_names) - restarted
@@ -143,9 +151,9 @@ def continue_moves(
     All moves go through a phase together. The caller carries out only the first stage and then
     plans again, so the later stages merely show a dry run what would follow.
 
-    The last stage also cleans up. It removes the entries of interrupted fills, and *dead names*,
-    which belong to no existing node. So it can be needed even if nothing is moving, but then only
-    for the shard maps whose ranges are all stored on available nodes.
+    The last stage also cleans up. It removes the entries of interrupted fills, and *dead names*:
+    node names in a shard map that belong to no member, running node or pod. Dead names alone are
+    enough to cause this stage, provided that each range of their map has an available copy.
     """
     moves = find_begun_moves(observation, to_restart, seconds_since_change)
     waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
@@ -231,7 +239,7 @@ def accept_moving_copies(observation: Observation) -> Observation:
     as incomplete.
     """
     copies = observation.copies
-    refilled_or_unreadable = copies.not_sources  # these remain a real problem
+    refilled_or_unreadable = copies.not_sources  # these are never accepted
     lagging = copies.incomplete - refilled_or_unreadable
     accepted = {copy for copy in lagging if _is_moving(observation, copy)}
     if not accepted:
@@ -278,12 +286,15 @@ def without_old_copies(
 ) -> MapChange:
     """Returns the content that a shard map will have once its moves are finished.
 
-    It no longer lists the copies that have moved away, nor ``dead_names``, the names of nodes that
-    no longer exist. The made-up names with which a move steers CouchDB (``internals.py``) disappear
-    too, because ``by_range`` never includes them. A copy is dropped without a replacement only
-    while its node is ``cordoned``.
+    The result leaves out:
+
+    * The source of each move that removes it, if the target is listed and not dead. In a drop, the
+      source must also still be ``cordoned``.
+    * ``dead_names``, the nodes that no longer exist. But if some range is stored only on such
+      nodes, they all stay, because that range would otherwise vanish from the map.
+    * The *placeholders*, made-up node names with which a move steers CouchDB (``internals.py``).
+      That takes no code here: ``shard_map_of`` omits them when it parses a map into ``by_range``.
     """
-    # If some range is only on dead nodes, the map keeps all dead names.
     is_complete_without_dead = shard_map.min_copies(shard_map.names.difference(dead_names)) > 0
     removed = dead_names if is_complete_without_dead else ()
     by_range = {

@@ -26,7 +26,12 @@ def group_by_database(
 def in_batches(
     report: ReportProgress, work: Work, items: Iterable[Item], file_of: Callable[[Item], ShardFile]
 ) -> Iterator[list[Item]]:
-    """Yields items in batches that never split a database, and reports the progress of ``work``."""
+    """Yields items in batches that never split a database, and reports the progress of ``work``.
+
+    All ranges of a database share one shard map, and an edit that records moves replaces those that
+    the map recorded before. So a caller that records moves needs all of a database's moves in one
+    batch, because a second batch would erase those of the first.
+    """
     groups = group_by_database(items, file_of)
     for databases in report_batches(report, work, [*groups], DATABASES):
         yield [item for database in databases for item in groups.pop(database)]

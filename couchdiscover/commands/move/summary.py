@@ -3,6 +3,9 @@
 A plan can have thousands of moves, and nobody can approve it by reading their shard paths. So
 ``summarize`` adds them up for each pod, and ``describe_plan`` counts them for the last line.
 
+A move normally replaces the copy on its source with a new copy on its target. It can also only add
+a copy, or *drop* one: remove it without a replacement, because all nodes that stay have the range.
+
 The summary also predicts restarts and waits. Moves run in *rounds*, with at most one move for each
 range. Before a round removes copies from the shard maps, it waits for *old requests*, which began
 with the previous maps. A drained node restarts during that wait, to end its own old requests.
@@ -87,18 +90,21 @@ def _plan_pods(observation: Observation, forecast: Forecast) -> list[PodPlan]:
 def _changed_files(
     observation: Observation, forecast: Forecast
 ) -> tuple[Mapping[str, set[ShardFile]], Mapping[str, set[ShardFile]]]:
-    """Returns the files that each node gains, and those that it loses. While a move is under way,
-    the shard map lists both copies, so the old copy of such a move is lost, too."""
+    """Returns the files that each node gains, and those that it loses, by node name."""
     gained, lost = defaultdict[str, set[ShardFile]](set), defaultdict[str, set[ShardFile]](set)
+    # Moves that have begun: the shard map lists the new copy already, but still lists the old one.
     for database in observation.maps.where(lambda layout: layout.moving is not None):
         shard_map = observation.maps[database]
         staying = phases.without_old_copies(shard_map, cordoned=forecast.cordoned).by_range
         for range_, owners in shard_map.by_range.items():
             for name in {*owners}.difference(staying.get(range_, ())):
                 lost[name].add(shard_map.file(range_))
+    # Moves that have not begun.
     for move in forecast.moves:
-        gained[move.target].add(move.file)  # no change for a drop, whose target stores the range
+        # A drop's target is just a node that keeps its copy, so adding the file changes nothing.
+        gained[move.target].add(move.file)
         if move.removes_source:
+            # The caller applies gains after losses, so an earlier gain would hide this loss.
             gained[move.source].discard(move.file)
             lost[move.source].add(move.file)
     return gained, lost
@@ -133,9 +139,10 @@ def _seconds_to_wait(
 ) -> int:
     """Returns the seconds that the command waits, however fast the nodes are.
 
-    Each round waits 60 s for old requests. Meanwhile its drained pods leave the Service and
-    restart, one after the other, timed so that the first restarts at 40 s. If leaving takes 18 s, a
-    round with three such pods lasts 76 s:
+    Each round waits 60 s (``REQUEST_SECONDS``) for old requests. Meanwhile its drained pods leave
+    the Service and restart, one after the other. The first restarts at 40 s (``RESTART_SECONDS``),
+    so that it is back when the wait ends. If leaving the Service takes 18 s, that pod begins to
+    leave at 22 s, and a round with three such pods lasts 76 s:
 
       0         22        40        58        76
       |  wait   |  pod 1  |  pod 2  |  pod 3  |

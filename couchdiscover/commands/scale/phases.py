@@ -7,6 +7,14 @@ respond, such as a Pending pod without a volume. The phases track which view is 
 
     JUDGING -> DRAINING -> DRAINED
 
+For example, we remove couchdb-3, couchdb-4 and couchdb-5. The first is running, the second is
+Pending without a volume, and the third is down and given with ``--remove-unread``:
+
+| phase            | left out of observations (``ignored_pods``) | stored in       |
+|------------------|---------------------------------------------|-----------------|
+| JUDGING, DRAINED | couchdb-5                                   | ``unread_pods`` |
+| DRAINING         | couchdb-4 and couchdb-5                     | ``outside``     |
+
 If the decision has to wait, or a pod that the drain skips turns up as a connected member, the
 scale-down returns to JUDGING. tests/commands/scale/test_phases.py has the table of all transitions.
 This module does no I/O.
@@ -38,8 +46,8 @@ class ScaleDown(Struct, frozen=True):
     those that were seen as connected members."""
     phase: ScaleDownPhase = ScaleDownPhase.JUDGING
     outside: frozenset[str] = frozenset()
-    """While DRAINING: the pods that can already be removed, and that the drain must not wait for.
-    This includes the unread pods."""
+    """While DRAINING: the pods that stay outside of the drain, because they can already be removed,
+    and either do not respond or are not members. This includes the ``unread_pods``."""
     volumes: frozenset[str] = frozenset()
     """When DRAINED: the UUIDs of the volumes whose drain was verified."""
     verified: Sequence[str] = ()

@@ -58,12 +58,22 @@ def preview_scale_down(
 ) -> Apply[Step]:
     """Extends a drain's plan with the restarts, the new size, and the removal of the members.
 
+    ``plan`` is what the scale-down would do next, which is one of three things:
+
+    * A drain, which comes with a ``summary`` of its moves.
+    * The resize itself, if the pods can be removed without a drain.
+    * A preparation outside a drain, such as closing pods that need no drain to new databases. The
+      result then has no summary.
+
+    The result keeps ``plan.steps``, and appends the missing steps to ``plan.later``. For example,
+    the drain of couchdb-3 is followed by a restart of its node (if the summary predicts one), the
+    resize to 3 replicas, and the removal of couchdb-3 from the members.
+
     ``forecast`` describes the moves that the drain would make. ``keep_drains`` is
     ``--keep-drains``, without which a real run first cancels earlier drains of the pods that stay.
     """
     resize, summary = SetReplicas.of(change), None
-    # The moves are known if the drain has summarized them, or if no drain is needed, so that the
-    # resize is the next step. Otherwise, other steps must come first, and we show no summary.
+    # True in the first two cases above. In the second, we know that nothing moves.
     are_moves_known = plan.summary or resize in plan.steps
     if are_moves_known:
         summary = _summarize_scale_down(observation, change, forecast, keep_drains=keep_drains)
@@ -75,14 +85,15 @@ def preview_scale_down(
     restarting = set(summary.restarts if summary else ()) - already_planned
     pod_by_name = observation.pod_by_name
     leaving = sorted((pod, name) for name, pod in pod_by_name.items() if pod in change.pods)
-    steps: Sequence[Step] = [
+    final_steps: Sequence[Step] = [
         # ``following`` only measures the progress of a real run, so any value will do.
         *(RestartNode(pod, name, following=0) for pod, name in leaving if pod in restarting),
         resize,
-        # The former members are removed through the first node.
+        # A dry run only displays these steps, so any available node can stand in as their pod.
         *(RemoveOldName(observation.nodes[0].pod, name) for _, name in leaving),
     ]
-    later = [*plan.later, *(step for step in steps if step not in plan.steps)]
+    # If the resize is already the plan's next step, do not list it a second time.
+    later = [*plan.later, *(step for step in final_steps if step not in plan.steps)]
     return replace(plan, later=later, summary=summary)
 
 

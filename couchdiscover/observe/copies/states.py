@@ -99,6 +99,7 @@ class Source(Struct, frozen=True, kw_only=True):
     has_just_answered: bool
     """Whether the source's node has responded within the last ``outages.GRACE_SECONDS``."""
     has_lost_volume: bool
+    """Whether the source's node has lost its volume, so that the source is being refilled too."""
     has_file: bool
     is_unreadable: bool
     """Whether reading the source's file keeps failing (``unreadable_files.py``)."""
@@ -146,7 +147,7 @@ def judge(facts: Facts) -> CopyState:
     """Decides the state of a copy that is being compared with its sources.
 
     Unless it is unreadable, the copy is incomplete if its last read failed, if it lacks settings,
-    or if it could lack documents of an awaited source.
+    or if it could lack documents of an awaited source. Otherwise ``judge_caught_up`` decides.
     """
     if facts.is_unreadable:
         return CopyState.UNREADABLE
@@ -159,21 +160,25 @@ def judge(facts: Facts) -> CopyState:
 def judge_caught_up(facts: Facts) -> CopyState:
     """Decides the state of a copy that has caught up with all its available sources.
 
-    One readable source on an intact volume is enough, because any two of three copies together
-    contain every write that CouchDB has confirmed with status 201.
+    One readable source on an intact volume is enough. With the default of three copies, CouchDB
+    confirms a write with status 201 once two have it, so this copy and any one source together
+    contain every such write.
+
+    A refilled copy has lost its own writes, but is judged by the same rule. So while its second
+    source is down, it can be ``COMPLETE`` without a write that only that source still has.
     """
-    kept = on_kept_volumes(facts.sources)
-    readable = (source for source in kept if source.is_reachable and not source.is_unreadable)
+    intact = on_kept_volumes(facts.sources)
+    readable = (source for source in intact if source.is_reachable and not source.is_unreadable)
     if covers_range(readable, facts.range):
         return CopyState.COMPLETE
-    if covers_range(kept, facts.range):
+    if covers_range(intact, facts.range):
         return CopyState.NOT_CHECKED
     # No intact sources cover the range. Unless its own data was lost, this is the only copy.
     return CopyState.LOST if facts.is_lost else CopyState.COMPLETE
 
 
 def on_kept_volumes(sources: Iterable[Source]) -> list[Source]:
-    """Returns the sources whose volumes were not lost."""
+    """Returns the sources on intact volumes, that is, on volumes that were not lost."""
     return [source for source in sources if not source.has_lost_volume]
 
 

@@ -65,8 +65,10 @@ def edit_maps(
 def _changes_copies(context: MoveContext, document: Document) -> bool:
     """Whether an edit changes the real copies, instead of only adding or removing placeholders.
 
-    A *placeholder* is a made-up node name with which a move steers CouchDB's replication and
-    quorum. It is never an available node, so comparing only those leaves it out.
+    A *placeholder* is a made-up node name that a move lists in a shard map, either to have its
+    replication redirected to a new copy, or to raise the quorum (``internals.py``). For example,
+    going from A B D to A B D plus a placeholder changes no real copy, while going to A B C D does.
+    We compare only the available nodes, and a placeholder is never among them.
     """
 
     def copies_in(shard_map: ShardMap) -> dict[str, NodeNames]:
@@ -111,9 +113,11 @@ def _prepare_edits(
 def _fail_if_database_revived(context: MoveContext) -> None:
     """If an earlier edit has revived a database, deletes it again and raises CouchFailure.
 
-    An edit of a shard map can win against a client's simultaneous deletion of the database. We
-    delete only the first such database, because the failure leads to a new plan for any others.
+    If a client deletes a database on one node while we edit its map on another, the two revisions
+    conflict. CouchDB prefers the revision that is not deleted, so the database comes back.
+    ``find_revived`` looks for such conflicts with the edits that this run has noted.
     """
+    # One database is enough: the failure leads to a new plan, which deletes any others.
     for shard_map in context.map_edits.find_revived(context.readers):
         context.first_writer.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
@@ -158,7 +162,7 @@ def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: 
     """Waits until no node is behind. A node that has caught up is not queried again.
 
     CouchDB replicates ``_dbs`` in a ring, from each node to the next, and that can get stuck. So
-    every ``RING_SECONDS``, we copy the maps directly to the nodes that are still behind.
+    every ``RING_SECONDS`` (20 s), we copy the maps directly to the nodes that are still behind.
     """
     behind = sorted(context.observation.available_names)
     copy_at = context.clock.now() + RING_SECONDS

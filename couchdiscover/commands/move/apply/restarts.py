@@ -29,9 +29,14 @@ from couchdiscover.observe.readers import Readers
 def restart(context: MoveContext, name: str) -> None:
     """Restarts a node. If that fails, tries to return its pod to the Service.
 
-    Right before the restart, we copy the changed settings and local documents from the node's shard
-    files to the copies that stay. We then write the *restart record*, a local document which shows
-    later runs that they need not restart the node again for these moves.
+    Internal replication does not keep a shard's settings and local documents in sync, so the move
+    copies them itself. Right before the restart, we copy the changed ones from the node's shard
+    files to the copies that stay. Any later difference can then be treated as a write that the node
+    missed while it was down, so that its outdated value does not overwrite the newer one.
+
+    We then write the *restart record*, a local document which shows later runs that they need not
+    restart the node again for these moves. If the restart then fails, the record does no harm: it
+    contains the time, and is only trusted if the node has started since (``find_restarted``).
     """
     writer = context.writer(name)
     # The restart only counts for moves that were in the node's `_dbs` by this update sequence.

@@ -36,8 +36,9 @@ class LoadedValidation:
         has functions and its file predates this run, because we do not know what that file loaded.
         """
         present = _read_functions(readers, copies)
-        # None means that the database had no functions, or that we did not create the file. Either
-        # way, the file is suspect exactly if the database has functions now.
+        # In `loaded`, None means that the database had no functions, or that we did not create the
+        # file. Such a file is suspect exactly if the database has functions now. If all functions
+        # were removed since `remember`, `present` has no entry, which also counts as a change.
         loaded = {copy: self._loaded.pop(copy, None) for copy in copies}
         return {copy.file.database for copy in copies if loaded[copy] != present.get(copy)}
 

@@ -26,7 +26,8 @@ def record_pending_restart(readers: Readers, shard_maps: Iterable[Document]) -> 
     """Notes on the nodes that ``couch_peruser`` must restart once these shard maps are written.
 
     Call this before writing the maps. The note is an unpersisted setting on each node, so that a
-    later run performs the restart if this run is killed. Returns the names of the affected nodes.
+    later run performs the restart if this run is killed. ``PERUSER_MAP`` is the section and key of
+    that setting, ``[couchdiscover] peruser_map``. Returns the names of the affected nodes.
 
     A restart helps only after the node has received the edited map. So the note holds the revision
     from before the edit, and ``repair/plan.py`` plans the restart once the node has another one.
@@ -35,6 +36,7 @@ def record_pending_restart(readers: Readers, shard_maps: Iterable[Document]) -> 
     revisions = {document["_id"]: document.get("_rev", "0") for document in shard_maps}
     names = list[str]()
     for node in readers.observation.nodes:
+        # `config.users` is the name of the node's users database, normally "_users".
         users_map_revision = revisions.get(node.config.users)  # None if that map is not edited
         if node.config.peruser == "true" and users_map_revision:
             NodeWriter(readers.of_pod(node.pod)).set_in_memory(*PERUSER_MAP, users_map_revision)
@@ -59,8 +61,11 @@ def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
 
     A node reads the copies that its shard maps list when it starts, and any other copy only after a
     write to it (src/couch/src/couch_multidb_changes.erl). So we make the least visible write there
-    is, a deleted design document, with an ID that hashes into the copy's range.
+    is, a deleted design document, with an ID that hashes into the copy's range. We do not
+    purge this tombstone, so it stays in the database and appears in its ``_changes``.
     """
+    # The revision is stored as given (new_edits=false), and CouchDB ignores one that the file
+    # already has. A random revision is a real write even if we have woken this copy before.
     revision = f"1-{secrets.token_hex(16)}"
 
     def wake(reader: NodeReader, file: ShardFile) -> None:

@@ -1,15 +1,21 @@
 """Starts and ends couchdiscover's own maintenance modes.
 
-We use the mode "true" during a *refill*, while CouchDB fills a node's new, empty volume, and "nolb"
-during a drain, to take the pod out of the Service. ``owner.mode`` is that value.
-
 CouchDB does not record who has set ``maintenance_mode``, and we must not end a mode that an
 administrator has set. So we store an *owner* in a second setting, and end only modes that we own.
-Neither setting is persisted, so both vanish together when CouchDB restarts.
+Neither setting is persisted, so both vanish together when CouchDB restarts. The owners are:
+
+| owner        | ``owner.mode`` | meaning                                                       |
+|--------------|----------------|---------------------------------------------------------------|
+| REFILL       | "true"         | clients must not read a new, empty volume until it is filled  |
+| DRAIN        | "nolb"         | only ``/_up`` fails, which takes the pod out of the Service   |
+| ENDED_REFILL | "false"        | the refill's mode has ended, and no run should start it again |
+| NONE         | "false"        | no mode is ours                                               |
 
 The two settings cannot be written atomically, and no run would ever end a mode that was left
-without an owner. The writes are therefore ordered so that this cannot happen, even if a run is
-killed or two runs overlap. The functions raise CouchFailure if a request fails.
+without an owner. The writes are therefore ordered so that the owner survives if a run is killed, or
+if two runs overlap. One gap remains when both happen at once (see ``end_maintenance``).
+
+The functions raise CouchFailure if a request fails.
 """
 
 from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, MaintenanceOwner
@@ -37,10 +43,12 @@ def end_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
         return  # the node has restarted, or another run was faster
     if config.maintenance == owner.mode:
         writer.set_in_memory(*MODE_SETTING, "false")
-    # ENDED_REFILL keeps the next run from starting the same refill's mode again.
+    # After a refill (`is_refill`), leave ENDED_REFILL behind, so that a later run does not put the
+    # node back into maintenance mode for the same lost volume.
     after = MaintenanceOwner.ENDED_REFILL if owner.is_refill else MaintenanceOwner.NONE
     writer.set_in_memory(*MAINTENANCE_OWNER, after)
     # Another run may have begun the mode anew between our two writes. We have then overwritten its
-    # owner, and must put it back, or the mode would never end.
+    # owner, and must put it back, or the mode would never end. If this run is killed right here,
+    # that mode lasts until CouchDB restarts or an administrator ends it.
     if config_of(writer.config()).maintenance == owner.mode:
         writer.set_in_memory(*MAINTENANCE_OWNER, owner)

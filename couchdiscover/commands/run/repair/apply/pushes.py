@@ -22,8 +22,11 @@ SECONDS_PER_RANGE = 0.1
 """How long to wait for a response once a request has timed out, for each range of the database.
 
 This wait limits the load. Each abandoned request occupies one of CouchDB's connections for 14 s per
-range, so about 14 / 0.1 = 140 are open at a time, however many databases and ranges there are. In
-the first minute after a peer has gone silent, no request ends, so up to 60 / 0.1 = 600 can be open.
+range, so about 14 / 0.1 = 140 are open at a time, however many databases and ranges there are.
+
+The peak is higher right after a peer has gone silent. The 7 s are Erlang's limit for setting up a
+new connection, while a call over an existing one hangs until Erlang declares the peer dead, after
+about 60 s (``net_ticktime``). No request ends until then, so up to 60 / 0.1 = 600 can be open.
 """
 
 
@@ -52,8 +55,8 @@ def request_pushes(
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
         _request_sync(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
-        # Reporting progress extends --timeout. A run that must not wait for copies reports none,
-        # because it may be a postStart hook, and if that is killed for taking long, so is CouchDB.
+        # Reporting progress extends --timeout. A run that does not wait for copies may be a
+        # postStart hook, and killing a slow hook kills CouchDB too. So such a run reports none.
         if readers.observation.policy.wait_for_copies:
             report(Progress.reached(Work.REQUESTING_PUSHES, sent))
 
