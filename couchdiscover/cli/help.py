@@ -15,8 +15,8 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from couchdiscover.cli.options import PREFIX, variable_of
 
 NAMING_RULE = (
-    f"Variables: to set an option, write `{PREFIX}` and its name in capitals, with `_` for `-`. "
-    f"For example, `{PREFIX}LOG_LEVEL` sets `--log-level`."
+    f"Variables: you can set an option in the environment, as `{PREFIX}` plus its name in "
+    f"capitals, with `_` for `-`. For example, `{PREFIX}LOG_LEVEL` sets `--log-level`."
 )
 
 _IS_SHORT = "couchdiscover.is_short_help"

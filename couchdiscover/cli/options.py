@@ -100,12 +100,12 @@ def option(
 COMMON = (
     option(
         "statefulset",
-        "StatefulSet that runs CouchDB",
+        "Name of the StatefulSet that runs CouchDB",
         "--statefulset",
         "-s",
         parser=parsers.statefulset,
         metavar="NAME",
-        show_default="that of this pod",
+        show_default="this pod's StatefulSet",
     ),
     option(
         "namespace",
@@ -114,7 +114,7 @@ COMMON = (
         "-n",
         parser=parsers.name,
         metavar="NAME",
-        show_default="that of this pod or of the kubeconfig",
+        show_default="this pod's or the kubeconfig's namespace",
     ),
     option("result_format", "Format of the result on stdout", "--output", "-o"),
     option(
@@ -127,7 +127,7 @@ COMMON = (
     ),
     option(
         "size",
-        "Number of nodes in the cluster",
+        "Number of nodes to expect in the cluster",
         envvar="COUCHDB_CLUSTER_SIZE",
         min=1,
         max=MAX_SIZE,
@@ -140,7 +140,7 @@ COMMON = (
         "DNS domain of the Kubernetes cluster",
         parser=parsers.name,
         metavar="DOMAIN",
-        show_default="from this pod, otherwise cluster.local",
+        show_default="detected in this pod, otherwise cluster.local",
         panel=KUBERNETES,
     ),
     option(
@@ -153,30 +153,30 @@ COMMON = (
     ),
     option(
         "context",
-        "Context of the kubeconfig",
+        "Kubeconfig context to use",
         metavar="NAME",
         show_default="the current context",
         panel=KUBERNETES,
     ),
     option(
         "via",
-        "`direct` connects to the pods' addresses, and `port-forward` uses kubectl. `auto` "
-        "forwards the ports if it uses a kubeconfig",
+        "How to reach the pods: `direct` at their addresses, or `port-forward` through kubectl. "
+        "`auto` forwards the ports if a kubeconfig is used",
         metavar="WAY",
         panel=CONNECTION,
     ),
-    option("scheme", "Protocol of CouchDB", panel=CONNECTION),
+    option("scheme", "Protocol that CouchDB serves", panel=CONNECTION),
     option(
         "port",
         "CouchDB's port",
         parser=parsers.port,
         metavar="PORT",
-        show_default="that of the Service or container, or 5984, or 6984 for https",
+        show_default="the Service's or container's port, otherwise 5984 (https: 6984)",
         panel=CONNECTION,
     ),
     option(
         "ca_file",
-        "CA certificates to verify CouchDB's certificate",
+        "PEM file with the CAs that verify CouchDB's certificate",
         metavar="FILE",
         parser=parsers.certificates,
         show_default="REQUESTS_CA_BUNDLE, SSL_CERT_FILE, then certifi",
@@ -185,7 +185,7 @@ COMMON = (
     option("insecure_skip_tls_verify", "Do not verify CouchDB's certificate", panel=CONNECTION),
     option(
         "request_timeout",
-        "Maximum duration of a request",
+        "How long a single request may take",
         parser=parsers.positive_duration,
         metavar="DURATION",
         show_default="5s",
@@ -194,8 +194,8 @@ COMMON = (
     option("log_format", "Format of the log on stderr", panel=LOG),
     option(
         "log_level",
-        "DEBUG, INFO, WARNING or ERROR",
-        show_default="LOG_LEVEL, then INFO",
+        "How much to log: DEBUG (every request), INFO, WARNING or ERROR",
+        show_default="the variable LOG_LEVEL, otherwise INFO",
         metavar="LEVEL",
         panel=LOG,
     ),
@@ -212,7 +212,7 @@ COMMON = (
 
 TIMEOUT = option(
     "timeout",
-    "Give up after this time without progress",
+    "Give up after this long without progress",
     parser=parsers.duration,
     metavar="DURATION",
     show_default="5m",
@@ -227,14 +227,14 @@ ENSURE_DB = option(
 )
 SCOPE = option(
     "scope",
-    "`pod` adds only this pod's node, and `statefulset` all nodes. `auto` means `pod` in a "
-    "pod of the StatefulSet",
+    "Which nodes to join: `pod` for only this pod's node, or `statefulset` for all nodes. `auto` "
+    "chooses `pod` in a pod of the StatefulSet",
     metavar="SCOPE",
     panel=FORMING,
 )
 CLUSTER_STATE = option(
     "cluster_state",
-    "`existing` only adds nodes to an existing cluster. `auto` also forms a new one",
+    "`auto` may form a new cluster, while `existing` only adds nodes to an existing one",
     metavar="STATE",
     panel=FORMING,
 )
@@ -250,32 +250,32 @@ SYNC_SETTINGS = option(
 )
 SYNC_SETTINGS_FROM = option(
     "sync_settings_from",
-    "Pod from which to copy these settings, and also the other administrators",
+    "Copy the shared settings from this pod, and also its other administrators",
     parser=parsers.name,
     metavar="POD",
-    show_default="a pod with the majority's values",
+    show_default="a pod with the values that most nodes have",
     panel=SHARED,
 )
 ALL_COPIES = option(
     "all_copies",
-    "Compare all shard copies. Otherwise, with many databases, only a sample is read",
+    "Compare all shard copies. By default, only a sample is compared if there are many databases",
     panel=COPIES,
 )
 TOLERANCE = option(
     "tolerance",
-    "Accepted difference between a node's amount of data and the average",
+    "How far the amount of data on a node may differ from the average",
     parser=parsers.percentage,
     metavar="PERCENT",
     show_default="20%",
 )
 START_ALONE = option(
     "start_alone",
-    "Let an empty pod become Ready at once, although unavailable pods could have a cluster",
+    "Let an empty pod become Ready although unavailable pods could hold a cluster's data",
     panel=RISKS,
 )
 WAIT_FOR_COPIES = option(
     "wait_for_copies",
-    "Wait until a restarted node or a new volume has the data of the other nodes",
+    "Wait until a restarted node or a new volume has caught up with the other nodes",
     "--wait-for-copies/--no-wait-for-copies",
     panel=COPIES,
 )
@@ -287,23 +287,23 @@ ACCEPT_DATA_LOSS = option(
 )
 FOR = option(
     "purpose",
-    "`healthy`: stopping a node loses nothing that has several copies. `serving`: "
-    "applications can use the system databases and those of --ensure-db",
+    "What to check. `healthy`: a node can stop without losing data that has several copies. "
+    "`serving`: applications can use the system databases and those of --ensure-db",
     "--for",
     metavar="PURPOSE",
 )
-WAIT = option("wait", "Wait until the cluster is ready, or until the timeout", envvar=None)
+WAIT = option("wait", "Retry until the check passes or times out", envvar=None)
 WRITE_TEST = option(
     "write_test",
     "Also write a document through each node, read it through another, and delete it",
     envvar=None,
 )
 REPLICATIONS = option(
-    "replications", "Start the replications in adopted _replicator databases, or hold them back"
+    "replications", "Whether the replications in adopted _replicator databases may start"
 )
 FORMER_NAME = option(
     "pods_by_former_name",
-    "Old node name, and the pod that has this node's volume now. Repeatable",
+    "A node's old name, and the pod that now has that node's volume. Repeatable",
     "--former-name",
     metavar="OLD=POD",
     show_default="detected from the volumes",
@@ -325,23 +325,23 @@ REPLICAS_TO_DRAIN = option(
 POD = option("pods", "Move the data off this pod. Repeatable", "--pod", envvar=None, metavar="POD")
 CANCEL = option(
     "cancel",
-    "Stop draining, also a drain that is running: allow new databases on the pods again, and "
-    "begin no move",
+    "Cancel a drain, even one that is running: allow new databases on the pods again, and "
+    "start no more moves",
     envvar=None,
 )
 REPLICAS = option(
-    "replicas", "The new number of nodes", envvar=None, min=0, max=MAX_SIZE, metavar="N"
+    "replicas", "Number of nodes to scale to", envvar=None, min=0, max=MAX_SIZE, metavar="N"
 )
-REBALANCE = option("rebalance", "Move data to new nodes", "--rebalance/--no-rebalance")
+REBALANCE = option("rebalance", "Move data to the new nodes", "--rebalance/--no-rebalance")
 FORCE_REPLICAS = option(
     "force_replicas",
-    "Set the replicas although Helm, Argo CD, Flux or an autoscaler manages them",
+    "Set the replicas even if Helm, Argo CD, Flux or an autoscaler manages them",
     envvar=None,
     panel=RISKS,
 )
 REUSE_CLAIMS = option(
     "reuse_claims",
-    "Let new pods start with old volumes. Keep clients away until they have joined",
+    "Let new pods start with the PVCs of earlier pods. Keep clients away until they have joined",
     envvar=None,
     panel=RISKS,
 )
@@ -358,15 +358,15 @@ KEEP_DRAINS = option(
 )
 PHASE = option(
     "phase",
-    "Leave the replicas to another tool, and do only what is needed `before` or `after` it "
-    "sets them",
+    "Let another tool set the replicas, and do only the work that is needed `before` or `after` "
+    "that change",
     envvar=None,
     metavar="PHASE",
     panel=HOOKS,
 )
 COUCHDB_VERSION = option(
     "couchdb_version",
-    "With --phase before: the coming version. Refuse it if it would hide documents",
+    "With --phase before: the CouchDB version to be deployed. Refused if it could hide documents",
     envvar=None,
     metavar="TAG",
     panel=HOOKS,
