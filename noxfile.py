@@ -242,7 +242,7 @@ def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
 
 @nox.session
 def pages(session: nox.Session) -> None:
-    """Updates the picture of the folders, the tables of options, and the README's links to code."""
+    """Updates the generated parts of the pages: two pictures, the options, and links to code."""
     install_project(session)
-    for module in ("architecture", "options_page", "readme_links"):
+    for module in ("architecture", "options_page", "readme_links", "terminal_picture"):
         session.run("python", "-m", f"tests.support.{module}", env={"PYTHONPATH": str(ROOT)})

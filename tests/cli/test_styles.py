@@ -4,46 +4,24 @@ The same run is presented differently on a terminal, in a pod's log and in Helm'
 README's sample output and its links to the code are checked here, too.
 """
 
-import os
-import pty
 import re
 import subprocess
 import sys
-import termios
-from contextlib import suppress
 
 import pytest
 
-from tests.support import readme_links
+from tests.support import readme_links, terminal_picture
 from tests.support.examples import ROOT
 from tests.support.nodes import Make, create_documents
-from tests.support.processes import MAX_SECONDS, Result
-from tests.support.runs import form_cluster, run
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, on_terminal, run
 from tests.support.sandbox import Sandbox
 from tests.support.scaling import with_data
 
 USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
 COLOUR = re.compile(r"\x1b\[\d+m")
+VERSION = re.compile(r"3\.\d+\.\d+")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z ")
-
-
-def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100, password: str = "") -> list[str]:
-    """Runs the command on a pseudo-terminal, and returns the lines."""
-    screen, terminal = pty.openpty()
-    termios.tcsetwinsize(terminal, (24, columns))
-    command = [sys.executable, "-m", "couchdiscover", *words]
-    sandbox.network.follow_real_time()
-    login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": password} if password else {}
-    variables = {**sandbox.environment(), **login}
-    process = subprocess.Popen(command, env=variables, stdout=terminal, stderr=terminal)
-    os.close(terminal)
-    data = b""
-    with suppress(OSError):  # Linux reports the end of a terminal as an error
-        while chunk := os.read(screen, 4096):
-            data += chunk
-    os.close(screen)
-    process.wait(MAX_SECONDS)
-    return data.decode().splitlines()
 
 
 def as_hook(sandbox: Sandbox, *words: str) -> Result:
@@ -151,6 +129,19 @@ def test_the_readme_shows_the_real_output_of_a_first_run(make_sandbox: Make) -> 
     # On a busy machine, the run also waits for the nodes.
     steps = re.sub(r"(?m)^(Waiting|Receiving) .*\n(  .*\n)*", "", "\n".join(printed))
     assert steps.splitlines() == lines
+
+
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_the_readmes_picture_shows_what_check_prints(make_sandbox: Make) -> None:
+    shown = terminal_picture.words_in(terminal_picture.PICTURE.read_text())
+    printed = terminal_picture.words_in(
+        terminal_picture.draw(terminal_picture.record(make_sandbox(3)))
+    )
+    # The picture is drawn with real nodes, which can have another version than simulated ones.
+    assert VERSION.sub("", " ".join(shown)) == VERSION.sub("", " ".join(printed)), (
+        "Run `nox -s pages`."
+    )
 
 
 def test_the_readme_links_each_step_to_its_function() -> None:

@@ -303,7 +303,7 @@ def test_the_way_back_by_compaction(make_sandbox: Make) -> None:
     old, new = two_releases()
     ini = checksums("true")
     sandbox = upgraded(on_release(make_sandbox, 2, old, ini=ini), new)
-    page = (ROOT / "docs/how-to/upgrades.md").read_text().partition("**Compaction.**")[2]
+    page = (ROOT / "docs/how-to/upgrades.md").read_text().partition("# Compact all files\n")[2]
     compact, delete_marker = shell_blocks(page)
     login = {"admin": f"{sandbox.deployment.user}:{sandbox.deployment.password}"}
 

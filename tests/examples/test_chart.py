@@ -206,7 +206,8 @@ def test_the_example_renders_while_the_subchart_is_switched_off(example: Path) -
 @pytest.mark.parametrize("is_enabled", [True, False], ids=["switched on", "switched off"])
 def test_the_includes_of_the_readme(tmp_path: Path, is_enabled: bool) -> None:
     readme = (CHART / "README.md").read_text()
-    (before,) = re.findall(r"```yaml\n(.*?)```", readme, re.DOTALL)
+    blocks = re.findall(r"```yaml\n(.*?)```", readme, re.DOTALL)
+    (before,) = (block for block in blocks if "couchdiscover.before" in block)
     (notes,) = re.findall(r"`({{ with .*)` to your `NOTES.txt`", readme)
     dependency = {"name": CHART.name, "version": __version__, "condition": "couchdiscover.enabled"}
     parent = {"apiVersion": "v2", "name": "a", "version": "1.0.0", "dependencies": [dependency]}

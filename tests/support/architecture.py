@@ -10,7 +10,8 @@ import grimp
 
 PROGRAM = "couchdiscover"
 PAGE = Path(__file__).parents[2] / "docs" / "design" / "how-it-works.md"
-BLOCK = re.compile(r"(?<=^```mermaid\n).*?(?=^```$)", re.DOTALL | re.MULTILINE)
+BLOCK = re.compile(r"(?<=^```mermaid\n)graph TD\n.*?(?=^```$)", re.DOTALL | re.MULTILINE)
+"""Matches the generated picture. The page's hand-drawn pictures do not begin with ``graph``."""
 EXCLUDED = {"__init__", "__main__"}
 
 

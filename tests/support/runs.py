@@ -7,14 +7,19 @@ answers (see ``promises.py``).
 """
 
 import functools
+import os
+import pty
+import subprocess
+import sys
+import termios
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.in_process import folder, run_here
-from tests.support.processes import ForkServer, Result, Running
+from tests.support.processes import MAX_SECONDS, ForkServer, Result, Running
 from tests.support.promises import Promises
 from tests.support.sandbox import Sandbox
 
@@ -44,6 +49,25 @@ def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: 
     running = fork_server().start(*words, environment=variables, real=sandbox.is_real)
     running.check = check
     return running
+
+
+def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100, password: str = "") -> list[str]:
+    """Runs the command on a pseudo-terminal, and returns the lines."""
+    screen, terminal = pty.openpty()
+    termios.tcsetwinsize(terminal, (24, columns))
+    command = [sys.executable, "-m", "couchdiscover", *words]
+    sandbox.network.follow_real_time()
+    login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": password} if password else {}
+    variables = {**sandbox.environment(), **login}
+    process = subprocess.Popen(command, env=variables, stdout=terminal, stderr=terminal)
+    os.close(terminal)
+    data = b""
+    with suppress(OSError):  # Linux reports the end of a terminal as an error
+        while chunk := os.read(screen, 4096):
+            data += chunk
+    os.close(screen)
+    process.wait(MAX_SECONDS)
+    return data.decode().splitlines()
 
 
 def form_cluster(sandbox: Sandbox) -> Sandbox:

@@ -72,7 +72,9 @@ class Operator:
                 sandbox.scale(3)
             case ["--namespace", "copy", "wait", *_, "job/couchdiscover"]:
                 self._run_job()
-            case ["get", _] | ["wait", *_, "snapshots.yaml"] | [*_, "-f", "networkpolicy.yaml"]:
+            case ["get", *_] | ["--namespace", "copy", "logs", "job/couchdiscover"]:
+                pass  # these commands only read
+            case ["wait", *_, "snapshots.yaml"] | [*_, "-f", "networkpolicy.yaml"]:
                 pass
             case _:
                 pytest.fail(f"This test does not know: kubectl {' '.join(words)}")
