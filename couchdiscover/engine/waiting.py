@@ -96,16 +96,25 @@ NOT_CONFIRMED = "No time is left for a second check that could confirm the resul
 
 
 class Waiting:
-    """Carries out the waits of one loop, and remembers enough about them to explain a timeout."""
+    """Carries out the waits of one loop, and remembers enough about them to explain a timeout.
+
+        event                              _last_wait              _failed_outcome
+        a wait is logged or repeated       that wait               kept
+        a step fails before time is up     "Failed to ACTION: …"   the first step with that failure
+        the remembered step succeeds       None                    None
+        a completes_work step succeeds     None                    None
+        any other step succeeds            None                    kept
+
+    A ``completes_work`` step is one that finishes a piece of work, such as a round of shard moves.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._watchdog = session.watchdog
         self._last_wait: Wait | None = None
-        """The latest wait or failed step, which a timeout reports and the log does not repeat. A
-        successful step clears it."""
+        """What a timeout says that we waited for, and what the log does not repeat."""
         self._failed_outcome: Outcome | None = None
-        """The last failed step, until a success makes it obsolete (``note_outcome``)."""
+        """The failure that a timeout cites if no wait has one."""
         self._logged_at = -math.inf
         self._rejections = Counter[Failure]()
         """How often CouchDB has rejected each request. Never reset."""
@@ -117,11 +126,7 @@ class Waiting:
                 self._watchdog.report(progress)
 
     def note_outcome(self, outcome: Outcome) -> None:
-        """Remembers a failed step, so that a timeout message can cite it.
-
-        The failure is forgotten when the same step succeeds, or any step that finishes a piece of
-        work (``completes_work``).
-        """
+        """Remembers a failed step for a timeout message, or forgets one after a success."""
         if outcome.failure:
             self._note_failure(outcome)
             return
@@ -139,22 +144,18 @@ class Waiting:
         self._count_rejection(_failure_of(outcome))
         # When a step fails, the steps that were to follow it are reported with the same failure.
         # Keep the first of them, which is the real cause.
-        previous = self._failed_outcome
-        if previous is not None and previous.failure == outcome.failure:
-            outcome = previous
+        earlier_step = self._failed_outcome
+        if earlier_step is not None and earlier_step.failure == outcome.failure:
+            outcome = earlier_step
         self._failed_outcome = outcome
         wait = Wait(reason=failed_to(outcome.step, outcome.failure))
         # Log only the first failure of a series. A final one becomes the command's error.
-        if previous is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
+        if earlier_step is None and outcome.result is not StepResult.FAILED_FOR_GOOD:
             self._log_and_remember(wait)
         self._last_wait = wait
 
     def _count_rejection(self, failure: Failure | None) -> None:
-        """Counts how often CouchDB has rejected the same request.
-
-        Only a repeated rejection changes the advice at a timeout, because a single one can be an
-        accident, for example if a client has just deleted the database.
-        """
+        """Counts a rejection. A single one can be an accident, such as a just deleted database."""
         if failure is not None and failure.is_rejection:
             self._rejections[failure] += 1
 
@@ -181,10 +182,7 @@ class Waiting:
         return self._session.deadline.passed
 
     def wait(self, wait: Wait) -> None:
-        """Logs the wait if necessary and pauses.
-
-        ``ObserveAgain`` needs neither: it is a ``Wait`` that only changes which pods are observed.
-        """
+        """Logs and pauses, except for ``ObserveAgain``, which only selects other pods to read."""
         if isinstance(wait, ObserveAgain):
             return
         self._count_rejection(wait.failure)
