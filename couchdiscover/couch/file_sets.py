@@ -45,6 +45,7 @@ def file_of(number: int, range_: str) -> ShardFile:
 class FileSet(MutableSet[ShardFile]):
     """A set of shard files, stored as one bitmap of database numbers for each range.
 
+    A range is a text such as "00000000-7fffffff", or "" for a node-local database such as ``_dbs``.
     Do not modify a set from an observation (a reading of the cluster): other code shares it.
     """
 
@@ -61,8 +62,7 @@ class FileSet(MutableSet[ShardFile]):
 
     @classmethod
     def of_paths(cls, paths: Iterable[str]) -> "FileSet":
-        """Builds a set from the names in ``_all_dbs``, twice as fast as adding each
-        ``ShardFile``."""
+        """Builds a set from a node-local ``_all_dbs``, twice as fast as adding each file."""
         by_range, unsharded = defaultdict[str, BitMap](BitMap), list[ShardFile]()
         for path in paths:
             if match := SHARD_PATH.fullmatch(path):
@@ -237,7 +237,7 @@ class FileGroup:
 def group_by_answers(
     files: FileSet, ask: Callable[[FileGroup], GroupAnswers]
 ) -> Iterator[tuple[GroupAnswers, FileSet]]:
-    """Evaluates ``ask`` once for each kind of file, instead of once for each file.
+    """Evaluates ``ask`` once for each group of files that pass the same tests, not for each file.
 
     ``ask`` must learn about a file through the tests of ``FileGroup``, so that its result holds for
     all files that remain in the group. We yield that result with those files, and repeat with the

@@ -10,7 +10,7 @@ nodes, there is one layout.
 ``ShardMaps`` stores each layout once, with a bitmap of the databases that use it. In that bitmap, a
 database is a number, which the process-wide ``CATALOG`` assigns to each pair of name and suffix.
 The catalog never shrinks, so a number keeps its meaning, even after its database is deleted.
-``_put`` takes a shard map apart in this way, and ``_map`` puts it together again.
+A *file* is one range of one database, on whichever node. ``FileSet`` uses the same numbers.
 
 Prefer ``where`` or ``groups`` to iterating, because they examine each layout only once.
 """
@@ -174,7 +174,7 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     @property
     def layouts(self) -> list[ShardMap]:
-        """Each layout once. A layout is a shard map without name, suffix and revision."""
+        """Each layout that is in use, once."""
         return [group.layout for group in self.groups]
 
     def split_by_layout(self, files: FileSet) -> Iterator[FileSet]:

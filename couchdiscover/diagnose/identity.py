@@ -101,7 +101,7 @@ def compare_settings(observation: Observation) -> SettingsDifferences:
     if not any(node.finished for node in nodes):
         return SettingsDifferences()
     secrets = {node.pod: node.config.fingerprints.get(SECRET) for node in nodes}
-    # The container sets COUCHDB_SECRET. We also assume so if we may not read whether it does.
+    # `secret_intended`: the container sets COUCHDB_SECRET, or we may not read whether it does.
     from_environment = observation.topology.secret_intended
     is_only_in_markers = _needs_kept_uuid(observation) and not _node_with_kept_uuid(observation)
     keys = _shared_keys(observation)
@@ -172,7 +172,7 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
 
     The repairs have no ``keys`` yet, so that the caller can merge those of several settings.
     """
-    # Who can vote and be the source, and has the user named a usable pod?
+    # `voters` are the nodes that count towards a majority, and that rules 2 to 4 choose from.
     voters = _prior_members(observation, group)
     if not any(key in node.config.fingerprints for node in voters):
         voters = group  # only joining nodes have a value
@@ -181,7 +181,6 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
     if key == UUID and preferred_source in lacking:
         preferred_source = None  # a named pod without a UUID has none to offer
 
-    # Choose the source.
     if key == UUID and _needs_kept_uuid(observation):
         source = _node_with_kept_uuid(observation)  # rule 1
     else:

@@ -33,9 +33,9 @@ class CopyCounts(Struct, frozen=True):
 def status_of(observation: Observation, pod: str) -> NodeStatus:
     """Returns the status of an expected pod.
 
-    If several apply, the one that comes first in the enum ``NodeStatus`` wins. ``applies`` below
-    lists them in that same order. For example, a node that is both in maintenance mode and behind
-    is shown as ``MAINTENANCE``.
+    A pod is *expected* if it should run a node of the cluster. If several statuses apply, the first
+    in the enum ``NodeStatus`` wins, whatever the order of ``applies``. For example, a node that is
+    both in maintenance mode and behind is shown as ``MAINTENANCE``.
     """
     node = observation.node(pod)
     if node is None:
@@ -118,7 +118,7 @@ def _drain_has_work(observation: Observation, node: Node) -> bool:
     return (
         node.name not in observation.cordoned  # some nodes have not learned of the cordon
         or bool(observation.mapped_on(node.name))
-        # It has old files that could contain documents that no other copy has.
+        # It has files that no shard map lists, with documents that the other copies could lack.
         or any(copy.node == node.name for copy in observation.copies.unmapped.unverified)
     )
 

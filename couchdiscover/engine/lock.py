@@ -1,6 +1,6 @@
-"""The interface through which the loop keeps other runs from working at the same time.
+"""The interface through which the main loop (``loop.py``) keeps two runs from moving data at once.
 
-Several couchdiscover processes can work on one cluster at once, but only one of them may move data.
+Several *runs* (couchdiscover processes) can work on one cluster, but only one may move shards.
 So that the loop needs no special case for moves, it always calls a ``Lock``. The default lock does
 nothing, and commands that move data replace it with the lease in ``commands/move/lease.py``.
 """

@@ -1,8 +1,8 @@
 """Keeps the log from reporting a restart that we requested as a connection failure.
 
-Some steps restart CouchDB on a pod, after which requests to that node fail for a while. Logging
+A drain can restart CouchDB on a pod, after which requests to that node fail for a while. Logging
 "connection refused" would alarm the user, so we log "Waiting for couchdb-2 to finish restarting"
-instead. Only the log is affected: verdicts keep the real failure, so that a timeout reports it.
+instead. We reword only the logged copy of a ``Wait``, so that a timeout reports the real failure.
 """
 
 from collections.abc import Callable

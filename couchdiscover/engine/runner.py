@@ -68,7 +68,7 @@ class StepRunner(Generic[OwnStep]):
         self._applier = applier
         self._waiting = waiting
         self._attempts = session.history.attempts
-        """The attempts of each step. ``_record`` adds to them, and ``apply`` resets the counts."""
+        """The attempts of each step. A step that equals an earlier one counts as a retry."""
         self._completed_by_kind = Counter[str]()
         """How many steps of each kind have changed something, to limit the log. Never reset."""
         self._logged_in_stage = set[str]()
@@ -208,7 +208,7 @@ class StepRunner(Generic[OwnStep]):
             )
 
     def _record(self, outcome: Outcome) -> None:
-        """Records an attempt, and updates the watchdog, the log and the session's memory.
+        """Records an attempt, and updates the timeout, the log and the session's memory.
 
         Raises Incomplete if the step has failed for good.
         """

@@ -14,8 +14,9 @@ and report those. A timeout between observations chooses its parts in this order
 * The advice: the wait's own, except that "try again" becomes ``CORRECT_FIRST`` if CouchDB has
   repeatedly *rejected* the failed request (status 400, 404 or 413).
 
+A command's *planner* turns each observation into a *verdict*, such as ``Wait`` or ``Refuse``.
 ``session.failures.take()`` returns the last failed CouchDB request, or None, and forgets it. The
-loop moves that failure into ``Wait.failure`` when an observation ends in a ``Wait``.
+loop moves that failure into ``Wait.failure`` if the verdict is a ``Wait``.
 
 There are three ways to wait:
 
@@ -27,7 +28,6 @@ There are three ways to wait:
 
 ``watchdog.py`` owns the deadline, and extends it for the progress that we report to it. A dry run
 or ``--timeout 0`` makes a *single attempt*: it may re-read the cluster, but not wait for a change.
-The last section helps such commands to give up.
 
     session.deadline    allows_waiting    passed    has_run_out (requests get almost no time)
     time is left        True              False     False
@@ -325,7 +325,7 @@ class _WaitForApi(Wait, frozen=True):
 
 
 def wait_for(missing: NotReadyYet) -> Wait:
-    """Converts a NotReadyYet exception into the corresponding ``Wait`` verdict."""
+    """Converts the exception into a ``Wait`` verdict."""
     kind = _WaitForApi if isinstance(missing, ApiUnavailable) else Wait
     return kind(reason=str(missing), pause=missing.retry_after)
 

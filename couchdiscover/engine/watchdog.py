@@ -4,8 +4,8 @@ Copying shards can take hours, so no fixed limit suits both a large move and a p
 starts. But we cannot extend the deadline for any activity either, because a command that keeps
 failing and retrying would then never end.
 
-**So the deadline restarts when some kind of work gets further than ever before.** For example, if
-copying fails at 60 % and starts over, the retry only counts as progress beyond 60 %.
+**So the deadline restarts (moves to ``--timeout`` from now) when a kind of work, a ``Work`` value,
+gets further than ever.** If copying fails at 60 % and starts over, only progress past 60 % counts.
 
 The same kind of work can legitimately recur, as copying does in each round of a move of shards. So
 a *step* (one change to the cluster) can declare with ``completes_work`` that its success finishes a

@@ -9,7 +9,7 @@ all users can read. ``tests/kube/test_pykube.py`` demonstrates pykube's behaviou
 An ``Access`` is a snapshot, so its token can expire during a long run. The client therefore calls
 ``read_access`` again after each 401, which re-reads the files or reruns the credential plugin.
 
-``read_access`` is the entry point, and chooses ``_read_service_account`` or ``_read_kubeconfig``.
+The base class ``Confidential`` hides a record's fields from ``repr``, and so from logs.
 """
 
 import os
@@ -255,7 +255,7 @@ def _tls_context(cluster: _Cluster, settings: Settings) -> ssl.SSLContext:
     """Returns a TLS context for the API server.
 
     Unless verification is turned off, it trusts the cluster's own CA. Only if the cluster has none
-    does it trust the CA bundle from the environment, or else the system's CAs.
+    does it trust REQUESTS_CA_BUNDLE or SSL_CERT_FILE, or else the system's CAs.
 
     ``lenient_context`` only tolerates the formal flaws in CA certificates that kubectl tolerates,
     such as a missing key identifier, and accepts a trusted CA that is not a root. With

@@ -145,6 +145,7 @@ class Kube:
         self._settings = settings
         self._denied_since: dict[_Request, float] = {}
         self.access = read_access(settings)
+        """The server's URL and our credentials, from the service account or a kubeconfig."""
         self.context = self.access.context
         """The kubeconfig's context at the start of the run, None for the service account."""
         server = self.access.server.rstrip("/")  # as kubectl does. pykube would send two slashes
@@ -252,10 +253,9 @@ class Kube:
         return self._send(request, lambda: query.response)
 
     def _new_session(self) -> requests.Session:
-        """Returns a replacement for pykube's HTTP session.
+        """Returns an HTTP session whose adapter limits the duration and the size of a response.
 
-        pykube's own session limits neither the duration nor the size of a response, and reads
-        ``~/.netrc``.
+        pykube's own session limits neither, and reads ``~/.netrc``.
         """
         session = new_session()
         session.mount(self.access.server, _Adapter(self))
@@ -340,7 +340,7 @@ class Kube:
 
 
 class _Adapter(BoundedAdapter):
-    """Sends each request with the current credentials of ``Kube.access``."""
+    """Reads the token from ``Kube.access`` for each request, because a 401 can replace it."""
 
     def __init__(self, kube: Kube) -> None:
         self._kube = kube

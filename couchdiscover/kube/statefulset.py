@@ -6,8 +6,8 @@ indirect. For example, a terminating pod shows only as a replica that is counted
 (version of the template). The meaning of the counters is taken from Kubernetes'
 pkg/controller/statefulset/stateful_set_control.go.
 
-The first half of the class interprets the status. The second half reads the pod template, which
-shows which container runs CouchDB, which volumes it has, and whether it can start.
+What a container runs, and whether it can start, is guessed from the pod template by ``images.py``.
+It relies on image names, commands and variables, and can be wrong if these are unusual.
 """
 
 import re

@@ -200,8 +200,9 @@ def prepare_logins(
 ) -> dict[Pod, list[Credentials]]:
     """Returns the credentials that each pod could accept, and prepares sessions for them.
 
-    ``members`` are the pods' node names, and ``reader`` is the reader of ``witness``. When we run
-    in a pod, the witness is that pod's own node. A pod is left out if its hashes are unknown.
+    ``members`` are the pods' node names. ``reader`` is our HTTP client for ``witness``, and
+    ``pool`` holds all such clients and the credentials. When we run in a pod, the witness is that
+    pod's own node. A pod is left out if its hashes are unknown.
 
     For example, ``run`` in couchdb-2 has logged in to its own node, the witness. Through it, we
     read couchdb-0's ``[admins]`` section, and check our passwords against that hash locally. If one
@@ -211,21 +212,20 @@ def prepare_logins(
     Checking a hash costs no failed login. That matters because a pod keeps its address when
     Kubernetes restarts its container, so CouchDB would add up the failures of all attempts.
     """
-    # 1. Read the members' hashes through the witness.
     answers = {pod: _read_config(pool, reader, witness, name) for pod, name in members.items()}
     configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
     hashes_of = {pod: config["admins"] for pod, config in configs.items()}
 
-    # 2. Check our passwords against the hashes. Precomputing includes a hash that is only needed
-    # later, so we skip it if the witness lacks the *volume marker*, the document that we store on
-    # each member's volume. Such a witness may have lost its volume and be serving empty copies, and
-    # nothing must delay `run` from putting it into maintenance mode.
+    # Precomputing includes a hash that is only needed later, so we skip it if the witness lacks the
+    # *volume marker*, the document that we store on each member's volume. Such a witness may have
+    # lost its volume and be serving empty copies, and nothing must delay `run` from putting it into
+    # maintenance mode.
     if witness.volume_marker is not None:
         _precompute_hashes(pool, reader, witness, [*hashes_of.values()])
     credentials = pool.access.credentials
     possible = {pod: _matching(credentials, hashes, witness) for pod, hashes in hashes_of.items()}
 
-    # 3. Leave signed session cookies in the pool, to be used instead of logins. A real login would
+    # Leave signed session cookies in the pool, to be used instead of logins. A real login would
     # only make each member compute the slow hash that we have just checked.
     for pod, candidates in possible.items():
         for candidate in candidates:

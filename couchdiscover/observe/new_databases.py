@@ -1,8 +1,8 @@
 """Recognizes the databases that clients create during a run, so that we do not wait for them.
 
-An observation is not atomic. If a client creates a database between two of our requests, that
-database can appear to lack files, a shard map or documents on some node. On a cluster where clients
-keep creating databases, every observation could find another one, and the run would never end.
+An *observation* (one reading of all nodes) is not atomic. A database that is created between two of
+our requests can appear to lack files, a shard map or documents on some node. If clients keep
+creating databases, every observation could find another one, and the run would never end.
 
 We verify copies in order to find what a node has missed while it was away. If no node has come or
 gone since a database was created, there is no such absence to make up for. So we remember which

@@ -35,7 +35,7 @@ def find_volume_conflicts(readers: Readers) -> dict[str, str]:
     """
     observation = readers.observation
     if len(observation.clusters) < 2:
-        return {}  # there is nothing to join
+        return {}  # the available nodes already form one cluster, so there is nothing to join
     differences = _find_differences(observation)
 
     # Ask each holder about the other nodes' maps. If it does not know a map's revision, that map is
@@ -93,8 +93,8 @@ def _find_differences(observation: Observation) -> list[_Difference]:
 
     The preferred maps, which CouchDB would keep in a join, are in ``observation.maps``.
     """
-    # A node with duplicates has no databases of its own except empty system databases (see
-    # `join_conflicts.py`), so a join cannot hide any of its documents.
+    # *Duplicates* are empty system databases that must be deleted before a join. A node with any
+    # has only empty system databases of its own (`join_conflicts.py`), so it loses no documents.
     with_duplicates = observation.duplicate_system_databases
     nodes = [node for node in observation.nodes if node.pod not in with_duplicates]
 

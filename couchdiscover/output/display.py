@@ -6,8 +6,8 @@ moments. So we normally hide short work, and log longer work at intervals, for e
 
     Moving 24 shard copies (400.0 MB), phase 1 of 5, copying: 350.0 MB left, 1.3 MB/s, about 5 min
 
-Start at ``ProgressDisplay``. ``show`` receives each report, and ``repeat`` is the heartbeat between
-reports, which our requests to CouchDB trigger.
+Start at ``ProgressDisplay``. ``show`` receives each *report*, a ``Progress`` with the kind of work
+and how much is left. Between reports, our requests to CouchDB trigger ``repeat`` as a heartbeat.
 """
 
 import math

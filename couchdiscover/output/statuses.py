@@ -29,7 +29,7 @@ class NodeStatus(StrEnum):
     MAINTENANCE = "maintenance"
     """Someone other than couchdiscover has put it into maintenance mode."""
     DISCONNECTED = "disconnected"
-    """It is not connected to another member, although that member responds to us."""
+    """It lacks the Erlang connection to at least one member that responds to us."""
     DAMAGED = "damaged"
     """One of its shard copies cannot be read, or was lost while no complete copy is left."""
     BEING_DRAINED = "being drained"

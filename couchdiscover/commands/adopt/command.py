@@ -5,8 +5,8 @@ node names, so CouchDB cannot find the files. An *adoption* writes the new names
 makes the copies equal.
 
 The engine's loop repeatedly reads all nodes, passes that *observation* through
-``Adoption.read_more``, and asks ``Adoption.plan`` what to do next. That method takes the steps from
-the module ``plan.py``, to which ``plan.`` refers in the code below.
+``Adoption.read_more``, and asks ``Adoption.plan`` for a *verdict*, such as to apply steps, wait or
+refuse. The steps come from the module ``plan.py``, to which ``plan.`` refers in the code below.
 
 This file adds the checks that precede the steps, because rewriting shard maps from incomplete
 knowledge could hide data. Among other cases, it refuses if:
@@ -52,7 +52,7 @@ class Adoption(Planner[AdoptStep]):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self.record = plan.AdoptionRecord()
-        """What this run has done so far. The applier adds to it after each step."""
+        """What this run has done so far. ``AdoptApplier`` adds to it after each step."""
         self._has_read_all_copies = False
         self._replication_counts = dict[str, int]()
         """By replicator database, how many replications would start. Each is counted only once."""
@@ -69,8 +69,8 @@ class Adoption(Planner[AdoptStep]):
             return verdict
         # An empty pod is not Ready before the adoption is done, and with ``OrderedReady``,
         # Kubernetes creates no later pod until then. Waiting for those pods would be a deadlock.
-        if held_back := plan.held_back_pods(observation):
-            return ObserveAgain(ignored_pods=held_back)
+        if uncreated_pods := plan.held_back_pods(observation):
+            return ObserveAgain(ignored_pods=uncreated_pods)
         if missing := plan.missing_volumes(observation):
             self.session.warn(
                 [

@@ -41,11 +41,10 @@ class EqualizeCopies(Step, frozen=True):
     databases: tuple[str, ...]
 
     def remember(self, memory: Memory) -> Memory:
-        # Dates the last request for replication before the first *stall* (a period in which no copy
-        # advances). Afterwards, ``adopt`` waits for the copies with the repair code of ``run``
-        # (commands/run/repair/plan.py), which skips the databases in ``memory.pushes_requested``
-        # while the number of stalls equals this one. This step does not add its databases there, so
-        # that code can request them again even without a stall.
+        # Records that replication was requested when the count of *stalls* (periods in which no
+        # copy advances) was 0. ``commands/run/repair/plan.py``, with which ``adopt`` then waits for
+        # the copies, skips ``memory.pushes_requested`` until that count changes. This step does not
+        # add its databases there, so they can be requested again even without a stall.
         return replace(memory, stalls_at_request=0)
 
 

@@ -15,9 +15,10 @@ If the quorum range still listed three names, CouchDB would keep waiting for onl
 With the placeholder it lists four, so CouchDB waits for three. The quorum range's three real copies
 can still provide these, but none of them can be spared meanwhile.
 
-``with_new_copies`` adds the targets and placeholders to a shard map, where a ``NewCopy`` entry
-records each range's move. ``redirects_of`` returns the redirects that such a map needs. If a
-redirect points at its own node, the copy first needs ``checkpoints_to_itself``.
+A move *fills* a file on a *target* node from the copy on a *source* node. An *entry* is the
+``NewCopy`` that records this in the shard map, one per range. ``with_new_copies`` adds entries,
+targets and placeholders to a map, and ``redirects_of`` returns the redirects that it then needs.
+If a redirect points at its own node, the copy first needs ``checkpoints_to_itself``.
 
 All of this relies on undocumented behaviour of CouchDB. docs/design/moves-design.md lists that
 behaviour, and the releases that were tested. This module does no I/O.

@@ -1,4 +1,4 @@
-"""Ensures that only one run moves data at a time, from its first observation to its verdict.
+"""Ensures that only one run moves data at a time, from its first read of the cluster to its end.
 
 Moves are only safe while at most one copy of each range is moving (``phases.py``), which two
 independent runs could not ensure. So we keep a *lease* as an in-memory setting of the first pod's
@@ -13,7 +13,7 @@ knows that no other run has held the lease in between, and a run that reads no n
 lease node has restarted.
 
 A paused process cannot notice that its lease has expired. For that case, ``couch/writer.py`` sends
-dangerous requests with a short-lived session, so that CouchDB rejects them if they arrive late.
+dangerous requests with a short-lived cookie, so that CouchDB rejects them if they arrive late.
 
 ``drain --cancel`` never takes the lease away from a drain. It asks the drain to stop, through a
 second setting, and waits.
@@ -48,7 +48,6 @@ The lease is only renewed between requests, so it must outlast a request, which 
 
 LEASE_SECTION, LEASE_KEY, CANCEL_KEY = "couchdiscover", "moving", "cancel"
 
-# Messages for the user.
 RUNNING = "Another `rebalance` or `drain` is running."
 STILL_RUNNING = f"{RUNNING} A cancel stops only a drain of the same pods."
 TAKEN_OVER = (
@@ -253,7 +252,7 @@ class Lease(Lock):
             # A deadline of 0 is special: it never shortens a request.
             self._pool = readers.pool.with_deadline(Deadline(0, self._clock))
         reader = Readers(observation, self._pool).of_pod(pod)
-        reader.join_session(readers.of_pod(pod))
+        reader.join_session(readers.of_pod(pod))  # CouchDB's login cookie, not our `Session`
         return NodeWriter(reader)
 
     def _ask_drains_to_stop(self, lease_node: NodeWriter) -> None:

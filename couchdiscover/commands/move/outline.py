@@ -1,4 +1,4 @@
-"""Tells the user which phase of a move is running, and why.
+"""Tells the user which phase is running, and why, while shard copies move between nodes.
 
 A drain waits for 60 s twice. With only a countdown on the screen, the user would think that the
 first wait had started over. So we log a line when each phase begins, and put a heading such as

@@ -26,9 +26,9 @@ run can continue it. The entry has no timestamp, because the clocks of two runs 
 map can reach a node long after it was written. Instead, each run measures the wait itself, from the
 moment at which it first saw the map.
 
-Start reading at ``Phase``. ``find_begun_moves`` determines each move's phase, ``continue_moves``
-turns the phases into steps, and ``without_old_copies`` computes the final shard map. ``rounds_of``
-decides which moves may begin together. This module does no I/O.
+Start reading at ``Phase``. This module does no I/O: from an *observation* (one reading of all
+nodes), ``continue_moves`` derives *stages*, each a group of changes (*steps*) or a wait. A move's
+``file`` stands for one range of one database, on whichever node.
 """
 
 import math

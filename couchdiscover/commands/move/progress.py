@@ -1,4 +1,4 @@
-"""Divides the work of a move into batches of whole databases, and reports progress by batch."""
+"""Divides the moving of shard copies into batches of whole databases, and reports its progress."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
@@ -7,8 +7,8 @@ from couchdiscover.couch.shards import ShardFile
 from couchdiscover.output.progress import ReportProgress, Work, report_batches
 
 DATABASES = 100
-"""The number of databases whose copies are read, filled, added to the shard map or finished
-together. A batch shares each wait for its edited shard maps to reach all nodes."""
+"""The number of databases in a batch. They share each wait for their edited shard maps to reach
+all nodes."""
 
 Item = TypeVar("Item")
 

@@ -99,7 +99,6 @@ def _changed_files(
         for range_, owners in shard_map.by_range.items():
             for name in {*owners}.difference(staying.get(range_, ())):
                 lost[name].add(shard_map.file(range_))
-    # Moves that have not begun.
     for move in forecast.moves:
         # A drop's target is just a node that keeps its copy, so adding the file changes nothing.
         gained[move.target].add(move.file)
@@ -170,7 +169,10 @@ def _notes(observation: Observation) -> list[str]:
 
 
 def describe_plan(steps: Sequence[Step], advice: str, first_actions: Sequence[str] = ()) -> str:
-    """Returns the last line of a dry run, which counts the shard copies instead of naming them."""
+    """Returns the last line of a dry run, which counts the shard copies instead of naming them.
+
+    ``first_actions`` are listed before the moves. ``scale`` passes its change of the replicas here.
+    """
     sizes = [step.move.size for step in steps if isinstance(step, CopyShard)]
     parts = [*first_actions]
     if sizes:

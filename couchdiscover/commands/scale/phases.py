@@ -15,8 +15,9 @@ Pending without a volume, and the third is down and given with ``--remove-unread
 | JUDGING, DRAINED | couchdb-5                                   | ``unread_pods`` |
 | DRAINING         | couchdb-4 and couchdb-5                     | ``outside``     |
 
-If the decision has to wait, or a pod that the drain skips turns up as a connected member, the
-scale-down returns to JUDGING. tests/commands/scale/test_phases.py has the table of all transitions.
+The scale-down returns to JUDGING if ``removal.py`` has to wait, for example for a pod to respond,
+or if a pod that the drain skips turns up as a connected member. tests/commands/scale/test_phases.py
+has the table of all transitions. An *observation* is one reading of the StatefulSet and its nodes.
 This module does no I/O.
 """
 

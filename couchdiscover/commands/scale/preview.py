@@ -6,7 +6,8 @@ not the data that would move to the new pods.
 
 ``preview_scale_up`` and ``preview_scale_down`` each return an ``Apply``, a plan that consists of
 the next ``steps``, the ``later`` ones, and a ``summary`` of how the data on each pod would change.
-``change.pods`` are the pods that are added or removed. This module does no I/O.
+``change.pods`` are the pods that are added or removed, and a *drain* moves all shard copies off the
+pods to be removed. This module does no I/O.
 """
 
 from collections.abc import Sequence
@@ -86,7 +87,8 @@ def preview_scale_down(
     pod_by_name = observation.pod_by_name
     leaving = sorted((pod, name) for name, pod in pod_by_name.items() if pod in change.pods)
     final_steps: Sequence[Step] = [
-        # ``following`` only measures the progress of a real run, so any value will do.
+        # `following` (the restarts still to come) only measures a real run's progress, so any
+        # value will do.
         *(RestartNode(pod, name, following=0) for pod, name in leaving if pod in restarting),
         resize,
         # A dry run only displays these steps, so any available node can stand in as their pod.

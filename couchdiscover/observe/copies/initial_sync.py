@@ -133,7 +133,7 @@ class InitialSync:
 
     def __init__(self, began_at: float) -> None:
         """The nodes must have been connected at ``began_at``."""
-        self.advanced_at = self._began_at = began_at
+        self.advanced_at = self._began_at = began_at  # `advanced_at` is the time of last progress
         self._has_polled = False
         self._positions = dict[_Route, _Position]()
         self._min_backlogs = dict[str, int]()
@@ -190,7 +190,7 @@ class InitialSync:
         """Reads the sources' progress, and returns whether the synchronization seems to be over.
 
         It is over when each source has made its expected pushes, and its backlog has since been 0.
-        For example, backlogs of 900, 400, 650 and 0 restart the stall timer at all but 650.
+        A new lowest backlog is progress for ``has_stalled``: of 900, 400, 650 and 0, all but 650.
         """
         # The search can take long before the first poll, which must not count as a stall.
         if not self._has_polled:

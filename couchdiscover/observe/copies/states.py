@@ -4,9 +4,9 @@ CouchDB serves clients from a copy however far behind it is, so a pod should wai
 have caught up with their *sources*, the overlapping copies on other nodes. But verifying every copy
 would take minutes with thousands of databases. So we ask two questions:
 
-1. Is there a reason to doubt the copy? A run remembers the answer as the copy's ``MustVerify``, and
-   ``must_verify_after`` says how each event changes it. A copy without such a reason is not
-   compared further.
+1. Is there a reason to doubt the copy? A *run* (one execution of a command) remembers the answer as
+   the copy's ``MustVerify``, or *need*, and ``must_verify_after`` says how each event changes it. A
+   copy without such a reason is not compared further.
 2. Is a doubted copy complete now? ``judge`` decides that anew after each observation. The pod waits
    while a copy is ``CopyState.INCOMPLETE`` (``commands/run/repair/plan.py``). A node in maintenance
    mode also waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
@@ -48,7 +48,7 @@ class Event(Enum):
     """The copy could lack documents, for one of these reasons:
 
     * The search (``search.py``) found it behind, or could not read it.
-    * An earlier run listed its database as behind, in the node's catch-up record.
+    * An earlier run listed its database as behind, in a local document (``CatchUpRecord``).
     * It has just been added to a shard map.
     * A command wants it verified.
     """
@@ -99,7 +99,7 @@ class Source(Struct, frozen=True, kw_only=True):
     has_just_answered: bool
     """Whether the source's node has responded within the last ``outages.GRACE_SECONDS``."""
     has_lost_volume: bool
-    """Whether the source's node has lost its volume, so that the source is being refilled too."""
+    """Whether the source's node is back on a new volume, so that the source is being refilled."""
     has_file: bool
     is_unreadable: bool
     """Whether reading the source's file keeps failing (``unreadable_files.py``)."""

@@ -1,8 +1,9 @@
 """Edits shard maps, and waits until every available node actually uses the new maps.
 
-A shard map is a document in ``_dbs``. An edit on one node reaches the others only through
-replication, and each node routes requests by a cache that is updated later still. A move must not
-continue before that, or a node could keep writing to the old set of copies.
+A shard map is a document in ``_dbs``. To avoid conflicts, we edit it only on the *first node*, the
+available one with the lowest name. The edit reaches the others through replication, and each node
+routes requests by a cache that is updated later still. A move of shard copies must not continue
+before that, or a node could keep writing to the old set of copies.
 
 Nodes apply the changes of ``_dbs`` in order, which saves us from querying every cache for every
 database. We write all maps except one, wait until they have replicated, and then write the last
@@ -96,7 +97,7 @@ def edit_maps_without_waiting(
 def _prepare_edits(
     context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
 ) -> list[Document]:
-    """Returns the edited documents of the shard maps that change, after checking earlier edits."""
+    """Returns the edited documents of the shard maps that change."""
     _fail_if_database_revived(context)
     documents = list[Document]()
     for document in context.first_writer.map_documents(databases).values():

@@ -3,7 +3,7 @@
 CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
 nodes, so listing the new node would expose its empty copy. Instead, we list a made-up node name,
 the *placeholder*, and use ``[mem3.redirects]`` on one existing copy, the *source*, to send its
-traffic to the new node, the *target*. We call this a *fill*.
+traffic to the new node, the *target*. We call this a *fill*, and its two copies a *transfer*.
 
 The range's other copies also replicate to the placeholder. Without a redirect that fails, because
 no such node exists, and before CouchDB 3.5.1 it is retried every 5 s until it succeeds or the node
@@ -11,7 +11,7 @@ restarts, which floods the log. So they are redirected to the source, which alre
 For example, to fill couchdb-3 from couchdb-2, we redirect the placeholder to couchdb-3 on
 couchdb-2, and to couchdb-2 on couchdb-0 and couchdb-1.
 
-A second kind of placeholder stands for no target at all. After the fill, the shard map lists both
+A second kind of placeholder only raises the quorum. After the fill, the shard map lists both
 the old and the new copy for a while. Requests then need three of four responses, or a read could
 miss a write. But CouchDB derives a database's quorum only from the range that would contain
 ``_design/foo``. If that range is not moving itself, a placeholder becomes its fourth member. Its

@@ -1,15 +1,16 @@
 """Restarts CouchDB on a drained node, after taking its pod out of the Service.
 
-A request keeps the shard map with which it began, so it could write to a copy that is moving away
-and miss its replacement. The restart ends the node's running requests.
+A drain *moves* the node's shard copies to other nodes. A request keeps the shard map with which it
+began, so it could write to a copy that is moving away and miss its replacement. The restart ends
+the node's running requests.
 
 So that the Service does not send clients to a node that is down, we first set ``maintenance_mode =
 nolb``, which fails only ``/_up``, and wait as long as the readiness probe needs to notice. This is
 skipped if it would not take the pod out of the Service, or would make Kubernetes restart the pod.
 
-Together with the mode, we set an *owner* that attributes it to a drain. Both are only in the node's
-memory, so the restart clears them. If the run is killed before the restart, the owner shows the
-next run that no operator has set the mode, so that run may end the maintenance.
+Together with the mode, we write a setting of our own, the *owner*, which attributes the mode to a
+drain. Neither is persisted, so the restart clears both. If the run is killed before the restart,
+the owner shows the next run that no operator has set the mode, so that it may end the maintenance.
 """
 
 from contextlib import ExitStack, suppress

@@ -25,8 +25,7 @@ class LoadedValidation:
         self._loaded = dict[Copy, Digest]()
 
     def remember(self, readers: Readers, copies: Collection[Copy]) -> None:
-        """Records the functions that these copies will load. Call it before their files are
-        created."""
+        """Records the functions that these copies will load. Call it before creating them."""
         self._loaded |= _read_functions(readers, copies)
 
     def pop_outdated_databases(self, readers: Readers, copies: Collection[Copy]) -> set[str]:
@@ -36,9 +35,8 @@ class LoadedValidation:
         has functions and its file predates this run, because we do not know what that file loaded.
         """
         present = _read_functions(readers, copies)
-        # In `loaded`, None means that the database had no functions, or that we did not create the
-        # file. Such a file is suspect exactly if the database has functions now. If all functions
-        # were removed since `remember`, `present` has no entry, which also counts as a change.
+        # None means "no functions" on both sides. In `loaded`, it also stands for a file that we
+        # did not create, which is therefore suspect exactly if the database has functions now.
         loaded = {copy: self._loaded.pop(copy, None) for copy in copies}
         return {copy.file.database for copy in copies if loaded[copy] != present.get(copy)}
 

@@ -23,14 +23,14 @@ from couchdiscover.observe.readers import Readers
 
 
 def record_pending_restart(readers: Readers, shard_maps: Iterable[Document]) -> Collection[str]:
-    """Notes on the nodes that ``couch_peruser`` must restart once these shard maps are written.
+    """Notes that ``couch_peruser`` must restart, where enabled, if these maps include ``_users``.
 
     Call this before writing the maps. The note is an unpersisted setting on each node, so that a
     later run performs the restart if this run is killed. ``PERUSER_MAP`` is the section and key of
     that setting, ``[couchdiscover] peruser_map``. Returns the names of the affected nodes.
 
     A restart helps only after the node has received the edited map. So the note holds the revision
-    from before the edit, and ``repair/plan.py`` plans the restart once the node has another one.
+    from before the edit, and ``repair/plan.py`` plans the restart once that revision has changed.
     """
     # "0" stands for a map that does not exist yet.
     revisions = {document["_id"]: document.get("_rev", "0") for document in shard_maps}

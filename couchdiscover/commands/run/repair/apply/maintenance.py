@@ -1,8 +1,9 @@
 """Starts and ends couchdiscover's own maintenance modes.
 
 CouchDB does not record who has set ``maintenance_mode``, and we must not end a mode that an
-administrator has set. So we store an *owner* in a second setting, and end only modes that we own.
-Neither setting is persisted, so both vanish together when CouchDB restarts. The owners are:
+administrator has set. So a second setting stores the *owner*: which of our activities, not which
+run, has set the mode. We end only modes that we own. Neither setting is persisted, so both vanish
+together when CouchDB restarts. The owners are:
 
 | owner        | ``owner.mode`` | meaning                                                       |
 |--------------|----------------|---------------------------------------------------------------|
@@ -43,7 +44,7 @@ def end_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
         return  # the node has restarted, or another run was faster
     if config.maintenance == owner.mode:
         writer.set_in_memory(*MODE_SETTING, "false")
-    # After a refill (`is_refill`), leave ENDED_REFILL behind, so that a later run does not put the
+    # After a refill, leave ENDED_REFILL behind, so that a later run does not put the
     # node back into maintenance mode for the same lost volume.
     after = MaintenanceOwner.ENDED_REFILL if owner.is_refill else MaintenanceOwner.NONE
     writer.set_in_memory(*MAINTENANCE_OWNER, after)

@@ -35,7 +35,7 @@ def request_pushes(
 ) -> None:
     """Asks CouchDB to replicate between all copies of these databases.
 
-    Returning proves nothing: only a later observation shows whether the copies have caught up.
+    Only a later reading of the nodes shows whether the copies have caught up.
     Raises CouchFailure if the node returns an error or is silent itself, or if the time is up.
     """
     # Phase 1: wait for each response. `all` stops at the first timeout, and leaves the databases
@@ -55,8 +55,8 @@ def request_pushes(
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
         _request_sync(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
-        # Reporting progress extends --timeout. A run that does not wait for copies may be a
-        # postStart hook, and killing a slow hook kills CouchDB too. So such a run reports none.
+        # Reporting progress extends --timeout. With --no-wait-for-copies we may be a postStart
+        # hook, and killing a slow hook kills CouchDB too. So we then report none.
         if readers.observation.policy.wait_for_copies:
             report(Progress.reached(Work.REQUESTING_PUSHES, sent))
 
