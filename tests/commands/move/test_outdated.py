@@ -1,0 +1,200 @@
+"""Whether a document stays deleted if a client updates it often and deletes it during a move.
+
+Lock and heartbeat documents are used like this. The mapped copies then forget the revision with
+which the new copy was filled, and CouchDB would bring it back as a conflict. Each test lets the
+client act at another moment at which the new copy is not in the shard map yet.
+"""
+
+import math
+import time
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
+from couchdiscover_sandbox.http import Request, Response, Wire
+from tests.support.copies import paths_by_pod, write
+from tests.support.nodes import Make, ask, intercept, put
+from tests.support.runs import form_cluster, run, start
+from tests.support.situations import configure
+from tests.support.waiting import wait_until
+
+OLD, NEW = "couchdb-0", "couchdb-2"
+
+REVS_LIMIT = 10
+"""The default of 1000 behaves in the same way, but needs a hundred times as many updates."""
+
+SETTLED_SECONDS = 15
+"""How long after the fill of its copy the client begins. About 5 s after a write, the new copy
+replicates to the old ones, and a document can then come back as with any replication."""
+
+OUTAGE_SECONDS = 30
+
+
+class Locks:
+    """Two nodes with a small and a large database, and an empty third node that needs copies."""
+
+    def __init__(self, make: Make, *, is_tiny: bool = True) -> None:
+        ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_batch_count": "1"}}
+        self.sandbox = sandbox = form_cluster(make(2, ini=ini))
+        configure(sandbox, sandbox.pods, "cluster/n", "2")
+        for name in ("locks", "large"):
+            put(sandbox, OLD, f"/{name}?q=1")
+        put(sandbox, OLD, "/locks/_revs_limit", REVS_LIMIT)
+        put(sandbox, OLD, "/locks/busy", {})
+        if not is_tiny:  # a file with purges is filled by internal replication
+            purged = ask(sandbox, OLD, "/locks/purged", "PUT", {})["rev"]
+            ask(sandbox, OLD, "/locks/_purge", "POST", {"purged": [purged]})
+        if sandbox.is_real:
+            for _ in range(10):
+                ask(sandbox, OLD, "/large/_bulk_docs", "POST", {"docs": [{}] * 2000})
+        else:
+            write(sandbox, "large", range(TINY_FILE_DOCUMENTS + 10))
+        sandbox.scale(3)
+        configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "3")
+        if sandbox.is_real:
+            configure(sandbox, sandbox.pods, "mem3/sync_batch_size", "1")
+        else:
+            sandbox.network.replication.fill_rate = 1.0
+        self.file = paths_by_pod(sandbox, "locks")[0][1]
+        self.deleted_at = math.inf
+        self._filled_at = math.inf
+
+    def is_filled(self) -> bool:
+        return "_rev" in self.sandbox.ask(NEW, "GET", f"{self.file}/busy")
+
+    def is_settled(self) -> bool:
+        """Whether the simulated copy was filled a while ago, and the client has not acted yet."""
+        now = self.sandbox.network.now()
+        if self._filled_at == math.inf and self.is_filled():
+            self._filled_at = now
+        return self._filled_at + SETTLED_SECONDS <= now and self.deleted_at == math.inf
+
+    def update_often_and_delete(self) -> None:
+        send = self.sandbox.ask
+        assert NEW not in str(send(OLD, "GET", "/locks/_shards")), "the client is too late"
+        revision = send(OLD, "GET", "/locks/busy")["_rev"]
+        for _ in range(REVS_LIMIT + 2):
+            revision = send(OLD, "PUT", "/locks/busy", {"_rev": revision})["rev"]
+        assert send(OLD, "DELETE", f"/locks/busy?rev={revision}")["ok"]
+        self.deleted_at = self.sandbox.network.now()
+
+    def rebalance(self, is_moment: Callable[[str, Request], bool], outage: float = 0) -> None:
+        """Moves the copies. The client acts at the first suitable request, and the new node is then
+        unreachable for ``outage`` seconds."""
+
+        def act(pod: str, request: Request) -> Wire | None:
+            if self.is_settled() and is_moment(pod, request):
+                self.update_often_and_delete()
+            is_out = 0 <= self.sandbox.network.now() - self.deleted_at < outage
+            return Wire(reset=True) if pod == NEW and is_out else None
+
+        intercept(self.sandbox, act)
+        run(self.sandbox, "rebalance").expect(0)
+
+    def assert_stays_deleted(self) -> None:
+        sandbox = self.sandbox
+        time.sleep(10) if sandbox.is_real else sandbox.network.skip(60)
+        found = [sandbox.ask(pod, "GET", "/locks/busy?r=3") for pod in sandbox.pods]
+        assert [answer.get("reason") for answer in found] == ["deleted"] * 3, found
+        assert NEW in dict(paths_by_pod(sandbox, "locks"))
+
+
+def at_once(_pod: str, _request: Request) -> bool:
+    return True
+
+
+@pytest.mark.moves
+@pytest.mark.parametrize("is_tiny", [True, False])
+def test_a_document_stays_deleted_while_its_copy_waits_for_a_larger_one(
+    newest_or_real: Make, is_tiny: bool
+) -> None:
+    locks = Locks(newest_or_real, is_tiny=is_tiny)
+    if locks.sandbox.is_real:
+        moving = start(locks.sandbox, "rebalance")
+        wait_until(locks.is_filled, pause=0.5)
+        time.sleep(SETTLED_SECONDS)
+        locks.update_often_and_delete()
+        configure(locks.sandbox, locks.sandbox.pods, "mem3/sync_batch_size", "1000")
+        moving.wait(900).expect(0)
+    else:
+        locks.rebalance(at_once)
+    locks.assert_stays_deleted()
+
+
+@pytest.mark.parametrize("is_tiny", [True, False])
+def test_a_document_stays_deleted_if_the_fill_is_repeated_after_a_failure(
+    make_sandbox: Make, is_tiny: bool
+) -> None:
+    """The tiny copy has no fill marker yet, so only this run knows where it has come from."""
+    locks = Locks(make_sandbox, is_tiny=is_tiny)
+    locks.rebalance(at_once, OUTAGE_SECONDS)
+    locks.assert_stays_deleted()
+
+
+@pytest.mark.parametrize("outage", [0, OUTAGE_SECONDS])
+def test_a_document_stays_deleted_just_before_its_copy_enters_the_shard_map(
+    make_sandbox: Make, outage: float
+) -> None:
+    """The copy has been topped up, and is now getting its settings, which deletes its marker."""
+    locks = Locks(make_sandbox, is_tiny=False)
+
+    def sets_the_limit(pod: str, request: Request) -> bool:
+        is_limit = "locks" in request.path and request.path.endswith("/_revs_limit")
+        return pod == NEW and is_limit and request.body == b"%d" % REVS_LIMIT
+
+    locks.rebalance(sets_the_limit, outage)
+    locks.assert_stays_deleted()
+
+
+def test_a_document_stays_deleted_if_a_stuck_push_is_started_again(make_sandbox: Make) -> None:
+    """The first push is lost after it has copied the document, but not the rest."""
+    locks = Locks(make_sandbox, is_tiny=False)
+    sandbox, replication = locks.sandbox, locks.sandbox.network.replication
+    write(sandbox, "locks", range(5))
+    replication.hold(sandbox.nodes[NEW].name, documents=2)
+
+    def lose_the_push(_pod: str, _request: Request) -> bool:
+        replication._paused.clear()
+        replication._queued.clear()
+        replication.release(sandbox.nodes[NEW].name)
+        return True
+
+    locks.rebalance(lose_the_push)
+    locks.assert_stays_deleted()
+
+
+def test_a_source_may_change_before_its_target_has_a_file(make_sandbox: Make) -> None:
+    locks = Locks(make_sandbox, is_tiny=False)
+
+    def write_before_the_push(_pod: str, request: Request) -> None:
+        if request.path == "/locks/_purged_infos_limit" and not locks.is_filled():
+            locks.sandbox.ask(OLD, "POST", "/locks", {})
+
+    intercept(locks.sandbox, write_before_the_push)
+    assert "Failed" not in run(locks.sandbox, "rebalance").expect(0).err
+
+
+def test_a_replaced_source_does_not_purge_what_only_the_target_has(make_sandbox: Make) -> None:
+    """The source's file has another UUID, and lacks the document that the target got from it."""
+    locks = Locks(make_sandbox)
+    sandbox = locks.sandbox
+    purges = list[Request]()
+
+    def replace_the_sources(pod: str, request: Request) -> Response | None:
+        if request.path.endswith("/_purge"):
+            purges.append(request)
+        if locks.is_settled():
+            locks.deleted_at = sandbox.network.now()
+            for source in ("couchdb-0", "couchdb-1"):
+                sandbox.ask(source, "DELETE", locks.file)
+                sandbox.ask(source, "PUT", locks.file)
+                other = {"_id": "busy", "_rev": f"9-{'a' * 32}"}
+                body = {"docs": [other], "new_edits": False}
+                sandbox.ask(source, "POST", f"{locks.file}/_bulk_docs", body)
+        return None
+
+    intercept(sandbox, replace_the_sources)
+    assert "was replaced during its move" in run(sandbox, "rebalance").err
+    assert not purges
+    assert locks.is_filled()
