@@ -1,0 +1,93 @@
+"""Whether system databases without documents keep their settings when one node grows to three.
+
+``run`` adds copies to an empty system database by editing its shard map. New files have the default
+settings, and two of them outvote the ``_security`` of the original.
+"""
+
+import time
+
+import pytest
+
+from couchdiscover_sandbox.http import Request
+from tests.support.copies import ANN_ONLY, of_copies
+from tests.support.nodes import Make, ask, finish_setup, intercept, put
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.situations import configure
+
+FIRST = "couchdb-0"
+
+SETTINGS = [
+    pytest.param("_security", ANN_ONLY, id="members"),
+    pytest.param("_security", {}, id="public"),
+    pytest.param("_revs_limit", 5, id="revs limit"),
+    pytest.param("_purged_infos_limit", 5, id="purge limit"),
+    pytest.param("_local/cursor", {"_id": "_local/cursor", "_rev": "0-1"}, id="local document"),
+]
+
+
+def copies_by_range(sandbox: Sandbox, database: str) -> set[int]:
+    return {len(names) for names in ask(sandbox, FIRST, f"/{database}/_shards")["shards"].values()}
+
+
+@pytest.mark.parametrize(("setting", "value"), SETTINGS)
+def test_run_leaves_a_database_with_its_own_setting_to_rebalance(
+    make_sandbox: Make, setting: str, value: object
+) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    put(sandbox, FIRST, f"/_users/{setting}", value)
+    before = ask(sandbox, FIRST, f"/_users/{setting}")
+    sandbox.scale(3)
+    assert "couchdiscover rebalance" in str(run(sandbox).expect(0).json["warnings"])
+    assert [copies_by_range(sandbox, name) for name in ("_users", "_replicator")] == [{1}, {3}]
+    run(sandbox, "rebalance").expect(0)
+    sandbox.network.skip(60)
+    assert copies_by_range(sandbox, "_users") == {3}
+    assert [ask(sandbox, pod, f"/_users/{setting}") for pod in sandbox.pods] == [before] * 3
+
+
+@pytest.mark.moves
+def test_a_scale_up_from_one_node_keeps_the_permissions(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(1))
+    securities = {"_users": {}, "_replicator": ANN_ONLY}
+    for name, security in securities.items():
+        put(sandbox, FIRST, f"/{name}/_security", security)
+    arguments = "scale", "--replicas=3"
+    ended = start(sandbox, *arguments).wait(900) if sandbox.is_real else run(sandbox, *arguments)
+    ended.expect(0)
+    time.sleep(10) if sandbox.is_real else sandbox.network.skip(60)
+    for name, security in securities.items():
+        assert of_copies(sandbox, name, "_security") == [security] * 6
+
+
+def test_a_setting_that_arrives_after_the_observation_is_kept(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    sandbox.scale(3)
+
+    def set_before_the_edit(_pod: str, request: Request) -> None:
+        if request.path.startswith("/_users/_all_docs"):
+            sandbox.ask(FIRST, "PUT", "/_users/_security", ANN_ONLY)
+
+    intercept(sandbox, set_before_the_edit)
+    run(sandbox).expect(0)
+    assert copies_by_range(sandbox, "_users") == {1}
+
+
+def test_a_public_database_is_empty_if_new_files_are_public_too(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    put(sandbox, FIRST, "/_users/_security", {})
+    sandbox.scale(3)
+    configure(sandbox, sandbox.pods, "couchdb/default_security", "everyone")
+    run(sandbox).expect(0)
+    assert [copies_by_range(sandbox, name) for name in ("_users", "_replicator")] == [{3}, {1}]
+
+
+def test_a_new_node_joins_although_a_script_has_set_its_permissions(make_sandbox: Make) -> None:
+    """The cluster's ``_users`` replaces the new node's, so the cluster's clients see no change."""
+    sandbox = form_cluster(make_sandbox(3))
+    before = ask(sandbox, FIRST, "/_users/_security")
+    sandbox.scale(4)
+    finish_setup(sandbox, "couchdb-3")
+    put(sandbox, "couchdb-3", "/_users/_security", ANN_ONLY)
+    run(sandbox).expect(0)
+    assert ask(sandbox, "couchdb-3", "/_users/_security") == before
