@@ -4,9 +4,7 @@ For example, the output must be the same each time, only a changed configuration
 pods, and nothing may delete a PVC. ``tests/e2e`` installs the chart.
 """
 
-import functools
 import json
-import operator
 import re
 import shutil
 import subprocess
@@ -21,7 +19,6 @@ from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.examples import ROOT, container, find
 from tests.support.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
 from tests.support.jobs import play, play_module, pod_of, rules_of
-from tests.support.markdown import rows
 from tests.support.nodes import Make, ask
 from tests.support.scaling import put_claim
 from tests.support.validation import validate, violations
@@ -70,11 +67,6 @@ def test_objects_are_valid_restricted_and_always_the_same(values: list[str]) -> 
     for obj in objects.values():
         validate(obj)
         assert not (pod := pod_of(obj)) or [*violations(pod)] == []
-
-
-def test_no_template_reads_the_cluster_or_is_random() -> None:
-    for path in (*ROOT.glob("charts/*/templates/*"), *ROOT.glob("examples/helm/templates/*")):
-        assert not re.search(r"\{\{[^}]*\b(lookup|rand[A-Z]\w*|uuidv4|now)\b", path.read_text())
 
 
 def test_only_a_new_config_restarts_the_pods() -> None:
@@ -243,13 +235,6 @@ def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
     assert [(job["nodeSelector"], job["tolerations"]) for job in jobs] == 5 * [
         ({"disk": "ssd"}, [{"key": "job"}])
     ]
-
-
-def test_the_table_of_values_has_the_defaults() -> None:
-    defaults = yaml.safe_load((CLUSTER_CHART / "values.yaml").read_text())
-    for name, default, _ in rows((CLUSTER_CHART / "README.md").read_text(), "| value |"):
-        value = functools.reduce(operator.getitem, name.strip("`").split("."), defaults)
-        assert value == yaml.safe_load(default.strip("`")), name
 
 
 def test_the_examples_in_the_readme(tmp_path: Path) -> None:

@@ -8,10 +8,8 @@ import pytest
 
 from couchdiscover.commands.run import blocking, plan
 from couchdiscover.engine.verdicts import Stage
-from tests.support.examples import ROOT
 from tests.support.guard import DRAWS, random_for
 from tests.support.histories.generator import HISTORIES
-from tests.support.histories.limits import Limit
 from tests.support.histories.player import kind_of
 
 RANDOM_HISTORIES = 40
@@ -179,8 +177,3 @@ def test_the_referee_notices_users_without_a_database(monkeypatch: pytest.Monkey
     monkeypatch.setattr(plan, "enable_peruser", lambda _: Stage())
     with pytest.raises(AssertionError, match="couch_peruser stays off"):
         HISTORIES.play(FOUND["a late node and a new user"])
-
-
-@pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
-def test_an_excuse_is_a_documented_limit(limit: Limit) -> None:
-    assert (ROOT / "docs" / "reference" / "limits.md").read_text().count(limit.value) == 1

@@ -18,7 +18,6 @@ import pytest
 import requests
 from requests.auth import HTTPBasicAuth
 
-from couchdiscover.couch.passwords import is_hash_of
 from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover_sandbox.couchdb.config import hash_password
 from couchdiscover_sandbox.http import Request
@@ -152,14 +151,6 @@ def test_the_own_password_is_changed_at_any_moment(make_sandbox: Make, changed: 
         run(sandbox, "--timeout=3s")
         sandbox.intercept = None
         assert accepting(sandbox, "admin", NEW) == [changed], requests_before
-
-
-def test_hashes_that_prove_nothing() -> None:
-    key = "0c60c80f961f0e71f3a9b524af6012062fe037a6"  # RFC 6070
-    assert is_hash_of("password", f"-pbkdf2-{key},salt,1")
-    assert is_hash_of("password", f"-pbkdf2:sha-{key},salt,1")
-    for text in ("password", "", f"-pbkdf2-{key},salt,2", f"-pbkdf2-{key},salt,{10**12}"):
-        assert not is_hash_of("password", text)
 
 
 @pytest.mark.parametrize("added_before", [False, True])

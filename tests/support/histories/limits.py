@@ -22,7 +22,7 @@ class Limit(Enum):
     TWO_CLUSTERS = "It does not merge"
     RENAMED_VOLUME = "clients must wait until it has finished"
     NO_WAIT_FOR_COPIES = "A pod does not wait for its copies"
-    READY_WITH_A_WARNING = "A member also becomes Ready, with a warning, if"
+    READY_WITH_A_WARNING = "A member becomes Ready, with a warning, even if"
     SINGLE_NODE_MEMBER = "creates its own `_users`"
     SINGLE_NODE_RENAMED = "puts a part of a new `_users` on its old name"
     NEW_COOKIE = "needs a restart of all pods at once"
