@@ -4,6 +4,7 @@ The implementation is in ``couchdiscover_sandbox``, a separate distribution that
 installed. This module only checks the options and imports that package on demand.
 """
 
+import sys
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
@@ -13,6 +14,7 @@ import typer
 
 from couchdiscover.cli import parsers
 from couchdiscover.errors import InvalidConfig
+from couchdiscover.output.terminal import wrap
 
 
 def demo(
@@ -111,10 +113,10 @@ def demo(
         )
     try:
         if not files:
-            return play(scenario, nodes, typer.echo, simulated=simulated)
+            return play(scenario, nodes, _echo, simulated=simulated)
         return rehearse(
             files,
-            typer.echo,
+            _echo,
             statefulset,
             namespace,
             timeout=DEFAULT_TIMEOUT if timeout is None else timeout,
@@ -122,6 +124,11 @@ def demo(
         )
     except SandboxError as error:
         raise InvalidConfig(str(error)) from None
+
+
+def _echo(text: str) -> None:
+    """Prints the demo's own text, which a terminal would otherwise break in the middle of words."""
+    typer.echo(wrap(text) if sys.stdout.isatty() else text)
 
 
 def _why_pods_cannot_start(
