@@ -17,6 +17,7 @@ from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.copies import paths_by_pod
 from tests.support.guard import Guard
 from tests.support.markdown import section, shell_blocks
+from tests.support.moves import dies_when_copies_are_named
 from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
 from tests.support.pages import shell
 from tests.support.runs import form_cluster, run
@@ -25,6 +26,7 @@ from tests.support.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
 PAGE = Path(__file__).parents[3] / "docs/reference/problems.md"
+PROBLEM = "purge_checkpoints_outdated"
 
 slow = pytest.mark.slow
 
@@ -94,6 +96,46 @@ def test_run_deletes_only_the_checkpoints_of_the_drained_node(make_sandbox: Make
     assert (targets(sandbox), guard.harmful) == (others, [])
 
 
+def test_check_reports_a_checkpoint_of_a_former_node_in_a_single_copy(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 3)
+    purge_in_each_range(sandbox)
+    assert targets(sandbox)
+    assert not run(sandbox, "check").expect(0).problems
+    *_, (pod, path) = paths_by_pod(sandbox, "orders")
+    checkpoint = f"_local/purge-mem3-{'0' * 32}-{'1' * 32}"
+    put(sandbox, pod, f"{path}/{checkpoint}", {"target": DEAD, "purge_seq": 0})
+    (problem,) = run(sandbox, "check").expect(0).json["problems"]
+    assert (problem["reason"], problem["subjects"]) == (PROBLEM, ["orders"])
+
+
+def test_check_does_not_report_a_drained_node_before_or_after_its_removal(
+    make_sandbox: Make,
+) -> None:
+    sandbox, _ = after_a_drain(make_sandbox)
+    assert PROBLEM not in run(sandbox, "check").problems
+    run(sandbox, "run").expect(0)
+    assert PROBLEM not in run(sandbox, "check").expect(0).problems
+
+
+def test_check_does_not_report_the_checkpoints_of_an_unfinished_move(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    purge_in_each_range(sandbox)
+    dies_when_copies_are_named(sandbox)
+    assert run(sandbox, "drain", "--replicas=3", "--timeout=30s").code != 0
+    sandbox.intercept = None
+    assert run(sandbox, "check").problems.keys() & {PROBLEM, "moves_unfinished"} == {
+        "moves_unfinished"
+    }
+
+
+def test_check_does_not_report_renamed_nodes_before_or_after_adopt(make_sandbox: Make) -> None:
+    """Their checkpoints must be renamed, so the advice to delete them would do harm."""
+    sandbox = after_a_rename(make_sandbox)
+    assert PROBLEM not in run(sandbox, "check").problems
+    run(sandbox, "adopt").expect(0)
+    assert PROBLEM not in run(sandbox, "check").expect(0).problems
+
+
 def test_adopt_keeps_the_checkpoints_under_the_new_names(make_sandbox: Make) -> None:
     sandbox = after_a_rename(make_sandbox)
     before = targets(sandbox)
@@ -111,6 +153,7 @@ def test_adopt_corrects_names_that_somebody_has_removed_by_hand(make_sandbox: Ma
         for name in sandbox.node(pod).members - {sandbox.nodes[pod].name}:
             path = f"/_node/_local/_nodes/{name}"
             ask(sandbox, pod, f"{path}?rev={ask(sandbox, pod, path)['_rev']}", "DELETE")
+    assert PROBLEM not in run(sandbox, "check").problems
     run(sandbox, "adopt").expect(0)
     assert set() < targets(sandbox).keys() <= sandbox.node(FIRST).members
 
@@ -249,6 +292,7 @@ def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
 ) -> None:
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, FIRST, "/a%2Fb?q=1")
+    put(sandbox, FIRST, "/a%2Fb/document", {})  # `check` reads no checkpoints in a blank file
     files = dict(paths_by_pod(sandbox, "a/b"))
     former, member = (f"_local/purge-mem3-{'0' * 32}-{digit * 32}" for digit in "12")
 
@@ -265,7 +309,9 @@ def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
     host, port = sandbox.address(FIRST)
     variables = {"URL": f"http://{host}:{port}", "PASSWORD": sandbox.deployment.password}
     assert [line.split()[0] for line in shell(listing, variables).splitlines()] == [DEAD, DEAD]
+    assert PROBLEM in run(sandbox, "check").problems
     shell(deletion, variables)
+    assert PROBLEM not in run(sandbox, "check").problems
     assert shell(listing, variables) == ""
     for pod in files:
         assert local_ids(pod) & {former, member, "_local/of-a-client"} == {
