@@ -42,18 +42,21 @@ def _size(size: int | None) -> str:
 
 
 def cost_lines(summary: PlanSummary) -> list[str]:
-    """Returns the lines below the table: the copies, the restarts, the waits, and the notes."""
+    """Returns the lines below the table: the copies, restarts, waits, feeds and notes."""
     to_copy, waits = "nothing", "none"
     if summary.copies_to_copy:
         size = "size unknown" if summary.bytes_to_copy is None else _size(summary.bytes_to_copy)
         to_copy = f"{_copies(summary.copies_to_copy)} ({size})"
     if summary.wait_seconds:
         waits = f"at least {_duration(summary.wait_seconds)}, plus the time to copy and to index"
+    rewound = counted(summary.databases_with_rewinds, "database")
+    feeds = f"Feeds:    `_changes` could start again from zero in {rewound}"
     return [
         f"To copy:  {to_copy}",
         *([f"To drop:  {_copies(summary.copies_to_drop)}"] if summary.copies_to_drop else []),
         f"Restarts: {', '.join(summary.restarts) or 'none'}",
         f"Waits:    {waits}",
+        *([feeds] if summary.databases_with_rewinds else []),
         *(f"Note:     {note}" for note in summary.notes),
     ]
 

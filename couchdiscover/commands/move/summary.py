@@ -9,11 +9,16 @@ a copy, or *drop* one: remove it without a replacement, because all nodes that s
 The summary also predicts restarts and waits. Moves run in *rounds*, with at most one move for each
 range. Before a round removes copies from the shard maps, it waits for *old requests*, which began
 with the previous maps. A drained node restarts during that wait, to end its own old requests.
+
+When a copy leaves a shard map, CouchDB starts that range from zero in each ``_changes`` feed that
+was reading the copy (docs/reference/scaling-reference.md, "Feeds and replications"). So the summary
+counts the databases that lose a copy.
 """
 
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -45,6 +50,8 @@ class Forecast(Struct, frozen=True):
     """The nodes that must still restart for moves that an earlier run has begun."""
     joining: Mapping[str, str] = {}
     """The pods that do not exist yet, by the made-up node names that the ``moves`` use."""
+    removed: NodeNames = frozenset()
+    """The nodes that leave the cluster. They lose all copies, even those that no move takes."""
 
 
 class _Load(NamedTuple):
@@ -66,6 +73,7 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
         copies_to_drop=len(forecast.moves) - len(copied),
         restarts=[node.pod for node in observation.nodes if node.name in restarting],
         wait_seconds=_seconds_to_wait(observation, forecast, restarts_by_round),
+        databases_with_rewinds=len(_databases_losing_copies(observation, forecast)),
         notes=_notes(observation),
     )
 
@@ -107,6 +115,12 @@ def _changed_files(
             gained[move.source].discard(move.file)
             lost[move.source].add(move.file)
     return gained, lost
+
+
+def _databases_losing_copies(observation: Observation, forecast: Forecast) -> set[str]:
+    _, lost = _changed_files(observation, forecast)
+    files = chain(*lost.values(), *map(observation.mapped_on, forecast.removed))
+    return {file.database for file in files}
 
 
 def _load(files: Collection[ShardFile], sizes: Sizes) -> _Load:
@@ -181,6 +195,6 @@ def describe_plan(steps: Sequence[Step], advice: str, first_actions: Sequence[st
     if drops := sum(isinstance(step, DropCopy) for step in steps):
         parts.append(f"drop {counted(drops, 'shard copy', 'shard copies')}")
     actions = ", and ".join(parts or [steps[0].describe().action])
-    start = f"Changes needed in {counted(len(steps), 'step')}: {actions}."
+    start = f"Changes needed: {actions}."
     # Shorten the list of actions, so that the advice always fits into the longest allowed message.
     return f"{clip(start, LONGEST - len(advice) - 1)} {advice}"

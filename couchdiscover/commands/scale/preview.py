@@ -103,7 +103,8 @@ def _summarize_scale_down(
     observation: Observation, change: Change, forecast: Forecast, *, keep_drains: bool
 ) -> PlanSummary:
     """Returns the drain's summary, with the pods of the scale-down marked as removed."""
-    summary = summarize(observation, forecast)
+    removed = frozenset(name for name, pod in observation.pod_by_name.items() if pod in change.pods)
+    summary = summarize(observation, replace(forecast, removed=removed))
 
     def mark_if_removed(row: PodPlan) -> PodPlan:
         if row.pod not in change.pods:

@@ -30,6 +30,17 @@ def copies_by_pod(sandbox: Sandbox) -> Counter[str]:
     return Counter(pods[name] for nodes in by_node for name in nodes for _ in nodes[name])
 
 
+def stored_copies(sandbox: Sandbox) -> set[tuple[str, str, str]]:
+    """Returns the database, node name and range of each copy in the shard maps."""
+    rows = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
+    return {
+        (row["id"], name, range_)
+        for row in rows
+        for name, ranges in row["doc"].get("by_node", {}).items()
+        for range_ in ranges
+    }
+
+
 def targets(ended: Result, kind: str) -> list[str]:
     return [step["target"] for step in ended.json["steps"] if step["step"] == kind]
 
@@ -39,7 +50,10 @@ def assert_runs_as_planned(sandbox: Sandbox, command: str, waits: int) -> None:
     planned = run(sandbox, *command.split(), "--dry-run").expect(3, written=set())
     summary, pods = planned.json["summary"], planned.json["summary"]["pods"]
     assert Counter({pod["pod"]: pod["copies"] for pod in pods}) == copies_by_pod(sandbox)
+    before = stored_copies(sandbox)
     ended = run(sandbox, *command.split()).expect(0)
+    losing_copies = {database for database, _, _ in before - stored_copies(sandbox)}
+    assert summary["databases_with_rewinds"] == len(losing_copies)
     assert "summary" not in ended.json
     assert Counter({pod["pod"]: pod["copies_after"] for pod in pods}) == copies_by_pod(sandbox)
     assert summary["restarts"] == sorted({*targets(ended, "restart_node")})
@@ -112,6 +126,37 @@ def test_the_waits_include_a_slow_readiness_probe(make_sandbox: Make) -> None:
     waits = run(sandbox, "drain", "--replicas=3", "--dry-run").json["summary"]["wait_seconds"]
     simulated_seconds = run(sandbox, "drain", "--replicas=3").expect(0).json["elapsed_seconds"]
     assert period * failures + REQUEST_SECONDS <= waits <= simulated_seconds
+
+
+def test_the_summary_warns_of_feeds_only_if_copies_leave(make_sandbox: Make) -> None:
+    sandbox, words = with_data(make_sandbox, 3), ("scale", "--replicas=4", "--dry-run", AS_TEXT)
+    assert "Feeds:    `_changes` could start again from zero in " in run(sandbox, *words).out
+    assert "Feeds:" not in run(sandbox, *words, "--no-rebalance").out
+
+
+def test_the_copies_of_an_unread_pod_count_for_the_feeds(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    dead = sandbox.nodes["couchdb-3"].name
+    on_dead_pod = {database for database, name, _ in stored_copies(sandbox) if name == dead}
+    sandbox.stop("couchdb-3")
+    planned = run(sandbox, "scale", "--replicas=3", "--remove-unread=couchdb-3", "--dry-run")
+    assert planned.json["summary"]["databases_with_rewinds"] == len(on_dead_pod) > 0
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["scale --replicas=3 --dry-run", "drain --replicas=3 --dry-run", "plan --ensure-db=a"],
+)
+def test_a_plan_ends_with_its_advice_and_no_link(make_sandbox: Make, command: str) -> None:
+    planned = run(with_data(make_sandbox, 4), *command.split(), AS_TEXT).expect(3)
+    assert planned.last_line.startswith("Changes needed: ")
+    assert "Planned steps:" in planned.out
+    assert "Details:" not in planned.out
+
+
+def test_a_dry_run_that_fails_keeps_its_link(make_sandbox: Make) -> None:
+    ended = run(with_data(make_sandbox, 3), "drain", "--replicas=2", "--dry-run", AS_TEXT)
+    assert "Details:" in ended.expect(6).out
 
 
 def test_sizes_that_were_not_read_are_unknown(make_sandbox: Make) -> None:
