@@ -286,13 +286,37 @@ def test_the_checks_object_if_the_checkpoints_stay(
     assert "still contains" in guard.harmful[0]
 
 
+def commands_of_the_page(sandbox: Sandbox, folder: Path) -> tuple[str, str, dict[str, str]]:
+    """Returns the scripts that list and delete the checkpoints, and their variables."""
+    text = section(PAGE.read_text(), "Purge checkpoints of a former node")
+    *_, listing, deletion = (f"cd {folder}\n{block}" for block in shell_blocks(text))
+    host, port = sandbox.address(FIRST)
+    variables = {"URL": f"http://{host}:{port}", "PASSWORD": sandbox.deployment.password}
+    return listing, deletion, variables
+
+
+@slow
+def test_the_commands_of_the_page_end_the_warning(newest_or_real: Make, tmp_path: Path) -> None:
+    sandbox = form_cluster(newest_or_real(2))
+    put(sandbox, FIRST, "/orders?q=1")
+    put(sandbox, FIRST, "/orders/document", {})  # `check` reads no checkpoints in a blank file
+    for pod, path in paths_by_pod(sandbox, "orders"):
+        # CouchDB 3.5.2 itself deletes a checkpoint whose ID begins with another file's UUID.
+        checkpoint = f"_local/purge-mem3-{ask(sandbox, pod, path)['uuid']}-{'1' * 32}"
+        put(sandbox, pod, f"{path}/{checkpoint}", {"target": DEAD, "purge_seq": 0})
+    assert PROBLEM in run(sandbox, "check").problems
+    listing, deletion, variables = commands_of_the_page(sandbox, tmp_path)
+    shell(listing, variables)
+    shell(deletion, variables)
+    assert PROBLEM not in run(sandbox, "check").problems
+
+
 @slow
 def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
     newest_or_real: Make, tmp_path: Path
 ) -> None:
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, FIRST, "/a%2Fb?q=1")
-    put(sandbox, FIRST, "/a%2Fb/document", {})  # `check` reads no checkpoints in a blank file
     files = dict(paths_by_pod(sandbox, "a/b"))
     former, member = (f"_local/purge-mem3-{'0' * 32}-{digit * 32}" for digit in "12")
 
@@ -304,14 +328,9 @@ def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
         put(sandbox, pod, f"{path}/{member}", {"target": sandbox.nodes[FIRST].name, "purge_seq": 0})
         put(sandbox, pod, f"{path}/_local/of-a-client", {"target": DEAD})
 
-    text = section(PAGE.read_text(), "Purge checkpoints of a former node")
-    *_, listing, deletion = (f"cd {tmp_path}\n{block}" for block in shell_blocks(text))
-    host, port = sandbox.address(FIRST)
-    variables = {"URL": f"http://{host}:{port}", "PASSWORD": sandbox.deployment.password}
+    listing, deletion, variables = commands_of_the_page(sandbox, tmp_path)
     assert [line.split()[0] for line in shell(listing, variables).splitlines()] == [DEAD, DEAD]
-    assert PROBLEM in run(sandbox, "check").problems
     shell(deletion, variables)
-    assert PROBLEM not in run(sandbox, "check").problems
     assert shell(listing, variables) == ""
     for pod in files:
         assert local_ids(pod) & {former, member, "_local/of-a-client"} == {
