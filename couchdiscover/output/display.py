@@ -148,6 +148,8 @@ class ProgressDisplay:
             return _Line(progress.work, f"{left:,} s left")
         if not self._heading:
             numbers = f"{total - left:,} of {total:,} {unit} done, {left:,} left"
+            if progress.partial_bytes:
+                numbers += f" ({describe_size(progress.partial_bytes)} so far)"
             return _Line(progress.work, numbers)
         amount = describe_size(left) if unit == BYTES else _count(left, unit)
         return _Line(progress.work, f"{amount} left{self._describe_rate(progress)}", self._heading)

@@ -1,0 +1,178 @@
+"""Guards against a timeout while attachments are being copied, and against waiting for ever.
+
+CouchDB writes all attachments of a batch before it shows any of its documents, so only the size of
+the target's file shows progress. But that file also grows for other reasons.
+"""
+
+import re
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.cluster.copy_states import Reading, checkpoint_name
+from couchdiscover.couch.shards import Checkpoint, FileInfo, Transfer
+from couchdiscover.observe.copies import comparison
+from couchdiscover.observe.copies.comparison import Comparison
+from couchdiscover.observe.copies.growth import Growth
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.fake_nodes import FakeFile, with_files
+from tests.support.nodes import Make, put
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
+
+MB = 1_000_000
+TRANSFER = Transfer(FIRST, SECOND)
+
+
+def source_of(file: float, data: float = 100) -> FileInfo:
+    return FileInfo("a" * 32, 5, 0, 5, 0, {"active": data * MB, "file": file * MB})
+
+
+def target_of(file: float) -> FileInfo:
+    return FileInfo("b" * 32, 0, 0, 0, 0, {"file": file * MB})
+
+
+# Readings at intervals of 10 s: the checkpoint, and the MB in the source's and the target's file.
+READINGS = {
+    "attachments arrive": ([(0, 100, 0), (0, 100, 30), (0, 100, 50)], 50),
+    "they arrive slowly": ([(0, 100, 0), (0, 100, 0.4), (0, 100, 0.8), (0, 100, 1.25)], 1.25),
+    "the file was large before": ([(0, 100, 70), (0, 100, 70)], 0),
+    "clients write to both": ([(0, 100, 0), (0, 150, 50), (0, 200, 100)], 0),
+    "a write reaches the target late": ([(0, 100, 0), *[(0, 105, 0)] * 9, (0, 105, 5)], 0),
+    "the push was queued for long": ([*[(0, 100, 0)] * 1000, (0, 100, 2)], 2),
+    "test writes add up": ([(0, 100, number * 0.015) for number in range(1000)], 0),
+    "the source is compacted": ([(0, 300, 0), (0, 100, 0)], 0),
+    "the target is compacted": ([(0, 100, 70), (0, 100, 10), (0, 100, 30)], 20),
+    "the push keeps starting over": ([(0, 100, number * 90) for number in range(20)], 400),
+    "the next batch begins": ([(0, 100, 0), (0, 100, 900), (2, 100, 900), (2, 100, 930)], 430),
+    "the checkpoint wavers": ([(2, 100, 0), (2, 100, 900), (0, 100, 950), (2, 100, 990)], 400),
+}
+
+
+@pytest.mark.parametrize(("readings", "counted"), READINGS.values(), ids=READINGS)
+def test_only_growth_that_a_push_explains_counts(
+    readings: list[tuple[int, float, float]], counted: float
+) -> None:
+    growth = Growth()
+    for number, (seq, source, target) in enumerate(readings):
+        growth.note(TRANSFER, seq, source_of(source), target_of(target), now=10 * number)
+    assert growth.total == counted * MB
+
+
+def test_the_size_so_far_counts_each_incomplete_and_large_copy_once() -> None:
+    growth = Growth()
+    growth.note(TRANSFER, 0, source_of(100), target_of(30), now=0)
+    growth.note(Transfer(THIRD, SECOND), 0, source_of(100), target_of(30), now=0)
+    growth.note(Transfer(FIRST, THIRD), 0, source_of(100), target_of(7), now=0)
+    growth.note(Transfer(THIRD, FIRST), 0, source_of(0.5, data=0.5), target_of(0.2), now=0)
+    assert growth.size_of({FIRST, SECOND}) == 30 * MB
+
+
+@pytest.mark.parametrize("event", ["none", "verified", "new volume", "too many transfers"])
+def test_a_measurement_is_kept_only_while_it_is_needed(
+    monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    if event == "too many transfers":
+        monkeypatch.setattr(comparison, "MANY_GOALS", 0)
+    known, source, target = Comparison(), source_of(100), target_of(30)
+    readers = with_files(three_nodes(ORDERS), {FIRST: FakeFile([]), SECOND: FakeFile([])}).readers
+    for seq in (0, source.update_seq if event == "verified" else 0):
+        checkpoints = {checkpoint_name(source, target): Checkpoint(seq)}
+        readings = {FIRST: Reading(source, checkpoints), SECOND: Reading(target, checkpoints)}
+        known.compare_readings(readers, [TRANSFER], readings, max_pages=0)
+    if event == "new volume":
+        known.forget_node(SECOND.node)
+    assert bool(known.growth.batches) == (event == "none")
+
+
+# --- whole commands ---
+
+PHOTOS_BYTES = 100 * MB
+TIMEOUT = "--timeout=20s"
+
+
+def with_photos(make_sandbox: Make, command: str) -> Sandbox:
+    """Returns a cluster in which the command must bring a copy of ``photos`` to couchdb-1."""
+    sandbox = form_cluster(make_sandbox(1 if command == "rebalance" else 2))
+    put(sandbox, "couchdb-0", "/photos?q=1")
+    put(sandbox, "couchdb-0", "/photos/first", {})
+    # The first batch, of one document, arrives at once. With this, it is 5 % of the changes.
+    for _ in range(18):
+        put(sandbox, "couchdb-0", "/photos/_revs_limit", 1000)
+    put(sandbox, "couchdb-0", "/photos/last", {})
+    sandbox.network.skip(60)
+    if command == "rebalance":
+        sandbox.scale(2)
+        form_cluster(sandbox)
+    else:
+        sandbox.lose_volume("couchdb-1")
+    return sandbox
+
+
+def send_attachments(
+    sandbox: Sandbox,
+    seconds: float,
+    *,
+    arrives: bool = True,
+    fails: Callable[[float, Request], bool] = lambda *_: False,
+) -> None:
+    """Lets the file on couchdb-1 grow by the size of the photos in ``seconds``. The documents then
+    appear, or else the file goes on growing. ``fails`` gets the share that has been sent."""
+    started, replication = sandbox.network.now(), sandbox.network.replication
+    replication.batch, replication.fill_rate = (
+        1,
+        sandbox.network.pace / seconds if arrives else 1e-9,
+    )
+
+    def answer(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        share = (sandbox.network.now() - started) / seconds
+        assert share < 10, "the command does not end"
+        if fails(share, request):
+            return Response(500, {"error": "error", "reason": "of the test"})
+        response = proceed()
+        body = response.body if isinstance(response, Response) else None
+        if isinstance(body, dict) and "sizes" in body and "photos." in request.path:
+            body["sizes"]["file"] += int(PHOTOS_BYTES * (share if pod == "couchdb-1" else 1))
+            body["sizes"]["active"] = PHOTOS_BYTES if body["doc_count"] == 2 else 0
+        return response
+
+    sandbox.intercept = answer
+
+
+def test_a_move_counts_down_while_only_attachments_arrive(make_sandbox: Make) -> None:
+    sandbox = with_photos(make_sandbox, "rebalance")
+    send_attachments(sandbox, seconds=60)
+    log = run(sandbox, "rebalance", TIMEOUT).expect(0).err
+    left = [float(size) for size in re.findall(r"copying: ([\d.]+) MB left", log)]
+    assert left == sorted(left, reverse=True)
+    assert len({size for size in left if 10 < size < 90}) >= 3
+
+
+@pytest.mark.slow
+def test_a_refill_shows_its_size_while_only_attachments_arrive(make_sandbox: Make) -> None:
+    sandbox = with_photos(make_sandbox, "run")
+    send_attachments(sandbox, seconds=60)
+    log = run(sandbox, TIMEOUT, pod="couchdb-1").expect(0).err
+    assert len(set(re.findall(r"Refilling: .* left \(([\d.]+) MB so far\)", log))) >= 3
+
+
+def test_attachments_still_count_after_a_failed_step(make_sandbox: Make) -> None:
+    sandbox, failures = with_photos(make_sandbox, "rebalance"), [True]
+
+    def fails_once(share: float, request: Request) -> bool:
+        return share > 0.5 and "/_reshard" in request.path and bool(failures) and failures.pop()
+
+    send_attachments(sandbox, seconds=100, fails=fails_once)
+    assert "of the test" in run(sandbox, "rebalance", TIMEOUT).expect(0).err
+
+
+@pytest.mark.parametrize("command", ["rebalance", pytest.param("run", marks=pytest.mark.slow)])
+def test_a_push_that_keeps_starting_over_times_out(make_sandbox: Make, command: str) -> None:
+    sandbox = with_photos(make_sandbox, command)
+    send_attachments(sandbox, seconds=15, arrives=False)
+    started = sandbox.network.now()
+    ended = run(sandbox, command, TIMEOUT).expect(4)
+    assert sandbox.network.now() - started > 4 * 15, "a second sending is no fault yet"
+    assert "copying: 0 kB left" not in ended.err
