@@ -11,7 +11,7 @@ import pytest
 from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_TRIES
 from couchdiscover_sandbox.couchdb.accounts import LOCKOUT_FAILURES
 from couchdiscover_sandbox.couchdb.node import SlowStart
-from tests.support.nodes import Make
+from tests.support.nodes import Make, fail_requests, intercept
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 
@@ -136,3 +136,12 @@ def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(make_sandbox: Mak
     ended = run(sandbox, pod="couchdb-0").expect(0)
     assert any(STARTING in sent.path and sent.status == 200 for sent in ended.requests)
     assert "password is incorrect" not in ended.err
+
+
+@pytest.mark.parametrize(("status", "code"), [(500, 0), (401, 5)])
+def test_the_password_replaces_a_failed_session_unless_it_was_rejected(
+    make_sandbox: Make, status: int, code: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    intercept(sandbox, fail_requests("couchdb-0", path="/_session", status=status))
+    assert f"POST /_session returned {status}" in run(sandbox, "check").expect(code).err

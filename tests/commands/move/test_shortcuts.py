@@ -1,0 +1,176 @@
+"""Guards against a move that fails, or starts over, because a mere shortcut has failed.
+
+Some requests only save time, such as those with which couchdiscover copies a tiny file itself. If
+one fails, the move must take the ordinary way, unless the failure means that it has to stop.
+"""
+
+from collections.abc import Callable
+
+import pytest
+
+from couchdiscover.commands.move.apply import pushes
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.moves import fill_volume
+from tests.support.nodes import Make, create_database_on, has_equal_copies, intercept, put
+from tests.support.processes import Result
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+BROKEN = Response(500, {"error": "error", "reason": "of the test"})
+EXPIRED = Response(401, {"error": "unauthorized", "reason": "You are not a server admin."})
+VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
+DATABASES = "accounts", "orders"
+LEASE = "/_node/_local/_config/couchdiscover/moving"
+
+Matches = Callable[[Request], bool]
+
+
+def with_new_node(make_sandbox: Make) -> Sandbox:
+    """Returns two nodes, of which the second needs a copy of each of the tiny ``DATABASES``."""
+    sandbox = form_cluster(make_sandbox(1))
+    for database in DATABASES:
+        put(sandbox, "couchdb-0", f"/{database}?q=1")
+        put(sandbox, "couchdb-0", f"/{database}/first", {})
+    sandbox.scale(2)
+    return form_cluster(sandbox)
+
+
+def reads_orders(request: Request) -> bool:
+    return "/orders." in request.path and request.query.get("limit") == "501"
+
+
+def creates_orders(request: Request) -> bool:
+    return request.method == "PUT" and request.path.rpartition("/")[2].startswith("orders.")
+
+
+def writes_orders(request: Request) -> bool:
+    return "/orders." in request.path and b"new_edits" in request.body
+
+
+def reads_designs(request: Request) -> bool:
+    return request.path.endswith("/_all_docs") and request.query.get("endkey") == '"_design0"'
+
+
+def fail(sandbox: Sandbox, matches: Matches, answer: Response | Wire) -> list[Request]:
+    """Gives this answer to all matching requests, and collects them in the returned list."""
+    failed = list[Request]()
+
+    def respond(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if not matches(request):
+            return proceed()
+        failed.append(request)
+        return answer
+
+    sandbox.intercept = respond
+    return failed
+
+
+def pushed(ended: Result) -> list[str]:
+    return [name for name in DATABASES if f"POST /{name}/_sync_shards" in ended.err]
+
+
+def assert_first_try_succeeded(ended: Result) -> None:
+    ended.expect(0)
+    assert "Failed to" not in ended.err
+
+
+TINY_FAILURES = {
+    "the read times out": (reads_orders, Wire((60.0,))),
+    "the read fails": (reads_orders, BROKEN),
+    "the file is not created": (creates_orders, BROKEN),
+    "the write times out": (writes_orders, Wire((60.0,))),
+    "the write fails": (writes_orders, BROKEN),
+    "the write's session expires": (writes_orders, EXPIRED),
+}
+
+
+@pytest.mark.parametrize(("matches", "answer"), TINY_FAILURES.values(), ids=TINY_FAILURES)
+def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(
+    make_sandbox: Make, matches: Matches, answer: Response | Wire
+) -> None:
+    sandbox = with_new_node(make_sandbox)
+    failed = fail(sandbox, matches, answer)
+    ended = run(sandbox, "rebalance")
+    assert_first_try_succeeded(ended)
+    assert len(failed) == 1
+    assert pushed(ended) == ["orders"]
+    assert all(has_equal_copies(sandbox, database) for database in DATABASES)
+
+
+def test_a_tiny_file_is_not_pushed_to_a_full_volume(make_sandbox: Make) -> None:
+    sandbox = with_new_node(make_sandbox)
+    files = sandbox.node("couchdb-1").volume.shards
+    fill_volume(sandbox, "couchdb-1", lambda: any("/orders." in path for path in files))
+    ended = run(sandbox, "rebalance").expect(3, "The volume of couchdb-1 is full")
+    assert "POST /_node/_local/_dbs/_bulk_docs" not in ended.err, "no placeholder was listed"
+
+
+def test_a_push_does_not_bypass_the_disk_monitor(make_sandbox: Make) -> None:
+    sandbox = with_new_node(make_sandbox)
+    fail(sandbox, writes_orders, Response(507, {"error": "insufficient_storage", "reason": "full"}))
+    ended = run(sandbox, "rebalance", "--timeout=5s").expect(4, "insufficient_storage")
+    assert pushed(ended) == []
+
+
+@pytest.mark.parametrize("other_run", [True, False], ids=["taken over", "not renewed"])
+def test_a_tiny_file_is_not_copied_in_any_way_without_the_lease(
+    make_sandbox: Make, other_run: bool
+) -> None:
+    sandbox, reads = with_new_node(make_sandbox), list[Request]()
+
+    def lose_lease(_: str, request: Request) -> Response | None:
+        if reads_orders(request):
+            reads.append(request)
+            sandbox.network.sleep(3.0)  # so that a renewal is due
+            if other_run:
+                put(sandbox, "couchdb-0", LEASE, "99999 other")
+        return BROKEN if reads and not other_run and request.path == LEASE else None
+
+    intercept(sandbox, lose_lease)
+    ended = run(sandbox, "rebalance", "--timeout=10s").expect(3 if other_run else 4)
+    assert pushed(ended) == []
+    assert not any("/orders." in path for path in sandbox.node("couchdb-1").volume.shards)
+
+
+def test_a_move_does_without_early_checkpoints(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pushes, "REVISIONS_PAGE", 0)  # every range is large
+    sandbox = with_new_node(make_sandbox)
+    failed = fail(sandbox, lambda request: request.path.endswith("/_sync_shards"), BROKEN)
+    assert_first_try_succeeded(run(sandbox, "rebalance"))
+    assert failed
+
+
+def fail_designs_after_fill(sandbox: Sandbox, times: int) -> None:
+    """Fails the first listings of design documents that follow the write of a tiny file."""
+    writes, failures = list[Request](), [BROKEN] * times
+
+    def respond(_: str, request: Request) -> Response | None:
+        if "shards" in request.path and request.path.endswith("/_bulk_docs"):
+            writes.append(request)
+        return failures.pop() if writes and failures and reads_designs(request) else None
+
+    intercept(sandbox, respond)
+
+
+def test_without_design_documents_a_move_waits_for_the_indexer(make_sandbox: Make) -> None:
+    sandbox = with_new_node(make_sandbox)
+    put(sandbox, "couchdb-0", "/orders/_design/app", VIEW)
+    # Two attempts to shorten the wait each list the design documents of both databases.
+    fail_designs_after_fill(sandbox, times=4)
+    ended = run(sandbox, "rebalance")
+    assert_first_try_succeeded(ended)
+    assert ended.err.count("waiting for indexes: ") > 5
+
+
+@pytest.mark.slow
+def test_a_later_round_does_without_its_design_documents(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(5))
+    database = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
+    put(sandbox, "couchdb-0", f"/{database}/_design/app", VIEW)
+    fail_designs_after_fill(sandbox, times=1)
+    ended = run(sandbox, "drain", "--replicas=3")
+    assert_first_try_succeeded(ended)
+    assert "of the test" in ended.err
