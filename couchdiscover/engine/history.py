@@ -8,7 +8,7 @@ A *step* is one change to the cluster, and an *observation* is one reading of al
 """
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from msgspec import Struct
 
@@ -61,6 +61,8 @@ class History(Struct):
     """The steps that were tried, ordered by their latest attempt."""
     warnings: list[str] = []
     """The warnings for the final report. ``Session.warn`` adds them, and skips duplicates."""
+    databases_to_move: Collection[str] = ()
+    """The databases with planned or unfinished moves, as of the last plan that chose moves."""
     awaits_run: bool = False
     """Whether the last verdict was ``WaitForRun``: the cluster needs ``couchdiscover run``."""
     success: Done[Step] | None = None
@@ -76,6 +78,15 @@ class History(Struct):
         """Phrases that say what the command has not read, although it could affect the result."""
         own = self.success.not_checked if self.success else ()
         return [*own, *(not_checked(self.observation) if self.observation else ())]
+
+    @property
+    def databases_left(self) -> set[str]:
+        """The databases with copies that are still to be moved, or incomplete on our nodes."""
+        databases = {*self.databases_to_move}
+        if (observation := self.observation) is not None:
+            for node in observation.target_nodes:
+                databases.update(observation.copies.incomplete.on(node.name).databases)
+        return databases
 
     @property
     def completed(self) -> list[Step]:

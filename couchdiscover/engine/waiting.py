@@ -60,7 +60,7 @@ from couchdiscover.engine.verdicts import (
 )
 from couchdiscover.errors import ApiUnavailable, Incomplete, NotReadyYet, TimedOut
 from couchdiscover.kube.client import DeniedForNow
-from couchdiscover.output.listing import LONGEST, clip
+from couchdiscover.output.listing import LONGEST, clip, first_names, first_of
 from couchdiscover.output.log import LOGGER
 
 Answer = TypeVar("Answer")
@@ -91,6 +91,10 @@ twentieth of the time waited so far, so that short waits end promptly and long o
 
 REPEAT_SECONDS = 60.0
 """Seconds after which an unchanged wait is logged again."""
+
+DATABASES_SHOWN, DATABASES_LENGTH = 3, 60
+"""How many of the databases that are left a timeout names, and in how many characters. More would
+leave too little room for the last failure."""
 
 NOT_CONFIRMED = "No time is left for a second check that could confirm the result."
 
@@ -210,7 +214,7 @@ class Waiting:
         return replace(wait, failure=failure)
 
     def _timed_out(self, wait: Wait) -> TimedOut:
-        """Builds the timeout error: what we waited for, the last failure, and what to do next.
+        """Builds the timeout error: the wait, the last failure, the databases left, and the advice.
 
         A message may have ``LONGEST`` characters. If that is too short for both a failure and the
         usual advice, the advice is dropped.
@@ -219,15 +223,27 @@ class Waiting:
         # ``describe`` yields "Timed out waiting for couchdb-2 to answer" if the wait lists pods, or
         # else "Timed out: REASON". It places the failure within the first ``room`` characters.
         openings = "Timed out waiting for", "Timed out:"
+        advice = wait.advice
         # After repeated rejections, running the command again will not help. This advice must
         # survive, so we shorten the description instead.
-        if wait.failure and self._rejections[wait.failure] > 1 and TRY_AGAIN in wait.advice:
-            advice = wait.advice.replace(TRY_AGAIN, CORRECT_FIRST)
-            room = LONGEST - len(f". {advice}")
-            return TimedOut(f"{clip(wait.describe(*openings, room), room)}. {advice}")
-        text = wait.describe(*openings)
-        lacks_room_for_advice = wait.failure is not None and len(f"{text}. {wait.advice}") > LONGEST
-        return TimedOut(f"{text}." if lacks_room_for_advice else f"{text}. {wait.advice}".rstrip())
+        if wait.failure and self._rejections[wait.failure] > 1 and TRY_AGAIN in advice:
+            advice = advice.replace(TRY_AGAIN, CORRECT_FIRST)
+        elif wait.failure and len(f"{wait.describe(*openings)}. {advice}") > LONGEST:
+            advice = ""
+        ending = f"{self._describe_databases_left(wait)}. {advice}".rstrip()
+        if wait.failure is None:  # the text can be a problem's message, whose middle is needed
+            return TimedOut(wait.describe(*openings) + ending)
+        room = LONGEST - len(ending)
+        return TimedOut(clip(wait.describe(*openings, room), room) + ending)
+
+    def _describe_databases_left(self, wait: Wait) -> str:
+        """Returns for example ". Databases left: photos, orders, users and 7 more", or ""."""
+        others = self._session.history.databases_left.difference(wait.databases)
+        names = first_names(wait.databases, DATABASES_SHOWN) + first_names(others, DATABASES_SHOWN)
+        listed = first_of(
+            names, ", ", shown=DATABASES_SHOWN, total=len(wait.databases) + len(others)
+        )
+        return f". Databases left: {clip(listed, DATABASES_LENGTH)}" if names else ""
 
     def _log_and_remember(self, wait: Wait) -> None:
         """Logs a wait if it is new. An unchanged wait or a countdown is repeated once a minute."""

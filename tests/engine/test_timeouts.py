@@ -66,8 +66,7 @@ def test_a_move_names_why_it_cannot_create_a_file(make_sandbox: Make) -> None:
     form_cluster(sandbox)
 
     def refuse(pod: str, request: Request) -> Response | None:
-        is_new_file = pod == "couchdb-3" and request.method == "PUT" and "shards" in request.path
-        return BROKEN if is_new_file else None
+        return BROKEN if pod == "couchdb-3" and "/shards/" in request.path else None
 
     intercept(sandbox, refuse)
     ended = run(sandbox, "rebalance", "--timeout=10s")

@@ -1,0 +1,83 @@
+"""Guards against a timeout of a move or a refill that does not say which databases are left.
+
+The list must stay short, because the last line also has to quote the last failure.
+"""
+
+import pytest
+
+from couchdiscover.commands.move import phases
+from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN, Stage, Wait
+from couchdiscover.output.listing import LONGEST
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.nodes import Make, intercept, put
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+
+TIMEOUT = "--timeout=5s"
+
+
+def with_databases(sandbox: Sandbox, *names: str) -> Sandbox:
+    """Returns two nodes. If the sandbox had one, the second still needs its copies."""
+    form_cluster(sandbox)
+    for name in names:
+        put(sandbox, "couchdb-0", f"/{name}?q=1")
+        put(sandbox, "couchdb-0", f"/{name}/first", {})
+    sandbox.scale(2)
+    return form_cluster(sandbox)
+
+
+def test_a_move_names_the_stuck_database_first(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox(1), "a", "b", "c", "d", "photos")
+    sandbox.pause_replication("couchdb-1")
+
+    def forbid_shortcut(_: str, request: Request) -> Response | None:
+        is_direct_write = "/photos." in request.path and b"new_edits" in request.body
+        return Response(413, {"error": "too_large", "reason": ""}) if is_direct_write else None
+
+    intercept(sandbox, forbid_shortcut)
+    left = f"by internal replication. Databases left: photos, a, b and 2 more. {TRY_AGAIN}"
+    run(sandbox, "rebalance", TIMEOUT).expect(4, left)
+
+
+def test_a_move_that_cannot_finish_names_its_database(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox(1), "orders")
+
+    def refuse_last_edit(_: str, request: Request) -> Response | None:
+        is_last = request.path.endswith("/_dbs/_bulk_docs") and b'"moves"' not in request.body
+        return Response(500, {"error": "error", "reason": "of the test"}) if is_last else None
+
+    intercept(sandbox, refuse_last_edit)
+    run(sandbox, "rebalance", TIMEOUT).expect(4, "of the test. Databases left: orders.")
+
+
+def test_a_refill_names_only_its_incomplete_databases(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox(2), "orders")
+    put(sandbox, "couchdb-0", "/empty")
+    sandbox.pause_replication("couchdb-1")
+    sandbox.lose_volume("couchdb-1")
+    ended = run(sandbox, TIMEOUT, pod="couchdb-1")
+    ended.expect(4, "Databases left: _users, orders. The node stays in maintenance mode.")
+
+
+def test_the_list_does_not_shorten_the_reason_for_a_wait(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reason = f"A long problem: {'x' * 240}"
+    monkeypatch.setattr(phases, "continue_moves", lambda *_: [Stage(wait=Wait(reason=reason))])
+    run(with_databases(make_sandbox(1), "orders"), "rebalance", TIMEOUT).expect(4, reason)
+
+
+@pytest.mark.parametrize("status", [400, 500])
+def test_long_names_leave_room_for_the_failure(make_sandbox: Make, status: int) -> None:
+    sandbox = with_databases(make_sandbox(1), *(letter * 100 for letter in "abcd"))
+
+    def refuse(pod: str, request: Request) -> Response | None:
+        is_meant = pod == "couchdb-1" and request.path.endswith("/_security")
+        return Response(status, {"error": "error", "reason": "of the test"}) if is_meant else None
+
+    intercept(sandbox, refuse)
+    message = run(sandbox, "rebalance", TIMEOUT).expect(4).json["message"]
+    assert len(message) <= LONGEST
+    assert message.startswith("Timed out")
+    assert "of the test. Databases left: aaa" in message
+    assert message.endswith(f"and 1 more. {CORRECT_FIRST}" if status == 400 else "and 1 more.")
