@@ -75,30 +75,55 @@ def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox: 
     assert local_values(sandbox, NEW) == {"cursor": 1}
 
 
+def with_a_lost_source(make: Make) -> tuple[Sandbox, str]:
+    """Interrupts a move from NEW to POD, removes NEW, and returns the path of the moving file."""
+    sandbox = form_cluster(make(4))
+    name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in (FIRST, SECOND, NEW)})
+    put(sandbox, FIRST, f"/{name}/_local/cursor", {"at": 1})
+    dies_when_copies_are_named(sandbox)
+    run(sandbox, "drain", "--replicas=3", "--timeout=3s").expect(4)
+    sandbox.intercept = None
+    suffix = bytes(ask(sandbox, FIRST, f"/_node/_local/_dbs/{name}")["shard_suffix"]).decode()
+    gone = sandbox.nodes[NEW].name
+    sandbox.scale(3)
+    remove_member(sandbox, FIRST, gone)
+    sandbox.network.skip(60)
+    return sandbox, f"/_node/_local/shards%2F00000000-ffffffff%2F{name}{suffix}"
+
+
 @pytest.mark.parametrize("newer", [FIRST, SECOND])
 def test_a_copy_whose_source_is_gone_gets_the_local_documents_of_all_others(
     make_sandbox: Make, newer: str
 ) -> None:
     """The two copies that stand in for the source have missed different writes."""
-    sandbox = form_cluster(make_sandbox(4))
-    name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in (FIRST, SECOND, NEW)})
-    dies_when_copies_are_named(sandbox)
-    run(sandbox, "drain", "--replicas=3", "--timeout=3s").expect(4)  # from NEW to POD
-    sandbox.intercept = None
-    suffix = bytes(ask(sandbox, FIRST, f"/_node/_local/_dbs/{name}")["shard_suffix"]).decode()
-    local = f"/_node/_local/shards%2F00000000-ffffffff%2F{name}{suffix}/_local"
+    sandbox, file = with_a_lost_source(make_sandbox)
     for pod in (FIRST, SECOND):
-        put(sandbox, pod, f"{local}/only-{pod}", {"at": 1})
-        put(sandbox, pod, f"{local}/cursor", {"at": 1})
-    put(sandbox, newer, f"{local}/cursor", {"at": 2, "_rev": "0-1"})
-    gone = sandbox.nodes[NEW].name
-    sandbox.scale(3)
-    remove_member(sandbox, FIRST, gone)
-    sandbox.network.skip(60)
+        put(sandbox, pod, f"{file}/_local/only-{pod}", {"at": 1})
+        put(sandbox, pod, f"{file}/_local/cursor", {"at": 2, "_rev": "0-1"})
+    put(sandbox, newer, f"{file}/_local/cursor", {"at": 3, "_rev": "0-2"})
     run(sandbox, "rebalance").expect(0)
-    wanted = {"cursor": 2, f"only-{FIRST}": 1, f"only-{SECOND}": 1}
-    found = {key: sandbox.ask(POD, "GET", f"{local}/{key}").get("at") for key in wanted}
+    wanted = {"cursor": 3, f"only-{FIRST}": 1, f"only-{SECOND}": 1}
+    found = {key: sandbox.ask(POD, "GET", f"{file}/_local/{key}").get("at") for key in wanted}
     assert found == wanted
+
+
+def test_a_copy_whose_source_is_gone_gets_a_value_that_one_other_copy_was_still_changing(
+    make_sandbox: Make,
+) -> None:
+    sandbox, file = with_a_lost_source(make_sandbox)
+    cursor, readings = f"{file}/_local/cursor", list[Request]()
+    for pod in (FIRST, SECOND):
+        put(sandbox, pod, cursor, {"at": 2, "_rev": "0-1"})
+
+    def write_before_the_second_comparison(pod: str, request: Request) -> None:
+        if pod == SECOND and request.path.endswith(f"{file.split('%2F')[-1]}/_revs_limit"):
+            readings.append(request)
+            if len(readings) == 3:  # the first reading is for the baseline
+                sandbox.ask(SECOND, "PUT", cursor, {"at": 3, "_rev": "0-2"})
+
+    intercept(sandbox, write_before_the_second_comparison)
+    run(sandbox, "rebalance").expect(0)
+    assert ask(sandbox, POD, cursor)["at"] == 3
 
 
 @pytest.mark.parametrize("command", ["rebalance", "run"])
