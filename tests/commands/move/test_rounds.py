@@ -6,9 +6,13 @@ which the other copies lack.
 """
 
 import re
+import time
 
 import pytest
 
+from couchdiscover.commands.move.observe import MAX_CLOCK_SKEW_SECONDS
+from couchdiscover.commands.move.phases import REQUEST_SECONDS
+from couchdiscover.couch.reader import MOVE_RECORD
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.following import advised, assert_readable, stored_documents, succeed
@@ -248,3 +252,17 @@ def test_a_cancelled_drain_drops_no_copy(make_sandbox: Make) -> None:
     succeed(sandbox, "drain --cancel")
     assert layout(sandbox, "orders") == [[0, 1, 2]] * 2
     assert "moves_unfinished" not in run(sandbox, "check").problems
+
+
+@pytest.mark.parametrize(("age", "waits"), [(REQUEST_SECONDS / 2, True), (REQUEST_SECONDS, False)])
+def test_a_repeated_drain_allows_for_an_earlier_clock_that_was_behind(
+    make_sandbox: Make, age: float, waits: bool
+) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    succeed(sandbox, "drain --replicas=3")
+    record = ask(sandbox, "couchdb-3", MOVE_RECORD)
+    with sandbox.network.simulated():
+        left_at = time.time() - age - MAX_CLOCK_SKEW_SECONDS
+        put(sandbox, "couchdb-3", MOVE_RECORD, {**record, "time": left_at})
+    simulated_seconds = run(sandbox, "drain", "--replicas=3").expect(0).json["elapsed_seconds"]
+    assert (simulated_seconds >= REQUEST_SECONDS) is waits
