@@ -44,6 +44,16 @@ def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox: Make) -> No
     )
 
 
+def test_the_spread_is_not_blamed_if_a_new_cluster_has_nothing_worth_moving(
+    make_sandbox: Make,
+) -> None:
+    """A copy could move from couchdb-0 to couchdb-3 without narrowing the spread."""
+    sandbox = form_cluster(make_sandbox(3))
+    place(sandbox, "abca", "nodeName")
+    ended = run(sandbox, "scale", "--replicas=4").expect(0, "balanced as far as moves help")
+    assert "copy_shards" not in ended.step_kinds
+
+
 @pytest.mark.slow
 def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)

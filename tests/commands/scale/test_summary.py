@@ -13,6 +13,7 @@ from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from tests.cli.test_styles import on_terminal
 from tests.support.moves import dies_when_copies_are_named
 from tests.support.nodes import Make, ask, create_database_on
+from tests.support.places import place
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -202,3 +203,17 @@ def test_the_plan_fits_a_terminal(make_sandbox: Make, old: int, new: int) -> Non
 def test_new_pods_are_expected_on_the_only_kubernetes_node(make_sandbox: Make) -> None:
     """If the dry run placed them elsewhere, it would move a copy of every range to spread it."""
     assert_runs_as_planned(with_data(make_sandbox, 3), "scale --replicas=4", waits=1)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [("a", "aaa"), ("aba", "abab"), ("aba", "ababa"), ("abc", "abcde")]
+)
+def test_new_pods_are_expected_to_share_kubernetes_nodes_if_the_others_do(
+    make_sandbox: Make, before: str, after: str
+) -> None:
+    sandbox = with_data(make_sandbox, len(before))
+    place(sandbox, after, "nodeName")
+    words = "scale", f"--replicas={len(after)}"
+    pods = run(sandbox, *words, "--dry-run").json["summary"]["pods"]
+    run(sandbox, *words).expect(0)
+    assert Counter({pod["pod"]: pod["copies_after"] for pod in pods}) == copies_by_pod(sandbox)
