@@ -141,6 +141,17 @@ def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) ->
     assert session["info"]["authenticated"] == "cookie"
 
 
+def test_a_session_that_an_error_has_renewed_falls_back_to_the_password(api: Api) -> None:
+    opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=first; Path=/"})
+    conflict = Response(409, {"error": "conflict"}, {"set-cookie": "AuthSession=second; Path=/"})
+    ended = Response(401, {"error": "unauthorized"})
+    node = client(api, opened, conflict, ended, Response(200, ["_dbs", "a"]))
+    node.open_session()
+    assert node.files()
+    cookies = [request.headers.get("cookie") for request in api.requests]
+    assert cookies == [None, "AuthSession=first", "AuthSession=second", None]
+
+
 def test_a_session_replaces_the_password_until_it_expires(api: Api) -> None:
     """After an expired session, the request is sent again with user and password."""
     opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=c00kie; Path=/"})
