@@ -82,7 +82,7 @@ class StepRunner(Generic[OwnStep]):
         first step that is due has already been tried ``TRIES`` times, there can be side effects:
 
         * If the planner can do without the step, we warn, and replace the session's settings so
-          that later plans omit it.
+          that later plans omit it. The verdict becomes a ``Wait``, because it still has the step.
         * Otherwise, if its last attempt succeeded without an effect, we raise Incomplete.
         """
         if isinstance(verdict, Apply):
@@ -100,11 +100,16 @@ class StepRunner(Generic[OwnStep]):
         if due is None:
             return self._wait_after_last_try(steps)
         attempts = self._attempts.get(due, Attempts())
+        settings_of_plan = self._session.settings
         if attempts.count >= TRIES:
-            # New settings only affect the next plan, so even a skipped step is applied once more.
             self._skip_or_give_up(due, attempts.failure)
         if self._session.deadline.passed:
             return Wait(reason=f"No time is left to {due.describe().action}.")
+        # A step that is planned even with the new settings is needed after all, and is retried.
+        if self._session.settings != settings_of_plan:
+            return Wait(
+                reason=f"Planning again, after failing to {due.describe().action}.", pause=0
+            )
         return None
 
     def _is_due(self, step: Step) -> bool:

@@ -5,6 +5,7 @@ clients before it has joined the cluster.
 """
 
 from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover.engine.runner import TRIES
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.nodes import Make, fail_requests, intercept
@@ -55,6 +56,36 @@ def test_only_a_pod_goes_on_without_the_shared_settings(make_sandbox: Make) -> N
     run(sandbox, "--timeout=30s").expect(3, "but nothing changed")
     warnings = run(sandbox, pod=POD).expect(0).json["warnings"]
     assert "Failed to copy shared settings" in str(warnings)
+
+
+def fail_first_settings(sandbox: Sandbox, failures: int) -> list[Request]:
+    """Fails the first writes of a setting, and returns a list that collects all such writes."""
+    writes = list[Request]()
+
+    def fail(_: str, request: Request) -> Response | None:
+        if request.method != "PUT" or "/_config/" not in request.path:
+            return None
+        writes.append(request)
+        return Response(500, {"error": "unknown_error"}) if len(writes) <= failures else None
+
+    intercept(sandbox, fail)
+    return writes
+
+
+def test_a_step_that_was_reported_as_failed_is_not_sent_again(make_sandbox: Make) -> None:
+    """If it then succeeded, the warning would be wrong."""
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.replace(POD)
+    writes = fail_first_settings(sandbox, TRIES)
+    assert "Failed to copy shared settings" in str(run(sandbox, pod=POD).expect(0).json["warnings"])
+    assert len(writes) == TRIES
+
+
+def test_a_session_secret_that_the_setup_needs_is_tried_until_it_is_set(make_sandbox: Make) -> None:
+    sandbox = make_sandbox(2, secret=False)
+    writes = fail_first_settings(sandbox, 2 * TRIES + 1)
+    run(sandbox, pod="couchdb-1").expect(0)
+    assert len(writes) > 2 * TRIES + 1
 
 
 def test_a_pod_does_not_go_on_without_joining(make_sandbox: Make) -> None:
