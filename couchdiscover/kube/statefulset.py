@@ -238,7 +238,7 @@ class StatefulSet(Object):
         """Returns a container's volumes by mount path, with whether each is persistent or shared.
 
         A volume in the pod template is shared by all pods, unless Kubernetes creates it together
-        with the pod, or it is mounted with ``subPathExpr``, which can give each pod its own
+        with the pod, or it is mounted with a ``subPathExpr`` that could give each pod its own
         directory. A volumeClaimTemplate gives each pod its own volume, and overrides a volume with
         the same name.
         """
@@ -255,15 +255,35 @@ class StatefulSet(Object):
         for mount in container.volume_mounts:
             kind = kinds.get(mount.name, "")
             ends_with_pod = kind in _POD_LIFETIME_KINDS
+            has_own_folder = _could_differ_by_pod(mount.sub_path_expr, container)
             volumes[mount.mount_path] = Volume(
                 # A hostPath keeps the data only if the pod returns to the same machine.
                 persistent=None if kind == "hostPath" else not ends_with_pod,
                 # The kind, such as "nfs", if pods could use the same directory, and otherwise "".
-                shared="" if ends_with_pod or mount.sub_path_expr else kind,
+                shared="" if ends_with_pod or has_own_folder else kind,
                 read_only=mount.read_only or kind in _READ_ONLY_KINDS,
                 pvc_template=mount.name if mount.name in templates else "",
             )
         return volumes
+
+
+def _could_differ_by_pod(expression: str, container: Container) -> bool:
+    """Whether a ``subPathExpr`` uses a variable that is not known to be the same in all pods.
+
+    For example, ``$(POD_NAME)`` differs if it comes from the field ``metadata.name``. A variable is
+    the same if it has a fixed value, or comes from a Secret, a ConfigMap or the pod's namespace.
+    """
+    same = set[str]()
+    for variable in container.env:  # in order, because a value can use the variables before it
+        fields = {reference.field_path for reference in variable.value_from.values()}
+        if fields <= {"", "metadata.namespace"} and _variables_in(variable.value) <= same:
+            same.add(variable.name)
+    return not _variables_in(expression) <= same
+
+
+def _variables_in(text: str) -> set[str]:
+    """Returns the names of the variables that a text uses in the form ``$(NAME)``."""
+    return set(re.findall(r"\$\((.+?)\)", text))
 
 
 class StatefulSetList(Object):

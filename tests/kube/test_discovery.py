@@ -771,6 +771,35 @@ def test_where_the_data_is(
     assert (found.persistent, found.shared) == expected
 
 
+@pytest.mark.parametrize(
+    ("expression", "is_shared"),
+    [
+        ("data", True),
+        ("$(NAMESPACE)/$(FIXED)/$(SECRET)", True),
+        ("$(WITH_NAMESPACE)", True),
+        ("$(NAMESPACE)/$(POD)", False),
+        ("$(WITH_POD)", False),
+        ("$(UNKNOWN)", False),
+    ],
+)
+def test_a_sub_path_is_shared_if_it_is_the_same_in_all_pods(
+    expression: str, is_shared: bool
+) -> None:
+    env = [
+        from_field("POD", "metadata.name"),
+        from_field("NAMESPACE", "metadata.namespace"),
+        {"name": "FIXED", "value": "couchdb"},
+        {"name": "SECRET", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}},
+        {"name": "WITH_POD", "value": "a-$(POD)"},
+        {"name": "WITH_NAMESPACE", "value": "a-$(NAMESPACE)"},
+    ]
+    mounts = [{"name": "v", "mountPath": "/data", "subPathExpr": expression}]
+    container = parse({"name": "couchdb", "env": env, "volumeMounts": mounts}, Container)
+    spec = {"template": {"spec": {"volumes": [{"name": "v", "nfs": {}}]}}}
+    volumes = parse({"spec": spec}, statefulset.StatefulSet).volumes(container)
+    assert bool(volumes["/data"].shared) is is_shared
+
+
 # --- which StatefulSet ---
 
 HOST = "my-couch-2"
