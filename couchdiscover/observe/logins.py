@@ -92,6 +92,7 @@ class Logins(Struct):
     1. It asks ``blocking_failure``, and logs in only if that returns None.
     2. It calls ``count_failure`` for each of the credentials (current, former) that fail.
     3. If none were accepted, it calls ``schedule_retry``, which picks the pause from that count.
+       Otherwise it calls ``note_success``.
 
     For example, with three tries, the logins are sent after about 0, 1 and 6 seconds. If all three
     fail outside a rolling update, we give up on the pod until it gets another address.
@@ -175,6 +176,15 @@ class Logins(Struct):
         else:
             recent = [time for time in self.failure_times if now - time < LOCKOUT_SECONDS]
             self.failure_times = [*recent, now]
+
+    def note_success(self) -> None:
+        """Restores all tries, because the node has accepted a login.
+
+        CouchDB does not forget its own count after a success. But it keeps that count in memory,
+        and for each password hash (src/couch/src/couch_auth_lockout.erl). A node rejects the
+        accepted credentials only after a restart or with a new hash, so it then counts from zero.
+        """
+        self.failure_times = []
 
     def allow_new_credentials(self) -> None:
         """Allows an immediate login with changed credentials, unless we have already given up."""

@@ -11,9 +11,11 @@ import pytest
 from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_TRIES
 from couchdiscover_sandbox.couchdb.accounts import LOCKOUT_FAILURES
 from couchdiscover_sandbox.couchdb.node import SlowStart
+from couchdiscover_sandbox.http import Request
 from tests.support.nodes import Make, fail_requests, intercept
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.situations import configure
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
 COMMANDS = [
@@ -100,6 +102,24 @@ def test_a_new_node_gets_time_to_hash_its_password(
     assert most_failed_logins(sandbox) > 0
 
 
+def test_failed_logins_are_forgotten_once_the_node_has_accepted_one(make_sandbox: Make) -> None:
+    """The node starts again and again while we wait for its peer, and each start costs a login."""
+    sandbox = make_sandbox(2)
+    sandbox.stop("couchdb-0")
+    now = sandbox.network.now
+    starts = [now() + 15 * number for number in range(1, LOCKOUT_FAILURES + 2)]
+
+    def restart_when_due(_pod: str, request: Request) -> None:
+        if starts and "/statefulsets/" in request.path and now() >= starts[0]:
+            starts.pop(0)
+            restart_slowly(sandbox, WITHIN_THE_PAUSE)
+
+    intercept(sandbox, restart_when_due)
+    ended = run(sandbox, "--timeout=2m").expect(4, "couchdb-0")
+    assert (starts, most_failed_logins(sandbox) > LOCKOUT_FAILURES) == ([], True)
+    assert all(sent.status != 403 for sent in ended.requests), "the account was locked"
+
+
 def test_a_member_may_take_any_time_to_hash_its_password(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     restart_slowly(sandbox, MUCH_LONGER)
@@ -145,3 +165,23 @@ def test_the_password_replaces_a_failed_session_unless_it_was_rejected(
     sandbox = form_cluster(make_sandbox(1))
     intercept(sandbox, fail_requests("couchdb-0", path="/_session", status=status))
     assert f"POST /_session returned {status}" in run(sandbox, "check").expect(code).err
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        ("chttpd_auth/timeout", "3"),
+        ("chttpd/require_valid_user", "true"),
+        pytest.param("chttpd_auth/secret", "with ümlaut, and a comma", id="an unusual secret"),
+    ],
+)
+def test_a_pod_needs_no_login_to_a_peer_with_unusual_settings(
+    make_sandbox: Make, setting: str, value: str
+) -> None:
+    """The peer must accept the session that the pod signs."""
+    sandbox = form_cluster(make_sandbox(2))
+    configure(sandbox, sandbox.pods, setting, value)
+    ended = run(sandbox, pod=STARTING).expect(0)
+    to_peer = [sent for sent in ended.requests if sent.pod == "couchdb-0"]
+    assert {sent.status for sent in to_peer}.isdisjoint({401, 403})
+    assert not [sent for sent in to_peer if sent.path == "/_session" and sent.method == "POST"]
