@@ -170,6 +170,13 @@ def test_pods_with_the_same_cause_share_a_line(make_sandbox: Make, option: str) 
     assert text.count("connection refused") == 1
 
 
+def test_a_cause_that_a_warning_gives_gets_no_line_of_its_own(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    sandbox.stop("couchdb-2")
+    text = " ".join(" ".join(on_terminal(sandbox, "check", "--for=serving")).split())
+    assert text.count("connection refused") == 1
+
+
 def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox: Make) -> None:
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-2")
