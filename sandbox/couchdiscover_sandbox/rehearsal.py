@@ -262,7 +262,10 @@ class Rehearsal:
         causes: dict[str, list[str]] = {}
         for name, pod in self.sandbox.existing.items():
             if not self.sandbox.is_ready(name):
-                causes.setdefault(pod.trouble, []).append(name)
+                cause = (
+                    "`run` has not succeeded." if pod.initializing else "The readinessProbe fails."
+                )
+                causes.setdefault(pod.trouble or cause, []).append(name)
         for cause, names in causes.items():
             self.echo(f"Not Ready: {', '.join(names)}. {cause}".replace("\n", "\n  "))
         code = code or (4 if causes else 0)

@@ -187,3 +187,23 @@ def test_an_idle_container_with_the_image_of_couchdb() -> None:
     idle = {"image": "couchdb", "command": ["tini", "sleep", "infinity"]}
     code, output = rehearse(with_helper("containers", idle), "2m")
     assert code == 0, output
+
+
+def test_a_failing_readiness_probe_is_named() -> None:
+    objects = with_helper("containers", {})
+    spec = objects[-1]["spec"]
+    spec["replicas"] = 1
+    probe = {"httpGet": {"path": "/healthz", "port": 5984}}
+    spec["template"]["spec"]["containers"][0]["readinessProbe"] = probe
+    code, output = rehearse(objects, "20s")
+    assert code != 0
+    assert "The readinessProbe fails." in output, output
+
+
+def test_a_pod_whose_run_has_failed_does_not_blame_its_probe() -> None:
+    helper = {"image": "couchdiscover", "args": ["run", "--cluster-state=existing"]}
+    objects = with_helper("initContainers", helper)
+    objects[-1]["spec"]["replicas"] = 1
+    code, output = rehearse(objects, "5s")
+    assert code != 0
+    assert "`run` has not succeeded." in output, output
