@@ -98,14 +98,21 @@ def find_behind(sandbox: Sandbox, pod: str, counts: Mapping[str, int]) -> list[s
 
 @contextmanager
 def writing_to(sandbox: Sandbox, names: Sequence[str]) -> Iterator[None]:
-    """Keeps writing to random ones of these databases. Every other write is for the last one."""
+    """Keeps writing to random ones of these databases. Every other write is for the last one.
+
+    Fails if no write has succeeded, because the caller would then have tested an idle cluster.
+    Single failures are normal while a pod is replaced.
+    """
+    written = list[str]()
 
     def write(number: int) -> None:
         name = names[-1] if number % 2 else random.choice(names)
         ask(sandbox, sandbox.pods[0], f"/{name}", "POST", {})
+        written.append(name)
 
     with _repeating([write] if names else [], []):
         yield
+    assert written or not names, "no write has succeeded"
 
 
 def create_viewed(sandbox: Sandbox, documents: int) -> None:

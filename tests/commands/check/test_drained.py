@@ -8,9 +8,9 @@ import pytest
 from couchdiscover_sandbox.couchdb.documents import Document
 from tests.support.following import advised, assert_readable, stored_documents, succeed
 from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import Make
+from tests.support.nodes import Make, ask
 from tests.support.runs import run
-from tests.support.scaling import put_claim
+from tests.support.scaling import put_claim, with_data
 from tests.support.situations import make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
@@ -69,3 +69,19 @@ def test_the_table_calls_a_pod_drained_only_while_that_can_be_confirmed(make_san
         assert run(sandbox, *words).expect(0).json["nodes"][3]["status"] == "drained", words
     sandbox.stop("couchdb-1")
     assert run(sandbox, "check").json["nodes"][3]["status"] == "no copies"
+
+
+@pytest.mark.parametrize("has_lost_volume", [False, True])
+def test_a_drained_member_without_a_pod_does_not_disturb_a_starting_pod(
+    make_sandbox: Make, has_lost_volume: bool
+) -> None:
+    """The replicas were lowered, but no Job has removed the member yet."""
+    sandbox = with_data(make_sandbox, 4)
+    succeed(sandbox, "drain --replicas=3")
+    sandbox.scale(3)
+    pass_time(sandbox, 600)
+    uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
+    sandbox.replace("couchdb-2", data=not has_lost_volume)
+    assert "couchdb-3" not in str(run(sandbox, pod="couchdb-2").expect(0).json["warnings"])
+    assert ask(sandbox, "couchdb-2", "/")["uuid"] == uuid
+    succeed(sandbox, "check --wait")

@@ -1,0 +1,15 @@
+"""A helper that silently does nothing would let the tests that use it pass without their load."""
+
+import pytest
+
+from tests.support.nodes import Make
+from tests.support.refills import writing_to
+from tests.support.runs import form_cluster
+
+
+def test_the_writer_fails_if_none_of_its_writes_succeeds(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    with pytest.raises(AssertionError, match="no write"), writing_to(sandbox, ["missing"]):
+        pass
+    with writing_to(sandbox, []):  # nothing was asked for
+        pass
