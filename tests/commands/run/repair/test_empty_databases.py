@@ -38,7 +38,8 @@ def test_run_leaves_a_database_with_its_own_setting_to_rebalance(
     put(sandbox, FIRST, f"/_users/{setting}", value)
     before = ask(sandbox, FIRST, f"/_users/{setting}")
     sandbox.scale(3)
-    assert "couchdiscover rebalance" in str(run(sandbox).expect(0).json["warnings"])
+    run(sandbox).expect(0)
+    assert "copies_too_few" in run(sandbox, "check").problems
     assert [copies_by_range(sandbox, name) for name in ("_users", "_replicator")] == [{1}, {3}]
     run(sandbox, "rebalance").expect(0)
     sandbox.network.skip(60)
