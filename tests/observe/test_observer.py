@@ -10,13 +10,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import Node, Unavailability
+from couchdiscover.cluster.nodes import Config, Node, Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer, SetupState
 from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover.couch.shards import DBS, ShardFile, ShardMap
 from couchdiscover.kube.topology import Place, Volume
 from couchdiscover.net.address import Credentials
+from couchdiscover.observe.copies.file_settings import has_own_settings
 from couchdiscover.observe.copies.refill_indexes import RefillIndexes
 from couchdiscover.observe.copies.search import Depth
 from couchdiscover.observe.copies.watch import CopyWatch
@@ -274,6 +275,25 @@ def test_whether_only_this_node_has_an_empty_system_database(record: Node, is_bl
         bool(observe(FakeNodes(observation(record, size=1))).nodes[0].empty_system_databases)
         is is_blank
     )
+
+
+@pytest.mark.parametrize(
+    ("holder", "maintenance", "is_read"),
+    [
+        pytest.param(0, "", True, id="a node that serves"),
+        pytest.param(0, "true", False, id="maintenance mode"),
+        pytest.param(UNNAMED, "", False, id="a former name"),
+    ],
+)
+def test_the_purge_limit_is_requested_only_where_couchdb_can_answer(
+    holder: int | str, maintenance: str, is_read: bool
+) -> None:
+    config = Config({}, maintenance=maintenance, default_security="everyone")
+    record = node(0, 1, maps=users_on(holder), files=USERS_FILES, config=config)
+    nodes = FakeNodes(observation(record, size=1))
+    nodes[0].purge_limit = 5
+    reader = nodes.readers.of_pod(record.pod)
+    assert has_own_settings(reader, record, record.maps["_users"]) is is_read
 
 
 @pytest.mark.parametrize(
