@@ -54,10 +54,12 @@ class Excuse(Enum):
 
     PURGE_DURING_MOVE = "avoid purges during a move"
     PURGE_BETWEEN_RUNS = "deleted and then purged between a killed run and the next"
-    BUSY_WHILE_AWAY = "That is so with any replication"
+    WORN_WHILE_AWAY = "is then deleted, all while one pod is down"
+    WORN_IN_A_FILL = "more often than `_revs_limit`"
     READY_BEFORE_JOIN = "Keep clients away until the pod has joined"
     PEERS_DOWN = "It can then lack writes that only these peers have"
     SETTINGS_NOT_REPAIRED = "CouchDB never repairs local documents or `_revs_limit` on a node"
+    LIMIT_DURING_MOVE = "You have changed it during the move"
     LAST_COPY = "Only a backup brings back"
     ONE_VOLUME = "Writes that got status 202 can be"
     REMOVED_UNREAD = "it could have documents that no other pod has"
