@@ -6,9 +6,9 @@ ancestor of the deletion, so any replication between that file and a copy brings
 
 A move must remove such a revision before it continues to fill the file, or lists it in the shard
 map. But it cannot help if CouchDB is already replicating the file, or may do so at any time because
-the shard map lists it. Only these cases are excused (``Excuse.WORN_IN_A_FILL`` and
-``Excuse.WORN_WHILE_AWAY``). A file that merely waits outside the shard map is not, even if its node
-is down or the move was killed.
+a shard map lists it, if only that on the PVC of a removed pod. Only these cases are excused
+(``Excuse.WORN_IN_A_FILL``, ``Excuse.WORN_WHILE_AWAY`` and ``Excuse.LAST_WRITES_RETURN``). A file
+that merely waits outside the shard map is not, even if its node is down or the move was killed.
 """
 
 from couchdiscover.commands.move.internals import fill_placeholder
@@ -37,4 +37,5 @@ def could_return(cluster: Release, shards: ShardMap, name: str) -> bool:
     files = {node: nodes[node].volume.shards.get(path) for node in nodes}
     outdated = (node for node, file in files.items() if file and name in file.live)
     absent = {*map(cluster.name_of, cluster.pods)} - nodes.keys()
-    return any(map(is_in_use, (*outdated, *absent)))
+    is_abandoned = any(name in file.live for file in cluster.abandoned_copies(shards.name))
+    return is_abandoned or any(map(is_in_use, (*outdated, *absent)))
