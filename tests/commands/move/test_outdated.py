@@ -5,13 +5,16 @@ which the new copy was filled, and CouchDB would bring it back as a conflict. Ea
 client act at another moment at which the new copy is not in the shard map yet.
 """
 
+import json
 import math
 import time
 from collections.abc import Callable
 
 import pytest
 
+from couchdiscover.commands.move.apply.fills import TINY_FILES_PER_BATCH
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
+from couchdiscover.couch.answers import MOVES_KEY
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.copies import paths_by_pod, write
 from tests.support.nodes import Make, ask, intercept, put
@@ -29,6 +32,8 @@ SETTLED_SECONDS = 15
 replicates to the old ones, and a document can then come back as with any replication."""
 
 OUTAGE_SECONDS = 30
+
+ERROR = Response(500, {"error": "error", "reason": "of the test"})
 
 
 class Locks:
@@ -161,6 +166,85 @@ def test_a_document_stays_deleted_if_a_stuck_push_is_started_again(make_sandbox:
         return True
 
     locks.rebalance(lose_the_push)
+    locks.assert_stays_deleted()
+
+
+def test_a_repeated_fill_checks_a_tiny_file_that_waits_behind_others(make_sandbox: Make) -> None:
+    """The client acts while the first batch of tiny files is being copied for the second time."""
+    locks = Locks(make_sandbox)
+    sandbox, failed = locks.sandbox, list[Request]()
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    put(sandbox, OLD, f"/earlier?q={TINY_FILES_PER_BATCH + 2}")
+    configure(sandbox, sandbox.pods, "cluster/n", "3")
+    write(sandbox, "earlier", range(400))
+
+    def fail_and_then_act(_pod: str, request: Request) -> Response | None:
+        if not locks.is_settled():
+            return None
+        if not failed and "/_dbs/" in request.path:
+            failed.append(request)
+            return ERROR
+        if failed and "earlier" in request.path and request.path.endswith("/_bulk_docs"):
+            locks.update_often_and_delete()
+        return None
+
+    intercept(sandbox, fail_and_then_act)
+    run(sandbox, "rebalance").expect(0)
+    locks.assert_stays_deleted()
+
+
+@pytest.mark.parametrize(("is_purged", "code"), [(True, 0), (False, 6)])
+def test_after_a_failed_map_edit_only_an_outdated_revision_blocks_the_move(
+    make_sandbox: Make, is_purged: bool, code: int
+) -> None:
+    """Clients could have written to the new copy, so the run must no longer purge it."""
+    locks = Locks(make_sandbox, is_tiny=False)
+    sandbox, failed = locks.sandbox, list[Request]()
+
+    def fail_the_edit(_pod: str, request: Request) -> Response | None:
+        if failed or not request.path.endswith("/_dbs/_bulk_docs"):
+            return None
+        moves = {each["_id"]: each.get(MOVES_KEY) for each in json.loads(request.body)["docs"]}
+        if NEW not in str(moves.get("locks")):
+            return None
+        failed.append(request)
+        if is_purged:
+            revision = sandbox.ask(OLD, "GET", "/locks/busy")["_rev"]
+            sandbox.ask(OLD, "POST", "/locks/_purge", {"busy": [revision]})
+        else:
+            locks.update_often_and_delete()
+        return ERROR
+
+    intercept(sandbox, fail_the_edit)
+    run(sandbox, "rebalance").expect(code)
+    sandbox.network.skip(60)
+    assert failed
+    assert all("_rev" not in sandbox.ask(pod, "GET", "/locks/busy?r=3") for pod in sandbox.pods)
+
+
+@pytest.mark.parametrize("new_writes", [0, 2])
+def test_a_long_check_counts_as_progress_and_ends_although_clients_write(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, new_writes: int
+) -> None:
+    """Small, slow pages stand for a source with very many recent changes."""
+    monkeypatch.setattr("couchdiscover.commands.move.apply.outdated.REVISIONS_PAGE", 2)
+    locks = Locks(make_sandbox, is_tiny=False)
+    sandbox, pages = locks.sandbox, list[Request]()
+
+    def write_much(_pod: str, request: Request) -> None:
+        if locks.is_settled():
+            locks.update_often_and_delete()
+            write(sandbox, "locks", range(120))
+        if "locks" in request.path and request.query.get("limit") == "2":
+            pages.append(request)
+            assert len(pages) < 1000, "the check does not end"
+            sandbox.network.skip(3)
+            for _ in range(new_writes):
+                sandbox.ask(OLD, "POST", "/locks", {})
+
+    intercept(sandbox, write_much)
+    run(sandbox, "rebalance", "--timeout=150s").expect(0)
+    assert len(pages) >= 60
     locks.assert_stays_deleted()
 
 

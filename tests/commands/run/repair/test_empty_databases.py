@@ -13,7 +13,7 @@ from tests.support.copies import ANN_ONLY, of_copies
 from tests.support.nodes import Make, ask, finish_setup, intercept, put
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.situations import configure, restart_with_own_name
 
 FIRST = "couchdb-0"
 
@@ -81,6 +81,26 @@ def test_a_public_database_is_empty_if_new_files_are_public_too(make_sandbox: Ma
     configure(sandbox, sandbox.pods, "couchdb/default_security", "everyone")
     run(sandbox).expect(0)
     assert [copies_by_range(sandbox, name) for name in ("_users", "_replicator")] == [{3}, {1}]
+
+
+def test_no_copy_is_added_if_new_files_would_get_other_permissions(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(1))
+    configure(sandbox, [FIRST], "couchdb/default_security", "everyone")
+    put(sandbox, FIRST, "/_users/_security", {})
+    sandbox.scale(3)
+    run(sandbox).expect(0)
+    assert copies_by_range(sandbox, "_users") == {1}
+
+
+def test_a_renamed_new_node_joins_although_a_script_has_set_its_permissions(
+    make_sandbox: Make,
+) -> None:
+    """The node still lists its old name as a member, which does not make it part of a cluster."""
+    sandbox = make_sandbox(2, pod_options={"couchdb-1": {"name": "couchdb@127.0.0.1"}})
+    finish_setup(sandbox, "couchdb-1")
+    put(sandbox, "couchdb-1", "/_users/_security", ANN_ONLY)
+    restart_with_own_name(sandbox, "couchdb-1")
+    run(sandbox).expect(0)
 
 
 def test_a_new_node_joins_although_a_script_has_set_its_permissions(make_sandbox: Make) -> None:
