@@ -50,6 +50,7 @@ def test_run_leaves_a_database_with_its_own_setting_to_rebalance(
 @pytest.mark.moves
 def test_a_scale_up_from_one_node_keeps_the_permissions(newest_or_real: Make) -> None:
     sandbox = form_cluster(newest_or_real(1))
+    configure(sandbox, [FIRST], "couchdb/users_db_security_editable", "true")
     securities = {"_users": {}, "_replicator": ANN_ONLY}
     for name, security in securities.items():
         put(sandbox, FIRST, f"/{name}/_security", security)

@@ -60,6 +60,7 @@ class Excuse(Enum):
     PEERS_DOWN = "It can then lack writes that only these peers have"
     SETTINGS_NOT_REPAIRED = "CouchDB never repairs local documents or `_revs_limit` on a node"
     LIMIT_DURING_MOVE = "You have changed it during the move"
+    LIMIT_AT_THE_END = "Until its move is finished, a new copy has the default limit"
     EMPTY_COPIES_ANSWER = "The empty copies answer clients for longer"
     LAST_COPY = "Only a backup brings back"
     ONE_VOLUME = "Writes that got status 202 can be"
