@@ -196,17 +196,26 @@ class Lease(Lock):
 
     def renew_if_due(self) -> None:
         """Renews the lease if that is due. A failed request is left for the next ``confirm`` to
-        detect."""
-        if self._stop_message is not None:
-            raise Incomplete(self._stop_message)
-        is_due = self._state.is_held and self._clock.now() - self._tried_at >= RENEWAL_CHECK_SECONDS
-        # If another thread is using the connection, leave the renewal to a later call.
-        if is_due and self._mutex.acquire(blocking=False):
+        detect.
+
+        Each request of the run is preceded by this. If another thread is already renewing, we go on
+        without waiting, unless the lease could have expired, as after a pause of the process. Our
+        request could then overtake the news that another run has taken over.
+        """
+        could_have_expired = self._clock.now() - self._renewed_at >= LEASE_SECONDS
+        if self._is_due() and self._mutex.acquire(blocking=could_have_expired):
             try:
                 with contextlib.suppress(CouchFailure):
-                    self._renew()
+                    if self._is_due():  # unless the other thread has just tried
+                        self._renew()
             finally:
                 self._mutex.release()
+        if self._stop_message is not None:
+            raise Incomplete(self._stop_message)
+
+    def _is_due(self) -> bool:
+        is_active = self._state.is_held and self._stop_message is None
+        return is_active and self._clock.now() - self._tried_at >= RENEWAL_CHECK_SECONDS
 
     def confirm(self) -> None:
         """Checks that this run still holds the lease, and renews it. Raises CouchFailure if that
