@@ -9,21 +9,11 @@ from couchdiscover.commands.move import phases
 from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN, Stage, Wait
 from couchdiscover.output.listing import LONGEST
 from couchdiscover_sandbox.http import Request, Response
+from tests.support.moves import with_databases
 from tests.support.nodes import Make, intercept, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.runs import run
 
 TIMEOUT = "--timeout=5s"
-
-
-def with_databases(sandbox: Sandbox, *names: str) -> Sandbox:
-    """Returns two nodes. If the sandbox had one, the second still needs its copies."""
-    form_cluster(sandbox)
-    for name in names:
-        put(sandbox, "couchdb-0", f"/{name}?q=1")
-        put(sandbox, "couchdb-0", f"/{name}/first", {})
-    sandbox.scale(2)
-    return form_cluster(sandbox)
 
 
 def test_a_move_names_the_stuck_database_first(make_sandbox: Make) -> None:

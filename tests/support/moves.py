@@ -8,9 +8,21 @@ from collections.abc import Callable
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.guard import Guard
+from tests.support.nodes import put
+from tests.support.runs import form_cluster
 from tests.support.sandbox import Sandbox
 
 NO_SPACE = Response(500, {"error": "{{badmatch,{error,enospc}},\n [{couch_bt_engine,commit_data,1"})
+
+
+def with_databases(sandbox: Sandbox, *names: str) -> Sandbox:
+    """Returns two nodes with tiny databases. If the sandbox had one node, the second lacks them."""
+    form_cluster(sandbox)
+    for name in names:
+        put(sandbox, "couchdb-0", f"/{name}?q=1")
+        put(sandbox, "couchdb-0", f"/{name}/first", {})
+    sandbox.scale(2)
+    return form_cluster(sandbox)
 
 
 def dies_when_copies_are_named(sandbox: Sandbox) -> None:

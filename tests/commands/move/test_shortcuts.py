@@ -11,7 +11,7 @@ import pytest
 from couchdiscover.commands.move.apply import pushes
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.moves import fill_volume
+from tests.support.moves import fill_volume, with_databases
 from tests.support.nodes import Make, create_database_on, has_equal_copies, intercept, put
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
@@ -28,12 +28,7 @@ Matches = Callable[[Request], bool]
 
 def with_new_node(make_sandbox: Make) -> Sandbox:
     """Returns two nodes, of which the second needs a copy of each of the tiny ``DATABASES``."""
-    sandbox = form_cluster(make_sandbox(1))
-    for database in DATABASES:
-        put(sandbox, "couchdb-0", f"/{database}?q=1")
-        put(sandbox, "couchdb-0", f"/{database}/first", {})
-    sandbox.scale(2)
-    return form_cluster(sandbox)
+    return with_databases(make_sandbox(1), *DATABASES)
 
 
 def reads_orders(request: Request) -> bool:
