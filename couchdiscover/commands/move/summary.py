@@ -51,7 +51,7 @@ class Forecast(Struct, frozen=True):
     joining: Mapping[str, str] = {}
     """The pods that do not exist yet, by the made-up node names that the ``moves`` use."""
     removed: NodeNames = frozenset()
-    """The nodes that leave the cluster. They lose all copies, even those that no move takes."""
+    """The nodes that leave the cluster. All of their copies disappear, whether moved or not."""
 
 
 class _Load(NamedTuple):

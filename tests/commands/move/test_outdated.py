@@ -204,7 +204,8 @@ def test_after_a_failed_map_edit_only_an_outdated_revision_blocks_the_move(
     def fail_the_edit(_pod: str, request: Request) -> Response | None:
         if failed or not request.path.endswith("/_dbs/_bulk_docs"):
             return None
-        moves = {each["_id"]: each.get(MOVES_KEY) for each in json.loads(request.body)["docs"]}
+        shard_maps = json.loads(request.body)["docs"]
+        moves = {shard_map["_id"]: shard_map.get(MOVES_KEY) for shard_map in shard_maps}
         if NEW not in str(moves.get("locks")):
             return None
         failed.append(request)

@@ -49,7 +49,7 @@ class LeaseNode:
     ("pause", "second_thread_stops"),
     [
         pytest.param(LEASE_SECONDS, True, id="the lease could have expired"),
-        pytest.param(RENEWAL_CHECK_SECONDS, False, id="an ordinary renewal holds nobody up"),
+        pytest.param(RENEWAL_CHECK_SECONDS, False, id="the lease is still valid"),
     ],
 )
 def test_a_thread_waits_for_the_renewal_only_if_the_lease_could_have_expired(

@@ -174,5 +174,5 @@ def test_a_push_that_keeps_starting_over_times_out(make_sandbox: Make, command: 
     send_attachments(sandbox, seconds=15, arrives=False)
     started = sandbox.network.now()
     ended = run(sandbox, command, TIMEOUT).expect(4)
-    assert sandbox.network.now() - started > 4 * 15, "a second sending is no fault yet"
+    assert sandbox.network.now() - started > 4 * 15, "the first repeats must count as progress"
     assert "copying: 0 kB left" not in ended.err
