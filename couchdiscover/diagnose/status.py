@@ -57,9 +57,10 @@ def status_of(observation: Observation, pod: str) -> NodeStatus:
         NodeStatus.RENAMED: pod in renamed_pods(observation),
         NodeStatus.NOT_JOINED: not _has_joined(observation, node),
         # `is_refilling`: `run` keeps it in maintenance mode while CouchDB refills its lost volume.
-        NodeStatus.REFILLING: node.is_refilling or (has_lost_volume and is_behind),
-        # If a drain is taking the pod out of the Service (`is_leaving`), we show the drain instead.
-        NodeStatus.MAINTENANCE: is_out_of_service and not node.is_leaving,
+        NodeStatus.REFILLING: node.is_refilling
+        or (has_lost_volume and (is_behind or node.awaits_opening)),
+        # The mode is ours if a drain has set it (`is_leaving`), or if a new volume starts in it.
+        NodeStatus.MAINTENANCE: is_out_of_service and not (node.is_leaving or node.awaits_opening),
         NodeStatus.DISCONNECTED: not (node.members & observation.available_names) <= node.connected,
         NodeStatus.DAMAGED: has_damaged_copies,
         NodeStatus.BEING_DRAINED: node.is_leaving
@@ -134,7 +135,7 @@ def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
     # must have been set up by somebody, and not just by itself through `single_node`
     # (`has_seen_setup`), and must not be recovering from a lost volume (`is_refilling`).
     has_all_maps = not observation.unavailable or any(
-        other.has_seen_setup and other.maps and not other.is_refilling
+        other.has_seen_setup and other.maps and not other.is_closed_by_us
         for other in observation.nodes
     )
     if not names or not has_all_maps or pod in renamed_pods(observation):

@@ -144,7 +144,7 @@ def _sandbox(
     container = couchdb_container(spec)
     names = [v.value for v in container.env if v.name == "NODENAME"] if container else []
     domain = re.search(r"\.svc\.([a-z0-9.-]*[a-z0-9])", "".join(names))
-    return Sandbox(
+    sandbox = Sandbox(
         manifests=manifests,
         statefulset=statefulset["metadata"]["name"],
         namespace=statefulset["metadata"]["namespace"],
@@ -156,6 +156,9 @@ def _sandbox(
         beside=beside,
         pace=pace,
     )
+    scripts = (word for init in spec.template.spec.init_containers for word in init.command)
+    sandbox.closes_new_volumes = any("new_volume = true" in script for script in scripts)
+    return sandbox
 
 
 def _find_invocation(manifests: Manifests, chosen: Object) -> Invocation | None:
@@ -213,7 +216,8 @@ class Rehearsal:
         pod = sandbox.create(name)
         kind = self.invocation.kind if self.invocation and sandbox is self.sandbox else "Job"
         spec = sandbox.spec.template.spec
-        pod.initializing = kind in ("initContainer", "postStart")
+        if kind in ("initContainer", "postStart"):
+            sandbox.initialize(name)
         if kind == "postStart" and not spec.init_containers:
             pod.phase = "pending"  # Kubernetes publishes no address before the hook has ended
         if kind != "initContainer" or couchdb_container(sandbox.spec) in spec.init_containers:
@@ -232,8 +236,8 @@ class Rehearsal:
 
     def _release(self, name: str) -> None:
         """Continues the start of a pod after couchdiscover has succeeded in it."""
-        pod = self.sandbox.existing[name]
-        pod.initializing, pod.phase = False, "running"
+        self.sandbox.existing[name].phase = "running"
+        self.sandbox.end_initialization(name)
         self.sandbox.start(name)
 
     # --- output ---

@@ -46,6 +46,7 @@ COMMANDS_BY_PLACE = {
     "commands/check/": "check rebalance drain scale",
     "commands/move/": "rebalance drain scale",
     "commands/move/goals.py:chosen_pods": "drain",  # the other commands choose only existing pods
+    "commands/run/empty_nodes.py": "run plan",
     "commands/run/readiness.py": "run plan",
     "commands/scale/": "scale",
     "diagnose/finders.py:how_to_complete": "run",  # a part of `couchdiscover run --all-copies`

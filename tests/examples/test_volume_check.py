@@ -15,7 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.helm import CLUSTER_CHART
+from couchdiscover_sandbox.couchdb.config import NEW_VOLUME
+from couchdiscover_sandbox.image import parse_ini
+from tests.support.helm import CLUSTER_CHART, render
 
 SCRIPT = (CLUSTER_CHART / "files" / "check-volume.sh").read_text()
 MAPS, SHARD = "_dbs.couch", "shards/00000000-ffffffff/orders.1700000000.couch"
@@ -109,3 +111,29 @@ def test_files_that_were_moved_aside_get_advice_for_one_pod(volume: Path) -> Non
 def test_a_volume_of_another_user_is_refused(volume: Path) -> None:
     put(volume, "")
     assert "chown -R" in check(volume, Values(), mode=0o555)
+
+
+def test_a_volume_starts_closed_until_idle_has_run(volume: Path, tmp_path: Path) -> None:
+    pod = render(CLUSTER_CHART)["StatefulSet/db-couchdb"]["spec"]["template"]["spec"]
+    copy_config, idle = (pod[kind][0]["command"][2] for kind in ("initContainers", "containers"))
+    ini, saved = tmp_path / "00-new-volume.ini", tmp_path / "docker.ini"
+
+    def starts_closed() -> bool:
+        ini.unlink(missing_ok=True)
+        script = copy_config.rpartition("cp -R")[0]  # the image's files are not here
+        places = {"VOLUME": str(volume), "DATA": str(volume), "LOCAL_D": str(tmp_path)}
+        subprocess.run(["sh", "-c", script], env={"PATH": os.defpath, **places}, check=True)
+        return ini.exists() and parse_ini(ini.read_text()) == NEW_VOLUME
+
+    assert starts_closed()
+    put(volume, "")
+    saved.touch()
+    assert starts_closed(), "the pod has restarted during a refill"
+    assert not saved.exists()
+
+    script = idle.replace(" /data/", f" {volume}/").replace(" /local.d/", f" {tmp_path}/")
+    subprocess.run(["sh", "-c", script.replace("sleep infinity", "true")], check=True)
+    assert ini.read_text() == ""
+    saved.touch()
+    assert not starts_closed()
+    assert saved.exists()

@@ -39,24 +39,11 @@ for number, database in enumerate(itertools.cycle(databases)):
 
 
 @contextmanager
-def writing_client(
-    namespace: Namespace,
-    pod: str,
-    service: str,
-    databases: Sequence[str] = DATABASES,
-    least_share: float = 0.8,
-) -> Iterator[Counter[str]]:
-    """Runs the client during the block, then asserts that ``pod`` lists each acknowledged document.
+def client_pod(namespace: Namespace, pod: str, script: str, *arguments: str) -> Iterator[list[str]]:
+    """Runs a Python script during the block, with the security context of CouchDB's ``pod``.
 
-    More than ``least_share`` of the writes must have been acknowledged. The yielded counter is
-    filled when the block ends, with the number of writes per HTTP status ("refused" for a refused
-    connection, and "0" for any other missing response).
+    The yielded list is filled when the block ends, with the lines that the script has printed.
     """
-    statuses = Counter[str]()
-    for database in databases:
-        assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
-        assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
-    namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)  # unless it exists
     spec = namespace.get("pod", pod)["spec"]
     (couchdb,) = (
         container
@@ -66,8 +53,8 @@ def writing_client(
     container = {
         "name": "client",
         "image": namespace.images[OUR_IMAGE],
-        "command": ["/opt/couchdiscover/bin/python3", "-c", WRITER, f"http://{service}:5984"],
-        "args": databases,
+        "command": ["/opt/couchdiscover/bin/python3", "-c", script],
+        "args": arguments,
         "resources": {
             "requests": {"cpu": "10m", "memory": "32Mi"},
             "limits": {"cpu": "1", "memory": "128Mi"},
@@ -86,9 +73,34 @@ def writing_client(
     }
     namespace.kubectl("create", "--filename=-", text=json.dumps(client))
     namespace.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
-    yield statuses
-    writes = [line.split() for line in namespace.kubectl("logs", "client").splitlines()]
+    lines = list[str]()
+    yield lines
+    lines += namespace.kubectl("logs", "client").splitlines()
     namespace.kubectl("delete", "pod", "client", "--grace-period=1")
+
+
+@contextmanager
+def writing_client(
+    namespace: Namespace,
+    pod: str,
+    service: str,
+    databases: Sequence[str] = DATABASES,
+    least_share: float = 0.8,
+) -> Iterator[Counter[str]]:
+    """Runs the client during the block, then asserts that ``pod`` lists each acknowledged document.
+
+    More than ``least_share`` of the writes must have been acknowledged. The yielded counter is
+    filled when the block ends, with the number of writes per HTTP status ("refused" for a refused
+    connection, and "0" for any other missing response).
+    """
+    statuses = Counter[str]()
+    for database in databases:
+        assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
+        assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
+    namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)  # unless it exists
+    with client_pod(namespace, pod, WRITER, f"http://{service}:5984", *databases) as lines:
+        yield statuses
+    writes = [line.split() for line in lines]
     acknowledged = {(database, name) for status, database, name, _ in writes if status[0] == "2"}
     print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
     print(_describe_counts(writes))  # noqa: T201

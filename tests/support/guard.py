@@ -28,6 +28,7 @@ DRAWS = max(1, int(os.environ.get("COUCHDISCOVER_DRAWS", "1")))
 """The factor by which the slow tests multiply their number of random cases."""
 SEED = os.environ.get("COUCHDISCOVER_SEED", "5")
 
+PERSIST = "x-couch-persist"
 UNNECESSARY = "it changes nothing"
 """The reason that a check returns for a write that is harmless but has no effect."""
 
@@ -206,6 +207,11 @@ class Guard:
         in a drain, the mode may end only after the volume has been refilled.
         """
         owner = node.config.get("couchdiscover", "maintenance")
+        new_volume = node.config.get("couchdiscover", "new_volume")
+        if new_volume and request.json() == "false" and request.headers.get(PERSIST) != "false":
+            return self._check_opening(node)
+        if new_volume and not owner and node.config.write_error:
+            return UNNECESSARY  # the same value again, after CouchDB could not save it
         is_leaving = owner == "drain"
         if owner == "refilled" and node.maintenance == request.json() == "false":
             return UNNECESSARY  # another run has just ended it
@@ -213,9 +219,13 @@ class Guard:
         owners = ("refill", "refilled") if request.json() == "true" else ("refill",)
         if owner not in owners and not is_leaving:
             return "the mode is not marked as couchdiscover's"
-        if request.headers.get("x-couch-persist") != "false":
+        if request.headers.get(PERSIST) != "false":
             return "the mode would outlast a restart"
         return self._check_marker(node) if request.json() == "false" and not is_leaving else ""
+
+    def _check_opening(self, node: Node) -> str:
+        """Checks the end of the mode in which a node has started on a new volume."""
+        return self._check_marker(node) if node.maintenance == "true" else UNNECESSARY
 
     @staticmethod
     def _check_setting(node: Node, section: str, key: str, request: Request) -> str:

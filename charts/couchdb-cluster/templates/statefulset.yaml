@@ -88,8 +88,11 @@ spec:
             - -c
             - |
               {{- .Files.Get "files/check-volume.sh" | trim | nindent 14 }}
-              cp -R /opt/couchdb/etc/local.d/. /local.d
+              {{- .Files.Get "files/close-new-volume.sh" | trim | nindent 14 }}
+              cp -R /opt/couchdb/etc/local.d/. "$LOCAL_D"
           env:
+            - name: LOCAL_D
+              value: /local.d
             - name: VOLUME
               value: /volume
             - name: DATA
@@ -214,15 +217,32 @@ spec:
               readOnly: true
       containers:
         # A pod needs at least one ordinary container. Kubernetes stops sidecars such as CouchDB only after this
-        # container, so its delay on SIGTERM gives the Service time to stop routing to the pod.
+        # container, so its delay on SIGTERM gives the Service time to stop routing to the pod. It starts after
+        # couchdiscover has succeeded, so it also undoes what copy-config has prepared for a new volume. It only empties
+        # the ini file, because the running CouchDB can still refer to that file.
         - name: idle
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command: [sh, -c, "trap 'sleep 3; exit 0' TERM; sleep infinity & wait"]
+          command:
+            - sh
+            - -c
+            - |
+              trap 'sleep 3; exit 0' TERM
+              rm -f /data/.new-volume
+              truncate -c -s 0 /local.d/00-new-volume.ini
+              sleep infinity & wait
           securityContext:
             {{- include "couchdb-cluster.override" (list $readOnly .Values.containerSecurityContext) | nindent 12 }}
           resources:
             {{- include "couchdb-cluster.initResources" . | nindent 12 }}
+          volumeMounts:
+            - name: local-config
+              mountPath: /local.d
+            - name: data
+              mountPath: /data
+              {{- with .Values.storage.subPath }}
+              subPath: {{ quote . }}
+              {{- end }}
         {{- with .Values.sidecars }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

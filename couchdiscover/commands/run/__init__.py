@@ -8,6 +8,7 @@ Read ``plan.py`` first, which decides what is left to do. The other files are:
 
 * ``steps.py`` and ``apply.py``: the possible changes, and the requests that make them.
 * ``readiness.py`` and ``blocking.py``: whether a pod may become Ready.
+* ``empty_nodes.py``: how long a node on a new volume is kept from clients.
 * ``command.py``: the entry point, which hands these parts to the loop in ``engine/``.
 * ``creation_lock.py``: keeps two runs from creating databases at the same time.
 * ``repair/``: completes the shard copies of a node that was down or has lost its volume.

@@ -25,6 +25,12 @@ Sections = dict[str, dict[str, str]]
 DEFAULT: Sections = {"chttpd": {"bind_address": LOOPBACK[0]}}
 """The settings in CouchDB's default.ini that matter here."""
 
+NEW_VOLUME: Sections = {
+    "couchdb": {"maintenance_mode": "true"},
+    "couchdiscover": {"new_volume": "true"},
+}
+"""The ini file with which couchdiscover's chart starts a node on a new volume."""
+
 
 def ini_value(text: str) -> str:
     """Returns a value as CouchDB reads it from an ini file; "" means that it is not set.
@@ -88,6 +94,8 @@ class Config:
         """The Erlang error with which writes to the ini file fail, such as ``erofs``. It is empty
         if they succeed."""
         self._stored = copy.deepcopy(sections)
+        self.first_file: Sections = {}
+        """An ini file that is read at the next start, and that all stored settings override."""
         admins = sections.get("admins", {}).items()
         self.plain_passwords = {user: text for user, text in admins if not is_hashed(text, old=old)}
         """The passwords that the ini files contain in plain text until the node's first start."""
@@ -99,6 +107,8 @@ class Config:
         for user, value in self._stored.get("admins", {}).items():
             self._stored["admins"][user] = hash_password(value, old=self._old)
         self.sections = copy.deepcopy(self._stored)
+        for section, values in self.first_file.items():
+            self.sections[section] = values | self.sections.get(section, {})
 
     def get(self, section: str, key: str, default: str | None = None) -> str | None:
         """Returns a value, or the default."""

@@ -82,6 +82,7 @@ class Cluster:
 
     def install(self) -> None:
         """Starts all pods together, so that they form a cluster."""
+        self.sandbox.closes_new_volumes = bool(self._settings.wait)
         for pod in self.sandbox.existing.values():
             pod.initializing = True
         for started in [self._threads.submit(self._start, pod) for pod in self.sandbox.pods]:
@@ -149,13 +150,13 @@ class Cluster:
         """Starts a pod's node and its initContainer. Returns None if the pod is not Ready."""
         self._journal.say(f"{pod} starts")
         self.sandbox.set_phase(pod, "running")
+        self.sandbox.initialize(pod)
         self.node(pod).start(wait=False)
         wait_until(lambda: self._closing.is_set() or self._accepts_connections(pod), pause=0.2)
         words = RUN if self._settings.wait else (*RUN, "--no-wait-for-copies")
         if (success := self.run_until_done(words, pod, killed)) is None:
             return None
-        self.sandbox.existing[pod].initializing = False
-        self.sandbox.set_phase(pod, "running")  # publishes that the pod is Ready
+        self.sandbox.end_initialization(pod)
         self._serving.add(pod)
         return Start(pod, *success)
 

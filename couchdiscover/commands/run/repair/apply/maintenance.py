@@ -2,11 +2,12 @@
 
 CouchDB does not record who has set ``maintenance_mode``, and we must not end a mode that an
 administrator has set. So a second setting stores the *owner*: which of our activities, not which
-run, has set the mode. We end only modes that we own. Neither setting is persisted, so both vanish
-together when CouchDB restarts. The owners are:
+run, has set the mode. We end only modes that we own. When we begin a mode, neither setting is
+persisted, so both vanish together when CouchDB restarts. The owners are:
 
 | owner        | ``owner.mode`` | meaning                                                       |
 |--------------|----------------|---------------------------------------------------------------|
+| START        | "true"         | the pod's ini file sets the mode, because the volume is new   |
 | REFILL       | "true"         | clients must not read a new, empty volume until it is filled  |
 | DRAIN        | "nolb"         | only ``/_up`` fails, which takes the pod out of the Service   |
 | ENDED_REFILL | "false"        | the refill's mode has ended, and no run should start it again |
@@ -16,10 +17,15 @@ The two settings cannot be written atomically, and no run would ever end a mode 
 without an owner. The writes are therefore ordered so that the owner survives if a run is killed, or
 if two runs overlap. One gap remains when both happen at once (see ``end_maintenance``).
 
+A mode from the pod's ini file would return with each restart of CouchDB's container, which does not
+repeat the initContainer that could end it. So the end of that mode is persisted, also if a refill
+has taken the mode over in the meantime.
+
 The functions raise CouchFailure if a request fails.
 """
 
-from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, MaintenanceOwner
+from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, NEW_VOLUME, MaintenanceOwner
+from couchdiscover.commands.run.repair.apply.saving import save_setting
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.config import config_of
 
@@ -42,8 +48,14 @@ def end_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
     config = config_of(writer.config())
     if config.maintenance_owner is not owner:
         return  # the node has restarted, or another run was faster
-    if config.maintenance == owner.mode:
+    if config.starts_in_maintenance:
+        # The mode goes first, because without NEW_VOLUME it would pass for the operator's.
+        save_setting(writer, *MODE_SETTING, "false", is_secret=False)
+        save_setting(writer, *NEW_VOLUME, "false", is_secret=False)
+    elif config.maintenance == owner.mode:
         writer.set_in_memory(*MODE_SETTING, "false")
+    if owner is MaintenanceOwner.START:
+        return  # NEW_VOLUME was its only record
     # After a refill, leave ENDED_REFILL behind, so that a later run does not put the
     # node back into maintenance mode for the same lost volume.
     after = MaintenanceOwner.ENDED_REFILL if owner.is_refill else MaintenanceOwner.NONE

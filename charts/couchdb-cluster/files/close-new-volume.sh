@@ -1,0 +1,7 @@
+# Starts CouchDB in maintenance mode on a new volume, because peers would read the empty copies of a lost volume at once.
+# The hidden file keeps the volume "new" until couchdiscover has succeeded on it, and the container idle deletes it.
+if ! has_data "$folder" || [ -e "$DATA/.new-volume" ]; then
+  touch "$DATA/.new-volume"
+  rm -f "$LOCAL_D/docker.ini" # after a reboot, it could still record the end of an earlier mode
+  printf '%s\n' '[couchdb]' 'maintenance_mode = true' '[couchdiscover]' 'new_volume = true' >"$LOCAL_D/00-new-volume.ini"
+fi

@@ -1,0 +1,390 @@
+"""A node on a new volume starts in maintenance mode, and ``run`` opens or refills it.
+
+What could go wrong: clients read the empty copies of a lost volume, a node stays closed although
+its pod's run has ended, or a command takes the mode for the operator's.
+"""
+
+import itertools
+from collections.abc import Callable, Iterator
+from functools import partial
+
+import pytest
+
+from couchdiscover_sandbox.http import Answer, Request
+from couchdiscover_sandbox.testbed import Phase, Proceed
+from tests.support.guard import Guard
+from tests.support.nodes import (
+    DOCUMENTS,
+    Make,
+    ask,
+    create_documents,
+    fail_requests,
+    has_equal_copies,
+    intercept,
+    make_statefulset_old,
+    send_request,
+    start_in_order,
+    stop_pods,
+)
+from tests.support.refills import create_viewed, using_views
+from tests.support.runs import form_cluster, run, start
+from tests.support.sandbox import Sandbox
+from tests.support.scheduler import KILLED, Scheduler, run_together
+from tests.support.waiting import wait_until
+
+POD = "couchdb-2"
+MODE = "/_node/_local/_config/couchdb/maintenance_mode"
+QUICK = "--timeout=3s"
+
+
+def start_like_the_chart(sandbox: Sandbox, pod: str, *, empty: bool = False) -> None:
+    """Replaces a pod by one of our chart, up to the moment in which ``run`` would begin."""
+    sandbox.closes_new_volumes = True
+    sandbox.stop(pod)
+    sandbox.wipe(pod, data=empty)
+    sandbox.initialize(pod)
+    sandbox.start(pod)
+
+
+def is_open(sandbox: Sandbox, pod: str) -> bool:
+    return send_request(sandbox, pod, "/_up").ok
+
+
+def assert_stays_open(sandbox: Sandbox, pod: str) -> None:
+    """Restarts CouchDB before the container ``idle`` has started, when no run is left to help."""
+    assert is_open(sandbox, pod)
+    sandbox.restart(pod)
+    assert is_open(sandbox, pod)
+
+
+def new_nodes(make: Make, size: int) -> Sandbox:
+    sandbox = make(size)
+    for pod in sandbox.pods:
+        start_like_the_chart(sandbox, pod, empty=True)
+    return sandbox
+
+
+def with_orders(make: Make, size: int = 3) -> Sandbox:
+    sandbox = form_cluster(make(size))
+    create_documents(sandbox, "couchdb-0", "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"))
+    return sandbox
+
+
+# --- a kill and a restart at every step ---
+
+
+def first_installation(make: Make) -> Sandbox:
+    """The last pod starts, after a Job has opened and joined the others."""
+    sandbox = make(3)
+    for pod in sandbox.pods[:2]:
+        sandbox.ask(pod, "PUT", f"/_node/_local/_nodes/{sandbox.node('couchdb-0').name}", {})
+    start_like_the_chart(sandbox, POD, empty=True)
+    return sandbox
+
+
+def scale_up(make: Make) -> Sandbox:
+    sandbox = with_orders(make, 2)
+    sandbox.scale(3)
+    start_like_the_chart(sandbox, POD, empty=True)
+    return sandbox
+
+
+def lost_volume(make: Make) -> Sandbox:
+    sandbox = with_orders(make)
+    start_like_the_chart(sandbox, POD, empty=True)
+    return sandbox
+
+
+def serves_empty_copy(sandbox: Sandbox) -> bool:
+    node = sandbox.node(POD)
+    orders = node.map_of("orders")
+    if (
+        orders is None
+        or not any(node.name in names for names in orders.by_range.values())
+        or node.maintenance == "true"
+    ):
+        return False
+    files = [file for path, file in node.volume.shards.items() if "/orders." in path]
+    return sum(len(file.docs) for file in files) < DOCUMENTS
+
+
+Accident = Callable[[Sandbox], None]
+ACCIDENTS: dict[str, Accident] = {
+    "only the run is killed": lambda _: None,
+    "the container restarts": lambda sandbox: sandbox.restart(POD),
+    "the pod is replaced": lambda sandbox: start_like_the_chart(sandbox, POD),
+}
+SITUATIONS = [first_installation, scale_up, lost_volume]
+
+
+def finish_start(sandbox: Sandbox) -> None:
+    """Repeats ``run`` as Kubernetes does, and checks that the node serves for good."""
+    run(sandbox, pod=POD).expect(0)
+    assert not serves_empty_copy(sandbox)
+    assert_stays_open(sandbox, POD)
+    sandbox.end_initialization(POD)
+    start_like_the_chart(sandbox, POD)
+    assert is_open(sandbox, POD), "an old volume must not start in maintenance mode"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("accident", ACCIDENTS)
+@pytest.mark.parametrize("situation", SITUATIONS)
+def test_a_run_is_killed_after_each_write(
+    make_sandbox: Make, situation: Callable[[Make], Sandbox], accident: str
+) -> None:
+    for writes in itertools.count():
+        sandbox = situation(make_sandbox)
+        guard = Guard(sandbox)
+        with Scheduler(sandbox) as scheduler:
+            code = scheduler.wait(scheduler.start(pod=POD, writes=writes)).code
+        ACCIDENTS[accident](sandbox)
+        assert not serves_empty_copy(sandbox), writes
+        finish_start(sandbox)
+        assert guard.harmful == [], writes
+        sandbox.close()
+        if code != KILLED:
+            break
+    assert writes > 2
+
+
+def restarting_before_each_request(
+    make: Make, situation: Callable[[Make], Sandbox]
+) -> Iterator[Sandbox]:
+    """Yields sandboxes in which CouchDB restarts before the first request to it, the second, and so
+    on, until a run has ended without a restart."""
+    for moment in itertools.count():
+        sandbox, requests = situation(make), itertools.count()
+
+        def restart(pod: str, _: Request, proceed: Proceed) -> Answer:
+            if pod == POD and next(requests) == moment:  # noqa: B023 - used before the next round
+                sandbox.node(POD).wipe(data=False, config=False)  # noqa: B023
+            assert not serves_empty_copy(sandbox)  # noqa: B023
+            return proceed()
+
+        sandbox.intercept = restart
+        yield sandbox
+        sandbox.close()
+        if next(requests) <= moment:
+            return
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("situation", SITUATIONS)
+def test_couchdb_restarts_before_each_request_of_a_run(
+    make_sandbox: Make, situation: Callable[[Make], Sandbox]
+) -> None:
+    for sandbox in restarting_before_each_request(make_sandbox, situation):
+        code = run(sandbox, pod=POD).code
+        sandbox.intercept = None
+        if code == 0:
+            assert_stays_open(sandbox, POD)
+        else:
+            finish_start(sandbox)
+
+
+# --- new volumes ---
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_first_installation_opens_all_nodes_before_it_is_finished(
+    make_sandbox: Make, size: int
+) -> None:
+    sandbox = new_nodes(make_sandbox, size)
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0)
+        assert "maintenance" not in str(ended.json["warnings"])
+    paths = [write.path for write in sandbox.writes()]
+    assert not any("maintenance_mode" in path for path in paths[paths.index("/_cluster_setup") :])
+    for pod in sandbox.pods:
+        assert_stays_open(sandbox, pod)
+
+
+def test_the_cluster_is_not_finished_before_the_coordinator_is_open(make_sandbox: Make) -> None:
+    sandbox = new_nodes(make_sandbox, 2)
+    ended = run(sandbox, QUICK, pod="couchdb-1")
+    ended.expect(4)
+    assert "couchdb-0 to leave the maintenance mode" in ended.json["message"]
+    assert sandbox.node("couchdb-1").map_of("_users") is None
+
+
+def test_a_job_opens_new_nodes(make_sandbox: Make) -> None:
+    sandbox = new_nodes(make_sandbox, 3)
+    ended = run(sandbox)
+    ended.expect(0)
+    assert ended.json["warnings"] == []
+    assert all(is_open(sandbox, pod) for pod in sandbox.pods)
+
+
+def test_the_first_pod_in_order_starts_without_the_others(make_sandbox: Make) -> None:
+    sandbox = start_in_order(make_sandbox(1, replicas=3))
+    start_like_the_chart(sandbox, "couchdb-0", empty=True)
+    run(sandbox, pod="couchdb-0").expect(0)
+    assert_stays_open(sandbox, "couchdb-0")
+
+
+def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make) -> None:
+    sandbox = new_nodes(make_sandbox, 3)
+    sandbox.stop("couchdb-1")
+    sandbox.stop("couchdb-2")
+    run(sandbox, QUICK, pod="couchdb-0").expect(4)
+    assert not is_open(sandbox, "couchdb-0")
+    run(sandbox, "run", "--start-alone", QUICK, pod="couchdb-0").expect(0)
+    assert_stays_open(sandbox, "couchdb-0")
+
+
+def test_a_new_pod_joins_while_a_member_is_down(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    sandbox.scale(4)
+    start_like_the_chart(sandbox, "couchdb-3", empty=True)
+    sandbox.stop("couchdb-1")
+    run(sandbox, QUICK, pod="couchdb-3").expect(0)
+    assert_stays_open(sandbox, "couchdb-3")
+
+
+def test_a_node_opens_although_it_cannot_save_its_settings(make_sandbox: Make) -> None:
+    sandbox = scale_up(make_sandbox)
+    sandbox.node(POD).config.write_error = "erofs"
+    run(sandbox, pod=POD).expect(0)
+    sandbox.end_initialization(POD)
+    assert_stays_open(sandbox, POD)
+
+
+# --- a pod never becomes Ready while its node is closed ---
+
+
+def with_marked_old_volume(sandbox: Sandbox, pod: str) -> None:
+    """The pod was replaced after its run had succeeded, but before ``idle`` had started."""
+    sandbox.node(pod).mark_volume(is_new=True)
+    start_like_the_chart(sandbox, pod)
+
+
+def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    with_marked_old_volume(sandbox, POD)
+    intercept(sandbox, fail_requests(POD, path=MODE))
+    run(sandbox, QUICK, pod=POD).expect(4)
+    sandbox.intercept = None
+    stop_pods(sandbox, "couchdb-0", "couchdb-1")
+    run(sandbox, QUICK, pod=POD).expect(0)
+    assert is_open(sandbox, POD)
+
+
+def test_a_restored_volume_with_the_mark_is_opened_before_adoption(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    sandbox.rename(namespace="other")
+    with_marked_old_volume(sandbox, POD)
+    intercept(sandbox, fail_requests(POD, path=MODE))
+    run(sandbox, QUICK, pod=POD).expect(4)
+    sandbox.intercept = None
+    run(sandbox, pod=POD).expect(0)
+    assert_stays_open(sandbox, POD)
+
+
+# --- lost volumes ---
+
+
+def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox: Make) -> None:
+    sandbox = lost_volume(make_sandbox)
+    sandbox.pause_replication(POD)
+    run(sandbox, QUICK, pod=POD).expect(4)
+    assert not is_open(sandbox, POD)
+    sandbox.resume_replication(POD)
+    finish_start(sandbox)
+
+
+@pytest.mark.parametrize("phase", ["running", "pending"])
+def test_a_lost_volume_stays_closed_until_its_peers_return(
+    make_sandbox: Make, phase: Phase
+) -> None:
+    sandbox = with_orders(make_sandbox)
+    make_statefulset_old(sandbox)
+    for peer in ("couchdb-0", "couchdb-1"):
+        sandbox.stop(peer)
+        sandbox.set_phase(peer, phase)
+    start_like_the_chart(sandbox, POD, empty=True)
+    run(sandbox, QUICK, pod=POD).expect(4)
+    assert not is_open(sandbox, POD)
+
+
+def test_half_a_refill_stays_closed_while_all_peers_are_down(make_sandbox: Make) -> None:
+    sandbox = lost_volume(make_sandbox)
+    sandbox.pause_replication(POD)
+    run(sandbox, QUICK, pod=POD).expect(4)
+    stop_pods(sandbox, "couchdb-0", "couchdb-1")
+    start_like_the_chart(sandbox, POD)
+    ended = run(sandbox, QUICK, pod=POD)
+    ended.expect(4)
+    assert "could have lost its volume" in ended.json["message"]
+    assert not is_open(sandbox, POD)
+
+
+@pytest.mark.parametrize(
+    "words", [("run",), ("run", "--no-wait-for-copies"), ("scale", "--phase=after")]
+)
+def test_a_job_does_not_open_a_lost_volume(make_sandbox: Make, words: tuple[str, ...]) -> None:
+    sandbox = lost_volume(make_sandbox)
+    ended = run(sandbox, *words, QUICK)
+    ended.expect(4)
+    assert "couchdb-2 to begin the refill of its lost volume" in ended.json["message"]
+    assert not is_open(sandbox, POD)
+
+
+def test_a_job_ends_a_refill_for_good_that_the_pod_has_begun(make_sandbox: Make) -> None:
+    sandbox = lost_volume(make_sandbox)
+    sandbox.pause_replication(POD)
+    run(sandbox, QUICK, pod=POD).expect(4)
+    sandbox.resume_replication(POD)
+    run(sandbox).expect(0)
+    assert_stays_open(sandbox, POD)
+
+
+def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox: Make) -> None:
+    sandbox = lost_volume(make_sandbox)
+    sandbox.pause_replication(POD)
+    run(sandbox, "run", "--no-wait-for-copies", QUICK, pod=POD).expect(0)
+    assert_stays_open(sandbox, POD)
+
+
+@pytest.mark.parametrize(
+    ("situation", "status"), [(scale_up, "not joined"), (lost_volume, "refilling")]
+)
+def test_check_does_not_take_the_mode_for_the_operators(
+    make_sandbox: Make, situation: Callable[[Make], Sandbox], status: str
+) -> None:
+    sandbox = situation(make_sandbox)
+    sandbox.network.skip(60)
+    ended = run(sandbox, "check")
+    ended.expect(3)
+    keys = {problem["reason"] for problem in ended.json["problems"]}
+    assert "node_closed" in keys
+    assert "maintenance_mode" not in keys
+    assert ended.json["nodes"][2]["status"] == status
+
+
+# --- real nodes ---
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_real_nodes_never_serve_a_lost_volume(real_sandbox: Make) -> None:
+    sandbox = new_nodes(partial(real_sandbox, running=False), 3)
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0)
+    for pod in sandbox.pods:
+        sandbox.end_initialization(pod)
+    create_viewed(sandbox, 300)
+    users = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_users")
+    with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
+        start_like_the_chart(sandbox, POD, empty=True)
+        running = start(sandbox, pod=POD)
+        # Like Budibase's image, which creates `_users` as soon as `/_up` succeeds.
+        wait_until(lambda: is_open(sandbox, POD), 600)
+        assert send_request(sandbox, POD, "/_users", "PUT").status_code == 412
+        running.wait().expect(0)
+        assert_stays_open(sandbox, POD)
+    assert clients.reads > 0
+    assert clients.wrong == []
+    assert ask(sandbox, POD, "/_node/_local/_dbs/_users?conflicts=true") == users

@@ -1,0 +1,80 @@
+"""Guards against a pod of ``charts/couchdb-cluster`` serving the empty copies of a lost volume.
+
+A client queries a view all the time, while a pod loses its volume. A wrong answer has status 200,
+but too few rows.
+"""
+
+from contextlib import suppress
+
+import pytest
+
+from tests.support.clients import MEMBERS, USER, client_pod
+from tests.support.helm import ClusterRelease
+from tests.support.kubectl import Namespace
+from tests.support.refills import COUNTING
+from tests.support.waiting import wait_until
+
+FIRST, LOST = "db-couchdb-0", "db-couchdb-1"
+DOCUMENTS = 500
+
+READER = """
+import time, requests
+url = "http://db-couchdb:5984/shop/_design/app/_view/all"
+session = requests.Session()
+while True:
+    try:
+        rows = session.get(url, auth=("shop", "password-of-the-shop"), timeout=5).json()["rows"]
+        print(sum(row["value"] for row in rows), flush=True)
+    except (requests.RequestException, KeyError):
+        print("failed", flush=True)
+    time.sleep(0.1)
+"""
+
+
+def log_of_run(namespace: Namespace) -> str:
+    with suppress(AssertionError):  # the container has not started yet
+        return namespace.kubectl("logs", LOST, "--container=couchdiscover")
+    return ""
+
+
+def lose_volume(namespace: Namespace) -> None:
+    """Returns when the refill has begun."""
+    namespace.kubectl("delete", "pvc", f"data-{LOST}", "--wait=false")
+    namespace.kubectl("delete", "pod", LOST)
+    wait_until(lambda: "Started the maintenance mode" in log_of_run(namespace), 300)
+
+
+def wait_until_ready(namespace: Namespace) -> None:
+    wait_until(lambda: "is a member of the cluster" in log_of_run(namespace), 600)
+    namespace.kubectl("wait", "--for=condition=Ready", f"pod/{LOST}", "--timeout=120s")
+
+
+@pytest.mark.timeout(2400)
+def test_no_view_lacks_rows(namespace: Namespace, cluster: ClusterRelease) -> None:
+    cluster.succeed(*cluster.installation())
+    assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
+    namespace.ask(FIRST, "/shop/_security", "PUT", MEMBERS)
+    namespace.ask(FIRST, "/_users/org.couchdb.user:shop", "PUT", USER)
+    documents = [{"_id": "_design/app", **COUNTING}, *[{}] * DOCUMENTS]
+    namespace.ask(FIRST, "/shop/_bulk_docs?w=3", "POST", {"docs": documents})
+
+    with client_pod(namespace, FIRST, READER) as answers:
+        lose_volume(namespace)
+        namespace.kubectl("delete", "pod", LOST, "--now")
+        wait_until(lambda: "Started the maintenance mode" in log_of_run(namespace), 300)
+        with suppress(AssertionError):  # the script ends with the container
+            namespace.bash(LOST, "kill 1")
+        wait_until_ready(namespace)
+        assert f"{LOST}/couchdb" in namespace.restarts()
+
+    counts = [int(answer) for answer in answers if answer != "failed"]
+    assert len(counts) > len(answers) / 2
+    assert set(counts) == {DOCUMENTS}
+
+    # The volume is an ordinary one now, so its node must not start in maintenance mode again.
+    assert ".new-volume" not in namespace.bash(LOST, "ls -A /opt/couchdb/data")
+    with suppress(AssertionError):
+        namespace.bash(LOST, "kill 1")
+    wait_until(lambda: namespace.restarts()[f"{LOST}/couchdb"] > 1, 120)
+    namespace.kubectl("wait", "--for=condition=Ready", f"pod/{LOST}", "--timeout=180s")
+    cluster.succeed("test", "db")
