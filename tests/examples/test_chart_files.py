@@ -11,9 +11,19 @@ from tests.support.helm import CLUSTER_CHART
 from tests.support.markdown import rows
 
 
-def test_no_template_reads_the_cluster_or_is_random() -> None:
-    for path in (*ROOT.glob("charts/*/templates/*"), *ROOT.glob("examples/helm/templates/*")):
-        assert not re.search(r"\{\{[^}]*\b(lookup|rand[A-Z]\w*|uuidv4|now)\b", path.read_text())
+def templates_that_call(functions: str) -> list[str]:
+    paths = (*ROOT.glob("charts/*/templates/*"), *ROOT.glob("examples/helm/templates/*"))
+    call = re.compile(rf"\{{\{{[^}}]*\b({functions})\b")
+    return [str(path.relative_to(ROOT)) for path in paths if call.search(path.read_text())]
+
+
+def test_no_template_is_random() -> None:
+    assert templates_that_call(r"rand[A-Z]\w*|uuidv4|now") == []
+
+
+def test_only_the_template_that_skips_hooks_reads_the_cluster() -> None:
+    """``test_skipped_hooks.py`` checks that nothing but hooks depends on what it reads."""
+    assert templates_that_call("lookup") == ["charts/couchdb-cluster/templates/_skips.tpl"]
 
 
 def test_the_table_of_values_has_the_defaults() -> None:

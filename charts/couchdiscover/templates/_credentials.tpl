@@ -8,7 +8,7 @@ as the hooks have succeeded.
 */}}
 {{- define "couchdiscover.credentials" -}}
 {{- $name := printf "%s-secrets" (include "couchdiscover.name" .chart) }}
-{{- $events := "pre-install,pre-upgrade,pre-rollback" }}
+{{- $events := include "couchdiscover.events" (list .chart "credentials" "pre") }}
 {{- $annotations := dict
   "helm.sh/hook" $events
   "helm.sh/hook-weight" "-3"

@@ -5,9 +5,9 @@ it, because Helm does not show the notes of a dependency. Takes this chart's con
 {{- define "couchdiscover.notes" -}}
 {{- if . }}{{/* the subchart can be switched off */}}
 {{- $kubectl := printf "kubectl --namespace %s" .Release.Namespace -}}
-To see what couchdiscover has verified:
+To verify the cluster:
 
-  {{ $kubectl }} logs job/{{ include "couchdiscover.name" . }}-after
+  helm test --namespace {{ .Release.Namespace }} {{ .Release.Name }} --logs
 
 To get the administrator's password:
 

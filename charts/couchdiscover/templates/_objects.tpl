@@ -22,7 +22,7 @@ although the cluster may not exist yet.
   (ternary "--rebalance" "--no-rebalance" (default false .Values.rebalance))
   (printf "--cluster-state=%s" .Values.clusterState)
 }}
-{{- $events := "post-install,post-upgrade,post-rollback" -}}
+{{- $events := include "couchdiscover.events" (list . "join" "post") -}}
 {{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $name "events" $events "args" $args "movesData" true) }}
 {{- end }}
 

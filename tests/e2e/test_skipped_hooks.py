@@ -1,0 +1,78 @@
+"""Checks which Jobs of ``charts/couchdb-cluster`` real Helm runs, from installation to removal.
+
+``tests/examples/test_skipped_hooks.py`` has the table of all cases. This test adds what only real
+Helm shows: the numbers of revisions, the stored hooks of a rollback, and the uninstallation.
+"""
+
+import base64
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+
+from couchdiscover_sandbox.conda import PackageSet
+from tests.e2e.cluster.programs import HELM, HELM_3
+from tests.support.examples import ROOT
+from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed
+from tests.support.kubectl import Namespace
+from tests.support.pages import run_block
+
+ALL = ("secrets", "before", "after")
+RECEIPT = "db-couchdiscover-receipt"
+README = CLUSTER_CHART / "README.md"
+
+
+@contextmanager
+def running_only(namespace: Namespace, *suffixes: str) -> Iterator[None]:
+    """Asserts that the block starts exactly the Jobs whose names end with these words."""
+
+    def jobs() -> dict[str, str]:
+        found = (job["metadata"] for job in namespace.get("jobs")["items"])
+        return {job["uid"]: job["name"].removeprefix("db-couchdiscover-") for job in found}
+
+    earlier = jobs()
+    yield
+    assert {name for uid, name in jobs().items() if uid not in earlier} == {*suffixes}
+
+
+@pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
+def test_only_jobs_with_work_run(
+    namespace: Namespace,
+    cluster: ClusterRelease,
+    version: PackageSet,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = replace(cluster, version=version)
+    command = cluster.installation("replicas=1")
+    with running_only(namespace, "secrets"):
+        notes_before_scaling = cluster.succeed(*command).partition("replicas=N")[0]
+    assert "job/" not in notes_before_scaling
+    assert namespace.ask("db-couchdb-0", "/orders", "PUT")["ok"]
+
+    with running_only(namespace):
+        cluster.succeed(*command, "--dry-run=server")
+        cluster.succeed(*command)  # revision 2
+        cluster.succeed(*command)
+        refused_by_kubernetes = cluster.helm(*command, "--set=storage.size=20Gi")
+        assert_failed(refused_by_kubernetes, "updates to statefulset spec")
+
+    with running_only(namespace, *ALL):  # after the failed upgrade
+        cluster.succeed(*command)
+    if version == HELM:  # the page's commands run with this Helm, in the repository's root
+        monkeypatch.chdir(ROOT)
+        with running_only(namespace, *ALL):
+            run_block(namespace, README, "kubectl delete configmap")
+    with running_only(namespace):
+        cluster.succeed(*command)
+    with running_only(namespace, *ALL):  # although revision 2 itself has run no Job
+        cluster.succeed("rollback", "db", "2")
+    assert namespace.ask("db-couchdb-0", "/orders")["db_name"] == "orders"
+
+    records = cluster.succeed("get", "all", "db", "--revision=2")
+    password = namespace.get("secret", "db-couchdb")["data"]["COUCHDB_PASSWORD"]
+    assert RECEIPT in records
+    assert password not in records
+    assert base64.b64decode(password).decode() not in records
+    cluster.succeed("uninstall", "db")
+    assert RECEIPT not in namespace.kubectl("get", "configmaps")
