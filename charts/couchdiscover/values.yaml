@@ -20,10 +20,10 @@ configMaps: []
 # Whether to give new nodes their share of the data. It also adds copies to databases that have fewer than `[cluster] n`.
 # Data that has only grown unevenly is left to `couchdiscover rebalance`.
 rebalance: false
-# By default, an upgrade cancels the drain of every pod that it keeps, so you can undo a scale-down that failed halfway
+# By default, the drain hook cancels the drain of each pod that stays, so you can undo a scale-down that failed halfway
 # by upgrading with the old size. Set this to true if such pods should stay drained.
 keepDrains: false
-# The next two values override a refusal of the drain hook, which runs before each upgrade. Set them for one upgrade
+# The next two values override a refusal of the drain hook, which runs before an upgrade. Set them for one upgrade
 # only, and remember that `--reuse-values` would keep them.
 #
 # Lets new pods start with the volumes of earlier pods. Keep clients away until these pods have joined.
@@ -40,7 +40,7 @@ timeout: 5m
 env: []
 
 # When a CouchDB container restarts, settings that all nodes must share, such as the administrator's password hash, can
-# diverge. The CronJob repairs them without waiting for the next upgrade. If it is not enabled, it is suspended, and
+# diverge. The CronJob repairs them. If it is not enabled, it is suspended, and
 # only serves as a template for manual runs: see "Run it by hand" in README.md.
 cronJob:
   enabled: false
