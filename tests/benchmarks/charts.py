@@ -8,6 +8,7 @@ import secrets
 import sys
 import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -87,7 +88,10 @@ def compare(runs: int, other: Path | None, official: Path | None) -> list[Row]:
         rivals.append(Chart(OTHER, other / "charts" / CLUSTER_CHART.name))
     if official:
         rivals.append(Chart(OFFICIAL, official))
-    turns = [{chart: _measure(chart) for chart in (ours, *rivals)} for _ in range(runs)]
+    order, turns = deque([ours, *rivals]), []
+    for _ in range(runs):
+        turns.append({chart: _measure(chart) for chart in order})
+        order.rotate()  # so that the same chart does not always come first
 
     def seconds(chart: Chart, task: str) -> Sequence[float]:
         return [turn[chart][task] for turn in turns]
