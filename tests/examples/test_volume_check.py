@@ -127,13 +127,13 @@ def test_a_volume_starts_closed_until_idle_has_run(volume: Path, tmp_path: Path)
 
     assert starts_closed()
     put(volume, "")
-    saved.touch()
+    saved.write_text("[couchdb]")
     assert starts_closed(), "the pod has restarted during a refill"
-    assert not saved.exists()
+    assert saved.read_text() == ""
 
     script = idle.replace(" /data/", f" {volume}/").replace(" /local.d/", f" {tmp_path}/")
     subprocess.run(["sh", "-c", script.replace("sleep infinity", "true")], check=True)
     assert ini.read_text() == ""
-    saved.touch()
+    saved.write_text("[couchdb]")
     assert not starts_closed()
-    assert saved.exists()
+    assert saved.read_text() == "[couchdb]"

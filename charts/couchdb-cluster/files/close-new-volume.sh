@@ -2,6 +2,6 @@
 # The hidden file keeps the volume "new" until couchdiscover has succeeded on it, and the container idle deletes it.
 if ! has_data "$folder" || [ -e "$DATA/.new-volume" ]; then
   touch "$DATA/.new-volume"
-  rm -f "$LOCAL_D/docker.ini" # after a reboot, it could still record the end of an earlier mode
+  truncate -s 0 "$LOCAL_D/docker.ini" # CouchDB saves settings there, and after a reboot, they could end the mode
   printf '%s\n' '[couchdb]' 'maintenance_mode = true' '[couchdiscover]' 'new_volume = true' >"$LOCAL_D/00-new-volume.ini"
 fi

@@ -16,9 +16,10 @@ docs/design/pod-start-design.md#a-new-volume.
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.repair.plan import skips_refill_mode
-from couchdiscover.commands.run.repair.steps import OpenNewNode
+from couchdiscover.commands.run.repair.steps import BeginMaintenance, OpenNewNode
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.engine.verdicts import Stage, Wait
+from couchdiscover.net.address import FORMER_PASSWORD
 from couchdiscover.output.listing import join_names
 from couchdiscover.settings import ClusterState
 
@@ -29,39 +30,49 @@ START_OTHER_PODS_MESSAGE = (
 )
 
 
-def open_new_nodes(observation: Observation) -> Stage[OpenNewNode]:
-    """Ends the maintenance mode in which nodes have started, if their volumes need no refill.
+def open_new_nodes(observation: Observation) -> Stage[OpenNewNode | BeginMaintenance]:
+    """Ends the maintenance mode in which nodes have started, or hands it over to a refill.
 
-    This comes before a node joins, because a member in maintenance mode would miss the writes to
-    the databases that are created in the meantime.
+    This comes first in a run, because a member in maintenance mode would miss the writes to the
+    databases that are created in the meantime.
     """
     nodes = [node for node in observation.target_nodes if node.awaits_opening]
-    waits = {node.pod: _wait_before_opening(observation, node) for node in nodes}
-    if steps := [OpenNewNode(pod) for pod, wait in waits.items() if wait is None]:
+    decisions = [_decide(observation, node) for node in nodes]
+    if steps := [step for step in decisions if not isinstance(step, Wait)]:
         return Stage(steps)
-    return Stage(wait=next(iter(waits.values()), None))
+    return Stage(wait=next((wait for wait in decisions if isinstance(wait, Wait)), None))
 
 
-def _wait_before_opening(observation: Observation, node: Node) -> Wait | None:
-    """Keeps the mode on if the node's volume replaces a lost one, or could do so."""
-    is_own = node.pod == observation.own_pod
-    if is_own and skips_refill_mode(observation):
-        return None
-    if node.name in lost_volumes(observation):
-        # The run in that pod takes the mode over (`begin_refill_maintenance`).
+def _decide(observation: Observation, node: Node) -> OpenNewNode | BeginMaintenance | Wait:
+    is_lost = node.name in lost_volumes(observation)
+    if not skips_refill_mode(observation):
+        if is_lost:
+            return BeginMaintenance(node.pod)
+    elif node.pod == observation.own_pod:
+        return OpenNewNode(node.pod)
+    elif is_lost:
+        # This Job would not see a refill through to its end, so the run in that pod must decide.
         advice = "If this lasts, read the log of couchdiscover in that pod."
         return Wait({node.pod: "to begin the refill of its lost volume"}, advice=advice)
-    # A verified volume lists the volumes of all members, so it would have revealed a loss.
+    return _wait_for_witness(observation, node) or OpenNewNode(node.pod)
+
+
+def _wait_for_witness(observation: Observation, node: Node) -> Wait | None:
+    """Keeps the mode on while only unavailable pods could know of the node's earlier volume."""
+    # A verified volume remembers the volumes of all members that its node has ever met.
     has_witness = any(other.has_verified_volume for other in observation.nodes)
     if has_witness or observation.policy.start_alone:
         return None
     # The first pods of an installation must be able to start while the others do not exist yet. But
-    # a node with shard copies has had peers, as when its pod has restarted during a refill.
-    if is_own and not observation.mapped_on(node.name):
+    # a member with shard copies is past that, as when its pod has restarted during a refill.
+    is_member_with_copies = not node.is_standalone and observation.mapped_on(node.name)
+    if node.pod == observation.own_pod and not is_member_with_copies:
         return wait_for_earlier_cluster(observation, node)
     waits = {pod: why.message for pod, why in observation.unavailable.items()}
-    advice = f"{node.pod} stays in maintenance mode, because it could have lost its volume."
-    return Wait(waits, advice=f"{advice} Start these pods.") if waits else None
+    is_refused = any(why.refusal for why in observation.unavailable.values())
+    fix = f"Set {FORMER_PASSWORD} to their password." if is_refused else "Start these pods."
+    advice = f"{node.pod} stays in maintenance mode, because it could have lost its volume. {fix}"
+    return Wait(waits, advice=advice) if waits else None
 
 
 def wait_for_earlier_cluster(observation: Observation, node: Node) -> Wait | None:

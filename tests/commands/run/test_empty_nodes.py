@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from couchdiscover_sandbox.http import Answer, Request
-from couchdiscover_sandbox.testbed import Phase, Proceed
+from couchdiscover_sandbox.testbed import API, Phase, Proceed
 from tests.support.guard import Guard
 from tests.support.nodes import (
     DOCUMENTS,
@@ -26,6 +26,7 @@ from tests.support.nodes import (
     start_in_order,
     stop_pods,
 )
+from tests.support.processes import PASSWORD
 from tests.support.refills import create_viewed, using_views
 from tests.support.runs import form_cluster, run, start
 from tests.support.sandbox import Sandbox
@@ -225,6 +226,14 @@ def test_the_first_pod_in_order_starts_without_the_others(make_sandbox: Make) ->
     assert_stays_open(sandbox, "couchdb-0")
 
 
+def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sandbox: Make) -> None:
+    sandbox = new_nodes(make_sandbox, 3)
+    stop_pods(sandbox, "couchdb-1", "couchdb-2")
+    sandbox.ask("couchdb-0", "PUT", "/_users")
+    run(sandbox, QUICK, pod="couchdb-0").expect(0)
+    assert_stays_open(sandbox, "couchdb-0")
+
+
 def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make) -> None:
     sandbox = new_nodes(make_sandbox, 3)
     sandbox.stop("couchdb-1")
@@ -270,6 +279,18 @@ def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make)
     stop_pods(sandbox, "couchdb-0", "couchdb-1")
     run(sandbox, QUICK, pod=POD).expect(0)
     assert is_open(sandbox, POD)
+
+
+def test_a_closed_member_does_not_become_ready_without_kubernetes(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    with_marked_old_volume(sandbox, POD)
+    intercept(sandbox, fail_requests(API, path="/", status=503))
+    login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
+    port = {"COUCHDISCOVER_PORT": str(sandbox.address(POD)[1])}
+    run(sandbox, QUICK, pod=POD, **login, **port).expect(4)
+    sandbox.end_initialization(POD)
+    sandbox.restart(POD)
+    run(sandbox, QUICK, pod=POD, **login, **port).expect(0)
 
 
 def test_a_restored_volume_with_the_mark_is_opened_before_adoption(make_sandbox: Make) -> None:
@@ -321,24 +342,48 @@ def test_half_a_refill_stays_closed_while_all_peers_are_down(make_sandbox: Make)
     assert not is_open(sandbox, POD)
 
 
-@pytest.mark.parametrize(
-    "words", [("run",), ("run", "--no-wait-for-copies"), ("scale", "--phase=after")]
-)
-def test_a_job_does_not_open_a_lost_volume(make_sandbox: Make, words: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("words", [("run",), ("scale", "--phase=after")])
+def test_a_job_refills_a_lost_volume_whose_pod_does_not(
+    make_sandbox: Make, words: tuple[str, ...]
+) -> None:
     sandbox = lost_volume(make_sandbox)
-    ended = run(sandbox, *words, QUICK)
+    sandbox.pause_replication(POD)
+    run(sandbox, *words, QUICK).expect(4)
+    assert not is_open(sandbox, POD)
+    sandbox.resume_replication(POD)
+    run(sandbox, *words).expect(0)
+    assert not serves_empty_copy(sandbox)
+    assert_stays_open(sandbox, POD)
+
+
+def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(
+    make_sandbox: Make,
+) -> None:
+    sandbox = lost_volume(make_sandbox)
+    ended = run(sandbox, "run", "--no-wait-for-copies", QUICK)
     ended.expect(4)
     assert "couchdb-2 to begin the refill of its lost volume" in ended.json["message"]
     assert not is_open(sandbox, POD)
 
 
-def test_a_job_ends_a_refill_for_good_that_the_pod_has_begun(make_sandbox: Make) -> None:
-    sandbox = lost_volume(make_sandbox)
-    sandbox.pause_replication(POD)
-    run(sandbox, QUICK, pod=POD).expect(4)
-    sandbox.resume_replication(POD)
-    run(sandbox).expect(0)
-    assert_stays_open(sandbox, POD)
+def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(
+    make_sandbox: Make,
+) -> None:
+    sandbox = with_orders(make_sandbox)
+    stop_pods(sandbox, "couchdb-0", "couchdb-1")
+    start_like_the_chart(sandbox, POD, empty=True)
+    run(sandbox, QUICK).expect(4)
+    assert not is_open(sandbox, POD)
+
+
+def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_sandbox: Make) -> None:
+    sandbox = with_orders(make_sandbox)
+    sandbox.rotate(password="another-password")
+    start_like_the_chart(sandbox, POD, empty=True)
+    sandbox.network.skip(60)
+    ended = run(sandbox, QUICK, pod=POD)
+    ended.expect(4)
+    assert "Set COUCHDB_FORMER_PASSWORD" in ended.json["message"]
 
 
 def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox: Make) -> None:
@@ -348,8 +393,15 @@ def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox:
     assert_stays_open(sandbox, POD)
 
 
+def replaced_after_its_run(make: Make) -> Sandbox:
+    sandbox = with_orders(make)
+    with_marked_old_volume(sandbox, POD)
+    return sandbox
+
+
 @pytest.mark.parametrize(
-    ("situation", "status"), [(scale_up, "not joined"), (lost_volume, "refilling")]
+    ("situation", "status"),
+    [(scale_up, "not joined"), (lost_volume, "refilling"), (replaced_after_its_run, "not ready")],
 )
 def test_check_does_not_take_the_mode_for_the_operators(
     make_sandbox: Make, situation: Callable[[Make], Sandbox], status: str
@@ -360,7 +412,7 @@ def test_check_does_not_take_the_mode_for_the_operators(
     ended.expect(3)
     keys = {problem["reason"] for problem in ended.json["problems"]}
     assert "node_closed" in keys
-    assert "maintenance_mode" not in keys
+    assert keys.isdisjoint({"maintenance_mode", "volume_unverified"})
     assert ended.json["nodes"][2]["status"] == status
 
 

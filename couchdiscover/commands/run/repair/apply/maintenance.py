@@ -43,6 +43,14 @@ def begin_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
     writer.set_in_memory(*MAINTENANCE_OWNER, owner)
 
 
+def take_over_maintenance(writer: NodeWriter) -> None:
+    """Makes a refill the owner of the mode in which a node has started.
+
+    The mode itself is not written, so that a late run cannot close a node that has been opened.
+    """
+    writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.REFILL)
+
+
 def end_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
     """Ends a node's maintenance mode, but only if it belongs to ``owner``."""
     config = config_of(writer.config())
