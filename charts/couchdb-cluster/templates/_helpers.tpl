@@ -1,9 +1,49 @@
+{{/*
+The alias under which a parent chart includes this chart, in a form that Kubernetes allows in names, or "" if there is
+none. Helm passes an alias as the chart's name.
+*/}}
+{{- define "couchdb-cluster.alias" -}}
+{{- if not (or .Chart.IsRoot (eq .Chart.Name "couchdb-cluster")) }}
+{{- .Chart.Name | lower | replace "_" "-" | trimAll "-" }}
+{{- end }}
+{{- end }}
+
+{{/*
+The beginning of each object's name: `db` in the release db, or `db-orders` under the alias orders.
+
+The Jobs' names keep only the first 38 characters. With a longer prefix, two aliases could therefore get the same Jobs.
+*/}}
+{{- define "couchdb-cluster.prefix" -}}
+{{- $prefix := .Release.Name }}
+{{- with include "couchdb-cluster.alias" . }}
+{{- $prefix = printf "%s-%s" $prefix . }}
+{{- if gt (len $prefix) 38 }}
+{{- fail (printf "The name %s is too long for the chart's Jobs. Use a release name and an alias of at most 37 characters together." $prefix) }}
+{{- end }}
+{{- end }}
+{{- $prefix }}
+{{- end }}
+
+{{/* The label that distinguishes the pods of two aliases, both CouchDB's and couchdiscover's. Without an alias, `{}`. */}}
+{{- define "couchdb-cluster.aliasLabel" -}}
+{{ with include "couchdb-cluster.alias" . }}couchdiscover/alias: {{ quote . }}{{ else }}{}{{ end }}
+{{- end }}
+
+{{/* An entry for `matchExpressions` that leaves out the pods of other aliases. */}}
+{{- define "couchdb-cluster.sameAlias" -}}
+{{- with include "couchdb-cluster.alias" . -}}
+{key: couchdiscover/alias, operator: In, values: [{{ quote . }}]}
+{{- else -}}
+{key: couchdiscover/alias, operator: DoesNotExist}
+{{- end }}
+{{- end }}
+
 {{/* The name of the StatefulSet, and of the Service for clients. */}}
 {{- define "couchdb-cluster.name" -}}
 {{- if gt (len .Release.Name) 44 }}
 {{- fail "Kubernetes cannot create pods for such a long name. Use a release name of at most 44 characters." }}
 {{- end -}}
-{{ .Release.Name }}-couchdb
+{{ include "couchdb-cluster.prefix" . }}-couchdb
 {{- end }}
 
 {{/*
@@ -58,7 +98,8 @@ The chart's labels merged with the user's, which cannot override them. Takes a l
 */}}
 {{- define "couchdb-cluster.labels" -}}
 {{- $own := include "couchdb-cluster.selector" (first .) | fromYaml }}
-{{- merge $own (dict "app.kubernetes.io/instance" (first .).Release.Name) (last . | default dict) | toYaml }}
+{{- $alias := include "couchdb-cluster.aliasLabel" (first .) | fromYaml }}
+{{- merge $own $alias (dict "app.kubernetes.io/instance" (first .).Release.Name) (last . | default dict) | toYaml }}
 {{- end }}
 
 {{/* The metadata of an object. Takes `chart` (the context), and optionally a `suffix` for the name and `annotations`. */}}
@@ -129,10 +170,18 @@ Secret, have to be computed from ours. So we merge them in here, and include the
   "otherSecrets" (without $secrets $sources.COUCHDB_PASSWORD.name | uniq)
   "nodeSelector" (.Values.couchdiscover.nodeSelector | default .Values.nodeSelector | default dict)
   "tolerations" (.Values.couchdiscover.tolerations | default .Values.tolerations | default list)
+  "podLabels" (include "couchdb-cluster.aliasLabel" . | fromYaml)
   "env" $env
   "imagePullSecrets" (concat (.Values.imagePullSecrets | default list) (.Values.couchdiscover.imagePullSecrets | default list) | uniq)
 ) }}
-{{- $release := dict "Name" .Release.Name "Namespace" .Release.Namespace }}
+{{- $release := dict "Name" .Release.Name "Namespace" .Release.Namespace "Prefix" (include "couchdb-cluster.prefix" .) }}
+{{- /*
+The drain hook refuses to create our StatefulSet if its release has another one with CouchDB, because a changed alias
+would replace that cluster with an empty one. It finds no such StatefulSet if we give it a made-up release name.
+*/}}
+{{- if .Values.besideOtherClusters }}
+{{- $_ := set $release "NameForHooks" $name }}
+{{- end }}
 {{- $capabilities := dict "HelmVersion" (dict "GitCommit" .Capabilities.HelmVersion.GitCommit) }}
 {{- dict "Values" $values "Release" $release "Capabilities" $capabilities | toJson }}
 {{- end }}

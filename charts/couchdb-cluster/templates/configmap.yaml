@@ -2,7 +2,8 @@
 Argo CD only syncs if an object other than a hook differs, so it would ignore new values that affect only the hooks. We
 put a checksum of those values on this ConfigMap, so that changing them makes an ordinary object differ.
 */}}
-{{- $checksum := (include "couchdb-cluster.hooks" . | fromJson).Values | toJson | sha256sum -}}
+{{- $hooks := include "couchdb-cluster.hooks" . | fromJson }}
+{{- $checksum := list $hooks.Values $hooks.Release | toJson | sha256sum -}}
 apiVersion: v1
 kind: ConfigMap
 {{ include "couchdb-cluster.metadata" (dict "chart" . "annotations" (dict "checksum/hooks" $checksum)) }}

@@ -28,6 +28,7 @@ spec:
       - key: app.kubernetes.io/name
         operator: In
         values: {{ toJson .names }}
+      - {{ include "couchdb-cluster.sameAlias" $ }}
   policyTypes: [Egress]
   egress:
     - ports:

@@ -28,6 +28,8 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: couchdiscover
+            matchExpressions:
+              - {{ include "couchdb-cluster.sameAlias" . }}
         {{- with .Values.networkPolicy.clients }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -1,9 +1,9 @@
 {{/*
 The base name of this chart's objects. The release name is truncated to leave room for our own suffixes, and for the
-suffix that a CronJob adds to the names of its Jobs.
+suffix that a CronJob adds to the names of its Jobs. The chart couchdb-cluster passes a `Prefix` that includes its alias.
 */}}
 {{- define "couchdiscover.name" -}}
-{{ .Release.Name | trunc 38 | trimSuffix "-" }}-couchdiscover
+{{ .Release.Prefix | default .Release.Name | trunc 38 | trimSuffix "-" }}-couchdiscover
 {{- end }}
 
 {{- define "couchdiscover.statefulset" -}}
