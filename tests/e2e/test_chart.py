@@ -86,7 +86,7 @@ def test_a_whole_life(namespace: Namespace, cluster: ClusterRelease, version: Pa
 
 def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
     """It follows the message, and creates a new Secret."""
-    cluster.succeed(*cluster.installation("databases={shop}"))
+    cluster.succeed(*cluster.installation("databases={shop}", "--wait-for-jobs"))
     assert namespace.ask(FIRST, "/shop/first", "PUT", {})["ok"]
     keys = namespace.get("secret", "db-couchdb")["data"]
     namespace.kubectl("delete", "secret", "db-couchdb")

@@ -96,7 +96,7 @@ def secret_and_uuid(namespace: Namespace) -> tuple[Json, str]:
 def install_with_a_database(
     namespace: Namespace, cluster: ClusterRelease, values: list[str]
 ) -> None:
-    cluster.succeed(*cluster.installation(*values, "databases={shop}"))
+    cluster.succeed(*cluster.installation(*values, "databases={shop}", "--wait-for-jobs"))
     assert namespace.ask("db-couchdb-2", "/shop")["doc_count"] == 0
     assert "Verified" in cluster.succeed("test", "db", "--logs")
 

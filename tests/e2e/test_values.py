@@ -51,7 +51,7 @@ def assert_notes(namespace: Namespace, database: str) -> None:
 def test_one_node_for_notes_becomes_three(namespace: Namespace, cluster: ClusterRelease) -> None:
     namespace.create_secret("notes-admin", "username", "password")
     secret = namespace.get("secret", "notes-admin")
-    cluster.succeed(*cluster.installation(example_values("notes")))
+    cluster.succeed(*cluster.installation(example_values("notes"), "--wait-for-jobs"))
     write_notes(namespace, "notes")
     anonymous = namespace.bash(FIRST, GET, "5984", "/", "Origin: https://notes.example.org")
     assert "401 Unauthorized" in anonymous
@@ -157,9 +157,8 @@ def test_data_in_a_subfolder(namespace: Namespace, cluster: ClusterRelease) -> N
     containers = (
         f"--set-json=sidecars=[{json.dumps(sidecar)}],extraInitContainers=[{json.dumps(init)}]"
     )
-    cluster.succeed(
-        *cluster.installation("replicas=1,databases={notes},storage.subPath=old/db", containers)
-    )
+    values = "replicas=1,databases={notes},storage.subPath=old/db"
+    cluster.succeed(*cluster.installation(values, containers, "--wait-for-jobs"))
     write_notes(namespace, "notes")
     namespace.kubectl(
         "exec", FIRST, "-c", "backup", "--", "ls", "/data/prepared", "/data/old/db/_dbs.couch"

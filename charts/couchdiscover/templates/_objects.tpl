@@ -36,19 +36,26 @@ although the cluster may not exist yet.
 {{- end }}
 
 {{/*
-An ordinary Job with `couchdiscover run`, for tools that run no hooks. Kubernetes does not allow changes to a Job's pod
-template, so the name includes a checksum of it, and a change creates a new Job.
+An ordinary Job with `couchdiscover run`, which starts together with the release's other objects. Kubernetes does not
+allow changes to a Job's pod template, so the name includes a checksum of it, and a change creates a new Job.
+
+Unlike a hook, this Job is not created again if an upgrade is repeated. If it had failed, it would never create its
+databases, and Helm 4's `--wait` would fail in each later upgrade, even after the cluster's repair. So the Job never
+gives up: after any error, Kubernetes restarts its container, with pauses of up to five minutes.
+
+It has no ttlSecondsAfterFinished, because the next upgrade or sync would create a deleted Job again.
 */}}
 {{- define "couchdiscover.job" -}}
 {{- $name := include "couchdiscover.name" . }}
 {{- $args := list "run" (printf "--cluster-state=%s" .Values.clusterState) }}
-{{- $pods := include "couchdiscover.pods" (dict "chart" . "account" $name "args" $args) -}}
+{{- $pod := include "couchdiscover.pod" (dict "chart" . "account" $name "args" $args "restartPolicy" "OnFailure") -}}
 apiVersion: batch/v1
 kind: Job
-{{ include "couchdiscover.metadata" (dict "chart" . "name" (printf "%s-%s" $name (sha256sum $pods | trunc 8))) }}
+{{ include "couchdiscover.metadata" (dict "chart" . "name" (printf "%s-%s" $name (sha256sum $pod | trunc 8))) }}
 spec:
-  backoffLimit: 6
-  {{- $pods | nindent 2 }}
+  backoffLimit: 2147483647 # the maximum
+  template:
+    {{- $pod | nindent 4 }}
 {{- end }}
 
 {{/*
