@@ -5,11 +5,19 @@ kind: Service
 {{ include "couchdb-cluster.metadata" (dict "chart" . "annotations" $service.annotations) }}
 spec:
   type: {{ $service.type | default "ClusterIP" }}
+  {{- range $key := list "externalTrafficPolicy" "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" }}
+  {{- with get $service $key }}
+  {{ $key }}: {{ toJson . }}
+  {{- end }}
+  {{- end }}
   selector:
     {{- include "couchdb-cluster.selector" . | nindent 4 }}
   ports:
     - name: couchdb
       port: 5984
+      {{- with $service.nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
     {{- range .Values.extraPorts }}
     - name: {{ .name | quote }}
       port: {{ .containerPort }}
