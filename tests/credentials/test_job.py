@@ -131,7 +131,8 @@ def test_the_users_secret_is_awaited_and_never_changed(
     with monkeypatch.context() as patch:
         patch.setattr(credentials, "SECRET_SECONDS", 0.3)
         assert create(sandbox, **own) == 2
-        assert "Secret mine does not exist" in capsys.readouterr().err
+        log = capsys.readouterr().err
+        assert re.search("Secret mine does not exist.*set secretComesLater to true", log)
         sandbox.api.put({**secret, "data": {"login": "YQ==", "password": ""}})
         assert create(sandbox, **own) == 2
         assert "has no value for these keys: password." in capsys.readouterr().err

@@ -206,6 +206,7 @@ def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
     later = ["secretKeys", "service", "ingress", "metrics", "extraObjects", "extraVolumes"]
     later += ["couchdbVersion", "initResources", "podSecurityContext", "containerSecurityContext"]
     later += ["extraPorts", "sidecars", "extraInitContainers"]
+    later += ["serviceAccount", "secretComesLater", "besideOtherClusters"]
     for key in (*later, "extraVolumeMounts"):
         del values[key]
     del values["storage"]["annotations"], values["storage"]["subPath"]
@@ -355,7 +356,17 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("extraInitContainers[0].name=a", "extraInitContainers"),
         ("extraPorts[0].name=http,extraPorts[0].containerPort=80", "Invalid extraPorts"),
         ("networkPolicy.egress.extraRules[0].ports[0].port=1", "networkPolicy.egress.enabled"),
-        ("config.cluster.n=1", "is for one node"),
+        ("config.cluster.n=1", "three times the space"),
+        ("service.nodePort=30984", "only for clients outside"),
+        ("service.externalTrafficPolicy=Local", "only for clients outside"),
+        (
+            "service.type=NodePort,service.loadBalancerSourceRanges={192.0.2.0/24}",
+            "only for a load",
+        ),
+        ("service.type=LoadBalancer,service.loadBalancerSourceRanges={192.0.2.1}", "SourceRanges"),
+        ("service.type=NodePort,service.externalTrafficPolicy=local", "externalTrafficPolicy"),
+        ("serviceAccount.name=mine", "serviceAccount"),
+        ("secretComesLater=true", "existingSecret is empty"),
     ],
 )
 def test_invalid_values(value: str, word: str) -> None:
