@@ -1,0 +1,181 @@
+"""Guards against a chart that renders alone, but not with what real deployments have around it.
+
+``tests/e2e/test_deployments.py`` installs the same setups.
+"""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from couchdiscover_sandbox.conda import PackageSet
+from tests.e2e.cluster.policies import selects
+from tests.e2e.cluster.programs import HELM, HELM_3
+from tests.support.deployments import (
+    README,
+    SCALING_REFERENCE,
+    parent_chart,
+    values_file,
+    values_on,
+)
+from tests.support.helm import CLUSTER_CHART, assert_failed, helm, render
+from tests.support.jobs import Objects, play, play_module, pod_of
+from tests.support.nodes import Make, ask
+from tests.support.validation import validate
+
+pytestmark = pytest.mark.slow  # they download Helm
+
+SECRETS = "Job/db-couchdiscover-secrets"
+MOST_OBJECTS = ("databases={orders}", "networkPolicy.egress.enabled=true")
+
+
+def ordinary_jobs(objects: Objects) -> dict[str, Any]:
+    jobs = {name: obj for name, obj in objects.items() if obj["kind"] == "Job"}
+    return {name: job for name, job in jobs.items() if "annotations" not in job["metadata"]}
+
+
+def test_an_ordinary_job_creates_the_databases_and_never_gives_up(make_sandbox: Make) -> None:
+    objects = render(CLUSTER_CHART, "existingSecret=db-couchdb-admin,databases={orders}")
+    ((name, job),) = ordinary_jobs(objects).items()
+    assert job["spec"].keys() == {"backoffLimit", "template"}
+    assert job["spec"]["backoffLimit"] == 2**31 - 1
+    assert pod_of(job)["spec"]["restartPolicy"] == "OnFailure"
+    sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
+    play(sandbox, objects, name).expect(0)
+    assert "orders" in ask(sandbox, "db-couchdb-0", "/_all_dbs")
+
+
+def test_the_job_is_replaced_only_if_its_pod_changes() -> None:
+    """Kubernetes would refuse a changed pod under the same name."""
+    assert ordinary_jobs(render(CLUSTER_CHART)) == {}
+    first = ordinary_jobs(render(CLUSTER_CHART, "databases={orders}"))
+    unrelated = "databases={orders},replicas=5,image=couchdb:3.5.3,config.log.level=warning"
+    assert ordinary_jobs(render(CLUSTER_CHART, unrelated)) == first
+    for change in ("databases={orders,users}", "databases={orders},couchdiscover.image=a:2"):
+        (name,) = ordinary_jobs(render(CLUSTER_CHART, change))
+        assert name not in first
+
+
+def test_a_dependency_without_an_alias_has_the_usual_objects(tmp_path: Path) -> None:
+    values = [f"couchdb-cluster.{value}" for value in MOST_OBJECTS]
+    included = render(parent_chart(tmp_path, ""), *values)
+    assert included.keys() == render(CLUSTER_CHART, *MOST_OBJECTS).keys()
+
+
+def pod_selectors(obj: Any) -> list[Any]:
+    spec = obj.get("spec", {})
+    if obj["kind"] == "Service":
+        return [{"matchLabels": spec["selector"]}]
+    if obj["kind"] == "NetworkPolicy":
+        rules = [*spec.get("ingress", []), *spec.get("egress", [])]
+        peers = [peer for rule in rules for peer in (*rule.get("from", []), *rule.get("to", []))]
+        return [spec["podSelector"], *(peer["podSelector"] for peer in peers)]
+    return [spec["selector"]] if "selector" in spec else []
+
+
+@pytest.mark.parametrize("version", [HELM, HELM_3], ids=["Helm 4", "Helm 3"])
+def test_aliases_share_no_name_and_select_only_their_own_pods(
+    tmp_path: Path, version: PackageSet
+) -> None:
+    prefixes = {"couchdb-cluster": "db-couch", "orders": "db-orders-", "Old_Data": "db-old-data-"}
+    own = {"databases": ["a"], "networkPolicy": {"clients": [], "egress": {"enabled": True}}}
+    values = values_file(tmp_path, dict.fromkeys(prefixes, own))
+    chart = parent_chart(tmp_path, "", "orders", "Old_Data")
+    ended = helm("template", "db", str(chart), values, version=version)
+    assert ended.returncode == 0, ended.stdout
+    objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
+    assert len({(obj["kind"], obj["metadata"]["name"]) for obj in objects}) == len(objects)
+
+    for prefix in prefixes.values():
+        ours = [obj for obj in objects if obj["metadata"]["name"].startswith(prefix)]
+        assert len(ours) * len(prefixes) == len(objects)
+        assert not any(other in yaml.safe_dump(ours) for other in {*prefixes.values()} - {prefix})
+        selectors = [selector for obj in ours for selector in pod_selectors(obj)]
+        for obj in objects:
+            validate(obj)
+            if pod := pod_of(obj):
+                is_selected = any(selects(selector, pod["metadata"]) for selector in selectors)
+                assert is_selected is (obj in ours), obj["metadata"]["name"]
+
+
+def test_an_alias_that_the_names_of_jobs_would_cut_off(tmp_path: Path) -> None:
+    chart = str(parent_chart(tmp_path, "orders1"))
+    assert f"{'a' * 30}-orders1-couchdiscover-after" in helm("template", "a" * 30, chart).stdout
+    assert_failed(helm("template", "a" * 31, chart), "at most 37 characters together")
+
+
+def test_a_changed_alias_is_refused_but_a_cluster_can_be_added(
+    make_sandbox: Make, tmp_path: Path
+) -> None:
+    sandbox, chart = make_sandbox(0, statefulset="db-couchdb"), parent_chart(tmp_path, "orders")
+    sandbox.api.put(render(CLUSTER_CHART)["StatefulSet/db-couchdb"])
+    hook = "Job/db-orders-couchdiscover-before"
+    play(sandbox, render(chart), hook).expect(2, "Restore the alias, or set besideOtherClusters")
+    play(sandbox, render(chart, "orders.besideOtherClusters=true"), hook).expect(0)
+
+
+def test_advice_names_the_cron_job_of_the_alias(make_sandbox: Make, tmp_path: Path) -> None:
+    name = "db-orders-couchdb"
+    objects = render(parent_chart(tmp_path, "orders"), f"orders.existingSecret={name}-admin")
+    sandbox = make_sandbox(3, statefulset=name, service=f"{name}-nodes")
+    play(sandbox, objects, "Job/db-orders-couchdiscover-after").expect(0)
+    sandbox.restart(f"{name}-1")  # unlike a pod of the chart, it forgets its settings
+    failed = play(sandbox, objects, "Pod/db-orders-couchdiscover-test")
+    assert "--from=cronjob/db-orders-couchdiscover " in failed.err
+
+
+def test_the_values_of_a_load_balancer_reach_only_the_service_for_clients(tmp_path: Path) -> None:
+    spec = {
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "loadBalancerClass": "example.org/internal",
+        "loadBalancerIP": "198.51.100.7",
+        "loadBalancerSourceRanges": ["192.0.2.0/24", "2001:db8::/32"],
+    }
+    values = values_on(README, "nodePort")
+    values["service"] |= spec
+    objects = render(CLUSTER_CHART, values_file(tmp_path, values))
+    service = objects["Service/db-couchdb"]
+    validate(service)
+    assert service["spec"].items() >= spec.items()
+    assert service["spec"]["ports"] == [{"name": "couchdb", "port": 5984, "nodePort": 30984}]
+    assert objects["Service/db-couchdb-nodes"] == render(CLUSTER_CHART)["Service/db-couchdb-nodes"]
+
+
+def test_only_the_service_account_of_the_pods_gets_the_annotations() -> None:
+    objects = render(CLUSTER_CHART, "serviceAccount.annotations.cloud=identity")
+    annotated = [
+        name for name, obj in objects.items() if "cloud" in obj["metadata"].get("annotations", {})
+    ]
+    account = pod_of(objects["StatefulSet/db-couchdb"])["spec"]["serviceAccountName"]
+    assert annotated == [f"ServiceAccount/{account}"]
+
+
+@pytest.mark.parametrize("uuid", [[], [f"config.couchdb.uuid={'ab' * 16}"]], ids=["new", "own"])
+def test_the_first_hooks_pass_without_a_secret_that_comes_later(
+    make_sandbox: Make, tmp_path: Path, uuid: list[str]
+) -> None:
+    """With the user's own UUID, the credentials hook has nothing to create, but still checks."""
+    values = values_file(tmp_path, values_on(README, "secretProviderClass"))
+    objects, sandbox = render(CLUSTER_CHART, values, *uuid), make_sandbox(0)
+    code, log = play_module(sandbox, objects, SECRETS)
+    assert code == 0, log
+    assert not [request for request in sandbox.api.requests if "/secrets" in request.path]
+
+    # The first installation has failed, so the upgrade that corrects it finds no Secret either.
+    sandbox.api.put(objects["StatefulSet/db-couchdb"])
+    play(sandbox, objects, "Job/db-couchdiscover-before").expect(0)
+
+    old = {"name": "database-storage-db-couchdb-0", "labels": {"release": "db"}}
+    sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": old})
+    code, log = play_module(sandbox, objects, SECRETS)
+    assert (code, "The official chart has left PVCs" in log) == (6, True), log
+
+
+def test_the_refusal_of_one_copy_names_the_way_that_the_page_shows(tmp_path: Path) -> None:
+    values = values_on(SCALING_REFERENCE, "COUCHDISCOVER_ALLOW_ONE_COPY")
+    (variable,) = values["couchdiscover"]["env"]
+    refused = helm("template", "db", str(CLUSTER_CHART), "--set=config.cluster.n=1")
+    assert_failed(refused, f"set {variable['name']} to {variable['value']} in couchdiscover.env")
+    assert render(CLUSTER_CHART, values_file(tmp_path, values))
