@@ -176,7 +176,11 @@ spec:
           securityContext: # not read-only, because the official image writes below /opt/couchdb when it starts
             {{- include "couchdb-cluster.override" (list $restricted .Values.containerSecurityContext) | nindent 12 }}
           resources:
-            {{- toYaml (.Values.resources | default dict) | nindent 12 }}
+            {{- /* With --reuse-values, Helm 4 passes on the null that has removed a default, and Kubernetes reads it as 0. */}}
+            {{- range $kind, $amounts := .Values.resources }}
+            {{ $kind }}:
+              {{- include "couchdb-cluster.override" (list dict $amounts) | nindent 14 }}
+            {{- end }}
           volumeMounts:
             - name: data
               mountPath: /opt/couchdb/data
