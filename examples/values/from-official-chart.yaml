@@ -1,16 +1,55 @@
 # Values that turn the release `db` of the official chart into a release of couchdb-cluster, keeping its volumes,
-# password and UUID. Follow "Existing volumes" in ../../charts/couchdb-cluster/README.md.
-replicas: 3 # as many as `clusterSize`
+# password, UUID and address. They restore the official chart's defaults where ours would lock out or slow down a client.
+# Follow ../../docs/how-to/official-chart.md. Each comment names the value of the official chart to copy.
+replicas: 3 # clusterSize
+image: couchdb:3.5.0 # image.repository and image.tag. Keep your version for now, and upgrade it later
+storage: # only for the PVCs of pods that you add later
+  size: 10Gi # persistentVolume.size
+  className: "" # persistentVolume.storageClass
 
-existingSecret: couchdb-admin # the copy of step 1
+existingSecret: couchdb-admin # the copy that the guide makes, or your own Secret from extraSecretName
 secretKeys:
-  user: adminUsername
-  password: adminPassword
-  sessionSecret: cookieAuthSecret
-  erlangCookie: erlangCookie
+  user: adminUsername # adminUsernameKey
+  password: adminPassword # adminPasswordKey
+  sessionSecret: cookieAuthSecret # cookieAuthSecretKey
+  erlangCookie: erlangCookie # erlangCookieKey
 
-config:
+config: # couchdbConfig, but without couchdb.single_node, cluster.n = 1 and cluster.seedlist
   couchdb:
-    uuid: replace-with-your-own # couchdbConfig.couchdb.uuid of the official chart
+    uuid: replace-with-your-own
 
-# Also copy your `image`, the size and class of the volumes, and your other settings from `couchdbConfig`.
+resources: # resources
+  limits:
+    memory: null # removes our default of 1Gi, because the official chart sets no limit
+
+networkPolicy:
+  clients: # everybody, as in the official chart. With IPv6, add {ipBlock: {cidr: "::/0"}}
+    - namespaceSelector: {}
+    - ipBlock: {cidr: 0.0.0.0/0}
+
+ingress:
+  enabled: false # ingress.enabled. Also copy ingress.className, ingress.annotations and ingress.tls
+  hosts:
+    - host: chart-example.local # one entry for each of ingress.hosts
+      paths: [{path: /, pathType: Prefix}] # ingress.path
+
+podLabels: # the official chart's own, by which your NetworkPolicies and monitors may select the pods. Add `labels`
+  app: couchdb
+  release: db
+
+# The official chart's Service for clients, so that they can keep their address. Ours is called db-couchdb.
+extraObjects:
+  - apiVersion: v1
+    kind: Service
+    metadata:
+      name: "{{ .Release.Name }}-svc-couchdb"
+      labels: {app: couchdb, release: "{{ .Release.Name }}"} # add service.labels
+      annotations: {} # service.annotations
+    spec:
+      type: ClusterIP # service.type
+      selector:
+        couchdiscover/statefulset: "{{ .Release.Name }}-couchdb"
+      ports: # add service.extraPorts
+        - name: couchdb
+          port: 5984 # service.externalPort
+          targetPort: 5984

@@ -83,15 +83,12 @@ def as_deployment(namespace: Namespace) -> str:
     return yaml.safe_dump_all([*others, claim | pvc, workload | {"kind": "Deployment"}])
 
 
-@pytest.mark.parametrize("origin", ["Deployment", "Docker"])
 def test_the_way_into_our_chart(
     namespace: Namespace,
     cluster: ClusterRelease,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    origin: str,
 ) -> None:
-    """The Deployment also stands in for Docker's container, and `kubectl cp` for `docker cp`."""
     password = secrets.token_hex(12)
     literals = "--from-literal=COUCHDB_USER=owner", f"--from-literal=COUCHDB_PASSWORD={password}"
     namespace.kubectl("create", "secret", "generic", "couchdb-admin", *literals)
@@ -109,10 +106,7 @@ def test_the_way_into_our_chart(
         "ADMIN": "owner",
         "PASSWORD": password,
         "SECRET": namespace.ask(old, SESSION_SECRET),
-        "COUCHDB_IMAGE": namespace.images[IMAGE],
     }
-    if origin == "Docker":
-        namespace.kubectl("cp", f"{namespace.pods()[0]}:/opt/couchdb/data", str(tmp_path / "data"))
 
     values = {
         "image": cluster.couchdb_image,
@@ -123,8 +117,7 @@ def test_the_way_into_our_chart(
     (tmp_path / "my-values.yaml").write_text(yaml.safe_dump(values))
     (tmp_path / "charts").symlink_to(ROOT / "charts")
     monkeypatch.chdir(tmp_path)
-    volume = "kubectl create -f" if origin == "Docker" else "volume="
-    for step in ("kubectl create secret generic db-", "kubectl delete", volume, "helm install"):
+    for step in ("kubectl create secret generic db-", "kubectl delete", "volume=", "helm install"):
         run_block(namespace, PAGE, step, **variables)
 
     logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]

@@ -7,24 +7,19 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.support.clients import reaches, writing_client
-from tests.support.examples import EXAMPLES
 from tests.support.helm import (
     CLUSTER_CHART,
-    OFFICIAL_CHART,
     ClusterRelease,
     assert_failed,
     example_values,
-    options_for,
     render,
 )
 from tests.support.kubectl import GET, Namespace
-from tests.support.pages import run_block
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
@@ -32,8 +27,6 @@ pytestmark = pytest.mark.timeout(1800)
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 KEYS = ("COUCHDB_USER", "COUCHDB_PASSWORD", "COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE")
 UUID = "0123456789abcdef" * 2
-
-README = CLUSTER_CHART / "README.md"
 
 
 def write_notes(namespace: Namespace, database: str) -> None:
@@ -106,43 +99,6 @@ def test_without_hooks(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert_notes(namespace, "orders")
     assert namespace.ask(FIRST, "/orders")["cluster"]["n"] == 3
     assert namespace.ask(FIRST, "/")["uuid"] == UUID
-
-
-def test_the_volumes_of_the_official_chart(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
-    """As in "Existing volumes" of the chart's README, after two attempts without these steps."""
-    old = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
-    repository, _, tag = cluster.couchdb_image.rpartition(":")
-    old["image"] = {"repository": repository, "tag": tag}
-    old["initImage"] |= old["image"]
-    old["couchdbConfig"]["couchdb"] = {"uuid": UUID}
-    old["resources"]["requests"]["cpu"] = "20m"
-    old["createAdminSecret"] = True  # the default, with which Helm owns the Secret
-    (tmp_path / "old.yaml").write_text(yaml.safe_dump(old))
-    cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", f"--values={tmp_path}/old.yaml")
-    assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
-    assert namespace.ask(FIRST, "/notes", "PUT")["ok"]
-    write_notes(namespace, "notes")
-
-    values = [example_values("from-official-chart"), f"config.couchdb.uuid={UUID}"]
-    service = namespace.get("service", "db-couchdb")
-    assert_failed(cluster.helm(*cluster.installation(*values)), "is not from this chart")
-    assert namespace.get("service", "db-couchdb") == service
-    cluster.succeed("rollback", "db", "1")
-    run_block(namespace, README, "kubectl get pvc")
-    assert_failed(cluster.helm(*cluster.installation(*values)), "has left PVCs of this release")
-    cluster.succeed("uninstall", "db")
-
-    run_block(namespace, README, "for old in")
-    options = options_for([*cluster.values, *values])
-    cluster.succeed("install", "db", str(CLUSTER_CHART), "--no-hooks", *options)
-    adopted = namespace.couchdiscover("adopt", "--statefulset=db-couchdb")
-    assert adopted["exit_code"] == 0, adopted["message"]
-    cluster.succeed("upgrade", "db", str(CLUSTER_CHART), "--reuse-values", "--wait")
-    assert_notes(namespace, "notes")
-    assert namespace.ask(FIRST, "/")["uuid"] == UUID
-    cluster.succeed("test", "db")
 
 
 def test_data_in_a_subfolder(namespace: Namespace, cluster: ClusterRelease) -> None:

@@ -10,12 +10,18 @@ from tests.support.kubectl import Namespace
 from tests.support.markdown import shell_blocks
 
 
+def block_of(page: Path, start: str) -> str:
+    """Returns the page's only shell block that begins with ``start``."""
+    (block,) = (block for block in shell_blocks(page.read_text()) if block.startswith(start))
+    return block
+
+
 def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
     """Runs the page's only shell block that begins with ``start``, and returns its output.
 
     kubectl, helm and couchdiscover use the test's namespace. Raises CalledProcessError.
     """
-    (block,) = (block for block in shell_blocks(page.read_text()) if block.startswith(start))
+    block = block_of(page, start)
     # Aliases, because `kill $!` would not reach the child of a function.
     aliases = f"""
         shopt -s expand_aliases

@@ -15,7 +15,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {name: {{ $name }}}
 data:
-  uuid.ini: "[couchdb]\nuuid = {{ .Values.couchdbConfig.couchdb.uuid }}\n"
+  chart.ini: |
+    {{- range $section, $settings := .Values.couchdbConfig }}
+    [{{ $section }}]
+    {{- range $key, $value := $settings }}
+    {{ $key }} = {{ $value }}
+    {{- end }}
+    {{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -43,8 +49,8 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: database-storage, mountPath: /opt/couchdb/data}
-            - {name: uuid, mountPath: /opt/couchdb/etc/default.d/20-uuid.ini, subPath: uuid.ini}
-      volumes: [{name: uuid, configMap: {name: {{ $name }}}}]
+            - {name: config, mountPath: /opt/couchdb/etc/default.d/20-chart.ini, subPath: chart.ini}
+      volumes: [{name: config, configMap: {name: {{ $name }}}}]
   volumeClaimTemplates:
     - metadata: {name: database-storage}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}

@@ -1,0 +1,279 @@
+"""Guards against losing data or clients on the way from another setup into our chart.
+
+The tests run the commands of the pages about the official chart and about Compose. They use the
+real official chart if E2E_COUCHDB_CHART is set.
+"""
+
+import base64
+import json
+import os
+import secrets
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
+from tests.support.helm import OFFICIAL_CHART, ClusterRelease, assert_failed
+from tests.support.kubectl import Json, Namespace
+from tests.support.nodes import ANN, USER
+from tests.support.pages import block_of, run_block
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(1800)
+
+OFFICIAL, COMPOSE, ONE_TO_THREE = (
+    ROOT / "docs" / "how-to" / f"{name}.md"
+    for name in ("official-chart", "compose", "one-to-three")
+)
+FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+UUID = "0123456789abcdef" * 2
+NOTES = 20
+SECURITY = {"members": {"names": ["ann"]}}
+
+OLD_VALUES = EXAMPLES / "helm" / "values.yaml"
+"""Its section ``couchdb`` has values with which the official chart runs in a test's namespace."""
+
+CURL = """
+curl() { /opt/couchdiscover/bin/python3 -c '
+import sys, requests
+*_, login, url = sys.argv
+answer = requests.get(url, auth=tuple(login.split(":")), timeout=10)
+answer.raise_for_status()
+print(answer.text, end="")' "$@"; }
+"""
+"""Stands in for curl, which no image of the tests has."""
+
+DOCKER = """#!/bin/bash
+set -e
+case $2 in
+stop)
+  for pod in $(kubectl -n $NAMESPACE get pods -o name); do
+    kubectl -n $NAMESPACE exec $pod -c couchdb -- sh -c 'kill $(grep -ls beam /proc/[0-9]*/comm | cut -d/ -f3)' || true
+    kubectl -n $NAMESPACE wait $pod --for=jsonpath='{.status.containerStatuses[0].state.terminated}'
+  done;;
+cp) kubectl -n $NAMESPACE cp -c files "$3" "$4";;
+esac
+"""  # noqa: E501
+"""Stands in for ``docker compose``, with the pods of ``start_foreign_nodes`` as its services."""
+
+
+@pytest.fixture
+def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The current folder, which has the charts, as the reader's clone does."""
+    (tmp_path / "charts").symlink_to(ROOT / "charts")
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def follow(namespace: Namespace, page: Path, *starts: str, **variables: str) -> None:
+    """Runs these blocks of a page, and prints their output."""
+    for start in starts:
+        print(run_block(namespace, page, start, **variables))
+
+
+def write_notes(namespace: Namespace, pod: str) -> None:
+    """Creates a database that only the user ann and the administrator can read."""
+    for path, body in {"/notes": None, "/notes/_security": SECURITY, ANN: USER}.items():
+        assert namespace.ask(pod, path, "PUT", body)["ok"]
+    documents = [{"_id": f"note{number}"} for number in range(NOTES)]
+    rows = namespace.ask(pod, "/notes/_bulk_docs", "POST", {"docs": documents})
+    assert all(row["ok"] for row in rows)
+
+
+def assert_three_copies(namespace: Namespace) -> None:
+    for pod in PODS:
+        assert namespace.ask(pod, "/")["uuid"] == UUID
+        assert namespace.ask(pod, "/notes/_security") == SECURITY
+        assert namespace.ask(pod, ANN)["name"] == "ann"
+        files = [name for name in namespace.ask(pod, "/_node/_local/_all_dbs") if "/notes." in name]
+        infos = [namespace.ask(pod, f"/_node/_local/{name.replace('/', '%2F')}") for name in files]
+        assert sum(info["doc_count"] for info in infos) == NOTES, pod
+
+
+def start_pod(namespace: Namespace, name: str, *containers: Json) -> None:
+    """Starts a pod whose containers do not restart, and share CouchDB's data folder."""
+    old = yaml.safe_load(OLD_VALUES.read_text())["couchdb"]
+    shared = {
+        "securityContext": old["containerSecurityContext"],
+        "volumeMounts": [{"name": "data", "mountPath": "/opt/couchdb/data"}],
+    }
+    spec = {
+        "containers": [container | shared for container in containers],
+        "securityContext": old["podSecurityContext"],
+        "restartPolicy": "Never",
+        "terminationGracePeriodSeconds": 1,
+        "volumes": [{"name": "data", "emptyDir": {}}],
+    }
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+    namespace.kubectl("create", "--filename=-", text=json.dumps(pod))
+
+
+def install_official_chart(cluster: ClusterRelease, clone: Path, **values: object) -> None:
+    old = yaml.safe_load(OLD_VALUES.read_text())["couchdb"]
+    repository, _, tag = cluster.couchdb_image.rpartition(":")
+    old["image"] = {"repository": repository, "tag": tag}
+    old["initImage"] |= old["image"]
+    old["resources"] = {}
+    old["createAdminSecret"] = True  # the default, even beside an extraSecretName
+    (clone / "old.yaml").write_text(yaml.safe_dump(old | values))
+    cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
+
+
+def edited_example(cluster: ClusterRelease, replicas: int) -> Json:
+    """Returns ``from-official-chart.yaml`` with what every reader has to fill in."""
+    values: Json = yaml.safe_load((EXAMPLES / "values" / "from-official-chart.yaml").read_text())
+    values["config"]["couchdb"]["uuid"] = UUID
+    values["resources"]["requests"] = {"cpu": "20m"}
+    images = {"image": cluster.couchdb_image, "couchdiscover": {"image": cluster.image}}
+    return values | images | {"replicas": replicas}
+
+
+def start_client(clients: Namespace) -> None:
+    client = {"name": "client", "image": clients.images[OUR_IMAGE], "command": ["sleep", "3600"]}
+    start_pod(clients, "client", client)
+    clients.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
+
+
+def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
+    """Runs the page's curl command in the client's pod, with the official chart's address."""
+    url = f"http://db-svc-couchdb.{namespace.name}:5984"
+    script = f"URL={url} LOGIN={login} DATABASE=notes{CURL}{block_of(OFFICIAL, 'curl')}"
+    answer = clients.kubectl("exec", "--stdin", "client", "--", "bash", text=script)
+    assert json.loads(answer)["total_rows"] == NOTES
+    return answer
+
+
+def admin_login(namespace: Namespace, secret: str) -> str:
+    password = namespace.get("secret", secret)["data"]["adminPassword"]
+    return f"admin:{base64.b64decode(password).decode()}"
+
+
+def test_three_nodes_of_the_official_chart(
+    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, clone: Path
+) -> None:
+    """With an Ingress and an ``extraSecretName``, and two attempts that skip the page's steps."""
+    keys = "adminUsername", "adminPassword", "cookieAuthSecret", "erlangCookie"
+    namespace.create_secret("own", *keys)
+    ingress = {"enabled": True, "hosts": ["db.example.org"]}
+    config = {"couchdb": {"uuid": UUID}}
+    install_official_chart(
+        cluster, clone, extraSecretName="own", ingress=ingress, couchdbConfig=config
+    )
+    assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
+    write_notes(namespace, FIRST)
+    start_client(other_namespace)
+    logins = "ann:x", admin_login(namespace, "own")
+
+    values = edited_example(cluster, replicas=3)
+    values["ingress"]["enabled"] = True
+    values["ingress"]["hosts"][0]["host"] = "db.example.org"
+    (clone / "my-values.yaml").write_text(yaml.safe_dump(values))
+    shortcut = cluster.installation("--values=my-values.yaml")
+    service = namespace.get("service", "db-couchdb")
+    assert_failed(cluster.helm(*shortcut), "is not from this chart")
+    assert namespace.get("service", "db-couchdb") == service
+    cluster.succeed("rollback", "db", "1")
+
+    follow(namespace, OFFICIAL, "helm get values", "helm template")
+    before = [read_as_client(other_namespace, namespace, login) for login in logins]
+    print(before[0])
+    follow(namespace, OFFICIAL, "volumes=")
+    assert_failed(cluster.helm(*shortcut), "has left PVCs of this release")
+    cluster.succeed("uninstall", "db")
+    follow(namespace, OFFICIAL, "for old in", "helm install", "helm test")
+
+    assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
+    assert_three_copies(namespace)
+    assert namespace.get("ingress", "db-couchdb")["spec"]["rules"][0]["host"] == "db.example.org"
+    containers = namespace.get("pod", FIRST)["spec"]["initContainers"]
+    (couchdb,) = (container for container in containers if container["name"] == "couchdb")
+    assert "limits" not in couchdb["resources"]
+
+
+def test_one_node_of_the_official_chart_becomes_three(
+    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, clone: Path
+) -> None:
+    """With the chart's own Secret, and the settings that are usual for a single node."""
+    config = {
+        "couchdb": {"uuid": UUID, "single_node": True},
+        "cluster": {"n": 1},
+        "chttpd": {"require_valid_user_except_for_up": True},
+    }
+    install_official_chart(cluster, clone, clusterSize=1, couchdbConfig=config)
+    write_notes(namespace, FIRST)
+    start_client(other_namespace)
+    logins = "ann:x", admin_login(namespace, "db-couchdb")
+
+    values = edited_example(cluster, replicas=1)
+    values["config"]["chttpd"] = config["chttpd"]
+    (clone / "my-values.yaml").write_text(yaml.safe_dump(values))
+    follow(namespace, OFFICIAL, "helm template")
+    before = [read_as_client(other_namespace, namespace, login) for login in logins]
+    follow(namespace, OFFICIAL, "volumes=", "for old in", "helm install", "helm test")
+    assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
+
+    follow(namespace, OFFICIAL, "helm upgrade")
+    assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
+    assert_three_copies(namespace)
+
+
+def start_foreign_nodes(namespace: Namespace, password: str) -> None:
+    """Forms a cluster of three nodes that are named by their IP addresses, as machines often are.
+
+    The container ``files`` keeps a pod's data folder readable after CouchDB has stopped.
+    """
+    image = namespace.images["docker.io/library/couchdb"]
+    variables = {"USER": "owner", "PASSWORD": password, "ERLANG_COOKIE": "old"}
+    env: list[Json] = [{"name": f"COUCHDB_{key}", "value": text} for key, text in variables.items()]
+    env += [
+        {"name": "NODENAME", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
+        {"name": "ERL_FLAGS", "value": "+Q 65536"},
+    ]
+    probe = {"httpGet": {"path": "/_up", "port": 5984}, "periodSeconds": 1}
+    couchdb = {"name": "couchdb", "image": image, "env": env, "readinessProbe": probe}
+    files = {"name": "files", "image": image, "command": ["sleep", "3600"]}
+    first, *others = pods = [f"couchdb{number}" for number in range(3)]
+    for pod in pods:
+        start_pod(namespace, pod, couchdb, files)
+    namespace.kubectl("wait", "--for=condition=Ready", "pods", *pods, "--timeout=180s")
+    for pod in others:
+        name = namespace.ask(pod, "/_node/_local")["name"]
+        assert namespace.ask(first, f"/_node/_local/_nodes/{name}", "PUT", {})["ok"]
+
+    def is_joined(pod: str) -> bool:
+        return all(len(names) == len(pods) for names in namespace.ask(pod, "/_membership").values())
+
+    wait_until(lambda: all(map(is_joined, pods)), 120)
+    for database in ("_users", "_replicator"):
+        assert namespace.ask(first, f"/{database}", "PUT")["ok"]
+
+
+def test_a_cluster_from_compose(namespace: Namespace, cluster: ClusterRelease, clone: Path) -> None:
+    password = secrets.token_hex(12)
+    start_foreign_nodes(namespace, password)
+    write_notes(namespace, "couchdb0")
+    values = {
+        "image": cluster.couchdb_image,
+        "couchdiscover": {"image": cluster.image},
+        "config": {"couchdb": {"uuid": UUID}},
+        "resources": {"requests": {"cpu": "20m"}},
+    }
+    (clone / "my-values.yaml").write_text(yaml.safe_dump(values))
+    (clone / "docker").write_text(DOCKER)
+    (clone / "docker").chmod(0o755)
+    variables = {
+        "PATH": f"{clone}:{os.environ['PATH']}",
+        "NAMESPACE": namespace.name,
+        "ADMIN": "owner",
+        "PASSWORD": password,
+        "SECRET": "sessions",
+        "NODES": "3",
+        "COUCHDB_IMAGE": cluster.couchdb_image,
+        "SIZE": "1Gi",
+        "DATABASE": "notes",
+    }
+    follow(namespace, ONE_TO_THREE, "kubectl create secret generic db-", **variables)
+    follow(namespace, COMPOSE, "docker compose", "kubectl create", "helm install", **variables)
+    assert run_block(namespace, COMPOSE, "kubectl port-forward", **variables) == f"{NOTES}\n"
+    assert_three_copies(namespace)

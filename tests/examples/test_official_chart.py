@@ -1,0 +1,109 @@
+"""Guards against pages about the official chart that have drifted from either chart.
+
+The table of values must name only values that our schema accepts. It must also be complete, which
+we can check only if E2E_COUCHDB_CHART names the real official chart.
+"""
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.support.examples import ROOT
+from tests.support.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART
+from tests.support.markdown import code, rows
+from tests.support.pages import block_of
+
+GUIDE = ROOT / "docs" / "how-to" / "official-chart.md"
+TABLE = rows((ROOT / "docs/reference/official-chart-values.md").read_text(), "| official value |")
+
+
+def is_our_value(key: str) -> bool:
+    """Whether our schema accepts a key such as ``storage.size``."""
+    chart = CHART if key.startswith("couchdiscover.") else CLUSTER_CHART
+    schema = json.loads((chart / "values.schema.json").read_text())
+    for name in key.removeprefix("couchdiscover.").split("."):
+        patterns = schema.get("patternProperties", {}).items()
+        matching = [inner for pattern, inner in patterns if re.search(pattern, name)]
+        if name in schema.get("properties", {}):
+            schema = schema["properties"][name]
+        elif matching:
+            schema = matching[0]
+        elif name in schema.get("propertyNames", {}).get("enum", [name]):
+            schema = schema.get("additionalProperties", False)
+        else:
+            return False
+        if schema is False:
+            return False
+    return True
+
+
+def test_the_table_names_only_values_of_our_schema() -> None:
+    assert not any(map(is_our_value, ["clusterSize", "storage.class", "secretKeys.login"]))
+    assert [key for _, ours, _ in TABLE for key in code(ours) if not is_our_value(key)] == []
+
+
+def test_each_value_has_one_row_with_an_equivalent_or_a_reason() -> None:
+    keys = [key for theirs, _, _ in TABLE for key in code(theirs)]
+    assert len(keys) == len(set(keys))
+    for theirs, ours, remark in TABLE:
+        assert code(ours) or ours == "none", theirs
+        assert remark, theirs
+
+
+def leaves(values: dict[str, Any], prefix: str = "") -> Iterator[str]:
+    """Yields the dotted keys of all values that contain no further keys."""
+    for name, value in values.items():
+        if value and isinstance(value, dict):
+            yield from leaves(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name
+
+
+@pytest.mark.skipif(not os.getenv("E2E_COUCHDB_CHART"), reason="needs the real official chart")
+def test_the_table_has_exactly_the_values_of_the_official_chart() -> None:
+    """Commented values are found in the templates, except for examples of CouchDB's settings."""
+    official = set(leaves(yaml.safe_load((OFFICIAL_CHART / "values.yaml").read_text())))
+    for template in (OFFICIAL_CHART / "templates").iterdir():
+        official |= set(re.findall(r"\.Values\.([\w.]+)", template.read_text()))
+    listed = {key for theirs, _, _ in TABLE for key in code(theirs)}
+    groups = {key.rpartition(".")[0] for key in listed}
+    assert official - listed - groups == set()
+    assert {key for key in listed - official if not key.startswith("couchdbConfig.")} == set()
+
+
+KUBECTL = """
+kubectl() {
+  case "$*" in
+    *"$FAILING"*) return 1;;
+    *volumeClaimTemplates*) echo "$VOLUMES";;
+    *secretKeyRef*) echo "$SECRET";;
+  esac
+}
+helm() { echo "helm $*"; }
+"""
+SAFE = {"VOLUMES": "database-storage Retain", "SECRET": "own", "FAILING": "no command"}
+
+
+@pytest.mark.parametrize(
+    "danger",
+    [
+        pytest.param({}, id="none"),
+        pytest.param({"VOLUMES": " Retain"}, id="no volumes, or existingClaims"),
+        pytest.param({"VOLUMES": "database-storage Delete"}, id="Kubernetes would delete the PVCs"),
+        pytest.param({"FAILING": "get statefulset"}, id="the StatefulSet is unreadable"),
+        pytest.param({"SECRET": ""}, id="the pods name no Secret"),
+        pytest.param({"FAILING": "get secret own"}, id="the Secret is unreadable"),
+        pytest.param({"FAILING": "create"}, id="the copy is refused"),
+    ],
+)
+def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(danger: dict[str, str]) -> None:
+    words = ["bash", "-c", KUBECTL + block_of(GUIDE, "volumes=")]
+    variables = os.environ | SAFE | danger
+    ended = subprocess.run(words, capture_output=True, text=True, check=False, env=variables)
+    assert ("helm uninstall" in ended.stdout) is not bool(danger)
