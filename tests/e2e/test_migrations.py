@@ -116,7 +116,7 @@ def install_official_chart(cluster: ClusterRelease, clone: Path, **values: objec
     old["initImage"] |= old["image"]
     old["resources"] = {}
     old["createAdminSecret"] = True  # the default, even beside an extraSecretName
-    (clone / "old.yaml").write_text(yaml.safe_dump(old | values))
+    (clone / "old.yaml").write_text(json.dumps(old | values))  # in YAML, Helm reads n as false
     cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
 
 

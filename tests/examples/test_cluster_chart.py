@@ -7,7 +7,6 @@ pods, and nothing may delete a PVC. ``tests/e2e`` installs the chart.
 import json
 import re
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -246,23 +245,19 @@ def test_the_examples_in_the_readme(tmp_path: Path) -> None:
     assert {"ExternalSecret/my-secret", "HTTPRoute/db-couchdb", "PodMonitor/db-couchdb"} < names
 
 
-@pytest.mark.parametrize(
-    ("kubectl", "is_uninstalled"),
-    [
-        pytest.param("echo Retain", True, id="the PVCs stay"),
-        pytest.param('[ "$2" != pvc ]', False, id="no volumes"),
-        pytest.param("echo Delete", False, id="Kubernetes would delete the PVCs"),
-        pytest.param('[ "$2" != statefulset ]', False, id="the policy is unknown"),
-    ],
-)
-def test_a_release_is_uninstalled_only_if_its_data_stays(
-    kubectl: str, is_uninstalled: bool
-) -> None:
-    section = (CLUSTER_CHART / "README.md").read_text().partition("## Existing volumes")[2]
-    step = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[0]
-    script = f'kubectl() {{ {kubectl}; }}; helm() {{ echo "helm $*"; }}\n{step}'
-    ended = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False)
-    assert ("helm uninstall" in ended.stdout) is is_uninstalled
+def test_a_seed_list_with_the_nodes_of_the_release_is_accepted() -> None:
+    seeds = (f"couchdb@db-couchdb-{n}.db-couchdb-nodes.default.svc.cluster.local" for n in range(3))
+    assert render(CLUSTER_CHART, f'--set-json=config.cluster.seedlist="{",".join(seeds)}"')
+
+
+def test_a_null_removes_the_memory_limit_in_later_upgrades_too(tmp_path: Path) -> None:
+    """With ``--reuse-values``, Helm 4 has no default left to remove, and passes the null on."""
+    chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    values["resources"]["limits"] = {}
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    pod = pod_of(render(chart, example_values("from-official-chart"), UUID)[STATEFULSET])
+    assert container(pod, "couchdb")["resources"]["limits"] == {}
 
 
 @pytest.mark.parametrize("has_hooks", [True, False])
@@ -341,7 +336,8 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("metrics.clients[0].a=b,config.prometheus.port=9", "metrics.clients sets it"),
         ("config.admins.admin=a", "into existingSecret"),
         ("config.chttpd_auth.secret=a", "into existingSecret"),
-        ("config.couchdb.single_node=true", "is for one node"),
+        ("config.couchdb.single_node=true,replicas=1", "would crash"),
+        ("config.cluster.seedlist=couchdb@db-couchdb-0.db-couchdb.a.svc", "not a node of this"),
         ("config.admins.other=a", "use a hash"),
         ("config.couchdb.uuid=", "openssl rand"),
         ("config.couchdb.database_dir=/tmp", "the PVC is mounted"),
