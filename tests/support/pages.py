@@ -1,19 +1,49 @@
-"""Runs the shell blocks of a documentation page, so that tests execute what readers would type."""
+"""Runs the shell blocks of a documentation page, so that tests execute what readers would type.
+
+A test declares the blocks that it runs, by their page and their first words:
+
+    @pytest.mark.runs("docs/how-to/restore.md", "kubectl scale", "couchdiscover adopt")
+
+It then fails unless it has fetched each of them with ``block_of``, and tests/examples/test_blocks.py
+fails for a block of a guide that no test declares.
+"""
 
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
+from tests.support.examples import ROOT
 from tests.support.helm import program
 from tests.support.kubectl import Namespace
 from tests.support.markdown import shell_blocks
 
+LIKE_A_TERMINAL = "trap 'has_failed=1' ERR\n{}\nexit $(($? || ${{has_failed:-0}}))"
+"""Runs a block as if it were pasted, so that a failed line does not stop the following lines. With
+``set -e``, a test would not notice a missing ``&&``. The exit code still reveals the failure."""
+
+fetched = set[tuple[Path, str]]()
+"""The blocks that the current test has fetched, each with its page."""
+
 
 def block_of(page: Path, start: str) -> str:
     """Returns the page's only shell block that begins with ``start``."""
-    (block,) = (block for block in shell_blocks(page.read_text()) if block.startswith(start))
-    return block
+    blocks = [block for block in shell_blocks(page.read_text()) if block.startswith(start)]
+    assert len(blocks) == 1, f"{len(blocks)} blocks of {page.name} begin with {start!r}"
+    fetched.add((page, blocks[0]))
+    return blocks[0]
+
+
+def blocks_left_out(item: pytest.Item) -> Iterator[str]:
+    """Yields the blocks that a test declares, but has not fetched."""
+    for mark in item.iter_markers("runs"):
+        page, *starts = mark.args
+        for start in starts:
+            if not any(path == ROOT / page and block.startswith(start) for path, block in fetched):
+                yield f"{page}: {start}"
 
 
 def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
@@ -31,11 +61,14 @@ def run_block(namespace: Namespace, page: Path, start: str, **variables: str) ->
     """
     variables |= {"COUCHDISCOVER_NAMESPACE": namespace.name, "COUCHDISCOVER_VIA": "port-forward"}
     return subprocess.check_output(
-        ["bash", "-ec", aliases + block], text=True, timeout=900, env=os.environ | variables
+        ["bash", "-c", aliases + LIKE_A_TERMINAL.format(block)],
+        text=True,
+        timeout=900,
+        env=os.environ | variables,
     )
 
 
 def shell(commands: str, variables: dict[str, str]) -> str:
     """Runs commands that need no Kubernetes, and returns their output."""
-    words = ["bash", "-euo", "pipefail", "-c", commands]
+    words = ["bash", "-uo", "pipefail", "-c", LIKE_A_TERMINAL.format(commands)]
     return subprocess.check_output(words, text=True, env={"PATH": os.environ["PATH"], **variables})

@@ -24,6 +24,7 @@ from tests.support.in_process import forgetting_databases
 from tests.support.long_pages import only_listed_pages
 from tests.support.network import INSIDE, run_there
 from tests.support.nodes import Make
+from tests.support.pages import blocks_left_out, fetched
 from tests.support.processes import PASSWORD, REAL_PASSWORD
 from tests.support.releases import (
     REQUIRE_REAL,
@@ -129,6 +130,16 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
     with only_listed_pages():
         return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    """Fails a test that has not run the blocks that it declares. See ``pages.py``."""
+    fetched.clear()
+    result = yield
+    if left_out := [*blocks_left_out(item)]:
+        pytest.fail(f"The test has not run these blocks: {left_out}")
+    return result
 
 
 @pytest.hookimpl(tryfirst=True)
