@@ -246,3 +246,12 @@ def pages(session: nox.Session) -> None:
     install_project(session)
     for module in ("architecture", "options_page", "readme_links", "terminal_picture"):
         session.run("python", "-m", f"tests.support.{module}", env={"PYTHONPATH": str(ROOT)})
+
+
+@nox.session
+def site(session: nox.Session) -> None:
+    """Builds the documentation site in build/site, and fails for a broken link or anchor."""
+    install_project(session)
+    session.run("python", "-m", "tests.support.site.sources")
+    # With `python -m`, Zensical finds our extension in tests/support.
+    session.run("python", "-m", "zensical", "build", "--strict", "--clean")

@@ -29,7 +29,7 @@ def copy(tmp_path: Path) -> Path:
     left_out = shutil.ignore_patterns("__pycache__", "tests", "build", ".*_cache")
     for folder in FOLDERS:
         shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True, ignore=left_out)
-    for path in (*ROOT.glob("*.md"), ROOT / "Containerfile", ROOT / "pyproject.toml"):
+    for path in (*ROOT.glob("*.md"), ROOT / "Containerfile", *ROOT.glob("*.toml")):
         shutil.copy(path, tmp_path)
     return tmp_path
 
@@ -61,6 +61,8 @@ def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy: Pat
     assert f"--install db oci://ghcr.io/{OWNER.lower()}/charts/" in after["README.md"]
     pages = f"https://github.com/{OWNER}/couchdiscover/blob/main/docs"
     assert f'DOCS = "{pages}"' in after["couchdiscover/output/report.py"]
+    assert f'"https://{OWNER.lower()}.github.io/couchdiscover/"' in after["zensical.toml"]
+    assert f'"https://github.com/{OWNER}/couchdiscover"' in after["zensical.toml"]
     assert not any(f"ghcr.io/{OWNER}" in text for text in after.values())
 
 

@@ -3,6 +3,9 @@
 import re
 from textwrap import dedent
 
+LINK = re.compile(r"(?<=\]\()[^)\s:]+(?=\))")
+"""The address of a relative link or picture."""
+
 
 def rows(text: str, head: str) -> list[list[str]]:
     """Returns the cells of the table whose first line starts with ``head``."""
@@ -14,12 +17,15 @@ def rows(text: str, head: str) -> list[list[str]]:
     ]
 
 
+def anchor_of(heading: str) -> str:
+    """Returns the anchor that GitHub generates for a heading."""
+    return re.sub(r"[^\w -]", "", heading).strip().lower().replace(" ", "-")
+
+
 def anchors(text: str) -> set[str]:
     """Returns the anchors that GitHub generates for headings, and those written in HTML."""
     headings = re.findall(r"^#+ +(.+)$", text, re.MULTILINE)
-    generated = {
-        re.sub(r"[^\w -]", "", heading).strip().lower().replace(" ", "-") for heading in headings
-    }
+    generated = {anchor_of(heading) for heading in headings}
     return generated | set(re.findall(r'<a (?:id|name)="([^"]+)"', text))
 
 

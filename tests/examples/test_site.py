@@ -1,0 +1,110 @@
+"""Guards against a site that differs from GitHub, or whose build overlooks a broken page.
+
+The tests build a site of a few small pages, with the project's own configuration.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.support.examples import ROOT
+from tests.support.site.sources import copy_pages
+
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # only the extra ``dev`` has Zensical
+
+CONFIGURATION = (ROOT / "zensical.toml").read_text()
+PROJECT = tomllib.loads(CONFIGURATION)["project"]
+TERMS = PROJECT["markdown_extensions"]["tests.support.site.extension:LikeGitHub"]["tooltips"]
+
+PAGE = """\
+# Title
+
+1. A step with a shard
+   copy, and more shard copies:
+
+   ```sh
+   true && false
+   ```
+
+   * A nested item with `a shard map`.
+
+2. See [the examples](../examples/), [a page](../CONTRIBUTING.md#rules) and [below](#a--b-1).
+
+> [!CAUTION]
+> This deletes data.
+
+## `a` & b
+
+<details>
+<summary>More</summary>
+
+| term |
+|---|
+| Shard copies |
+
+</details>
+
+## `a` & b
+
+```mermaid
+flowchart LR
+  a --> b
+```
+"""
+
+
+def build(root: Path, page: str) -> subprocess.CompletedProcess[str]:
+    """Builds a site that has this text as its tutorial."""
+    glossary = [f'Before. The <a id="{term}"></a>**term** is a {term}. After.' for term in TERMS]
+    (root / "examples").mkdir()
+    (root / "docs/reference").mkdir(parents=True)
+    (root / "docs/reference/glossary.md").write_text("\n\n".join(glossary))
+    (root / "docs/tutorial.md").write_text(page)
+    (root / "zensical.toml").write_text(CONFIGURATION)
+    copy_pages(root)
+    command = [sys.executable, "-m", "zensical", "build", "--strict"]
+    env = os.environ | {"PYTHONPATH": str(ROOT)}
+    return subprocess.run(command, cwd=root, env=env, capture_output=True, text=True, check=False)
+
+
+def test_a_page_looks_as_on_github_and_has_tooltips(tmp_path: Path) -> None:
+    ended = build(tmp_path, PAGE)
+    assert ended.returncode == 0, ended.stderr
+    html = (tmp_path / "build/site/tutorial/index.html").read_text().partition("<h1")[2]
+    tags = " ".join(re.findall(r"<(/?(?:ol|ul|pre|details|table))\b", html))
+    assert tags.startswith("ol pre /pre ul /ul /ol details table /table /details")
+    assert '<div class="admonition danger">' in html
+    assert '<pre class="mermaid"><code' in html
+    assert "a --&gt; b" in html
+    assert re.findall(r'<h2 id="(.*?)"', html) == ["a--b", "a--b-1"]
+    assert f'href="{PROJECT["repo_url"]}/tree/main/examples"' in html
+    assert f'href="{PROJECT["repo_url"]}/blob/main/CONTRIBUTING.md#rules"' in html
+    assert re.findall(r'<abbr title="(.*?)">(.*?)<', html) == [
+        ("The term is a shard-copy.", "shard copy"),
+        ("The term is a shard-copy.", "Shard copies"),
+    ]
+    index = json.loads((tmp_path / "build/site/search.json").read_text())["items"]
+    (start,) = (item for item in index if item["location"] == "tutorial/")
+    assert start["title"] == start["path"][-1], "the search must use the navigation's title"
+    assert "This deletes data." in start["text"]
+
+
+@pytest.mark.parametrize(
+    ("page", "message"),
+    [
+        pytest.param("[a](missing.md)", "page does not exist", id="link"),
+        pytest.param("[a](reference/glossary.md#missing)", "anchor does not exist", id="anchor"),
+        pytest.param("Delete <pod> now.", "tutorial.md: <pod> is not closed", id="placeholder"),
+        pytest.param("<details>\n**Bold**\n</details>", "raw Markdown", id="no blank line"),
+    ],
+)
+def test_a_broken_page_fails_the_build(tmp_path: Path, page: str, message: str) -> None:
+    ended = build(tmp_path, page)
+    assert ended.returncode != 0
+    assert message in ended.stdout + ended.stderr

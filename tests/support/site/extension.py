@@ -1,0 +1,207 @@
+"""Makes the site show the pages of ``docs/`` as GitHub shows them. ``zensical.toml`` loads it.
+
+Zensical reads pages with Python-Markdown, whose dialect differs from GitHub's. For example, it ends
+a numbered list at a paragraph that is indented by three spaces, and leaves the Markdown inside
+``<details>`` unformatted. Instead of correcting each difference, this extension replaces the parser
+by markdown-it, which follows the same specification as GitHub. It also gives the terms of the
+glossary their tooltips.
+"""
+
+import re
+from collections import Counter
+from html.parser import HTMLParser
+from pathlib import Path
+from typing import Any
+from xml.etree.ElementTree import Element, TreeBuilder
+
+from markdown import Extension, Markdown
+from markdown.extensions.abbr import AbbrTreeprocessor
+from markdown.preprocessors import Preprocessor
+from markdown.treeprocessors import Treeprocessor
+from markdown.util import AtomicString, code_escape
+from markdown_it import MarkdownIt
+from pygments import highlight
+from pygments.formatters import HtmlFormatter
+from pygments.lexers import get_lexer_by_name
+from zensical.extensions.context import ContextPreprocessor
+
+from tests.support.markdown import anchor_of
+
+GLOSSARY = "reference/glossary.md"
+
+GITHUB = MarkdownIt("gfm-like2", {"linkify": False})
+
+HEADINGS = {"h1", "h2", "h3", "h4", "h5", "h6"}
+TAGS_WITHOUT_END = {"br", "hr", "img", "input"}
+TAGS_WITHOUT_TOOLTIPS = {"a", "code", "summary", *HEADINGS}
+
+LEFTOVER_MARKDOWN = re.compile(r"`|\*\*|\]\(|\| ?:?--|\[[!^]")
+"""Signs of a code span, bold text, link, table, alert or footnote that was not recognized."""
+
+ALERT_STYLES = {"caution": "danger", "important": "info"}
+"""The theme's names for the two alerts of GitHub that it does not know."""
+
+
+class TreeReader(HTMLParser):
+    """Reads HTML into a tree, and raises ValueError for what readers would see garbled."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.builder = TreeBuilder()
+        self.open_tags: list[str] = []
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self.builder.start(tag, {name: value or "" for name, value in attrs})
+        if tag in TAGS_WITHOUT_END:
+            self.builder.end(tag)
+        else:
+            self.open_tags.append(tag)
+
+    def handle_endtag(self, tag: str) -> None:
+        if tag not in TAGS_WITHOUT_END:
+            if tag != (innermost := self.open_tags.pop()):
+                raise ValueError(f"<{innermost}> is not closed. Put a placeholder in backticks.")
+            self.builder.end(tag)
+
+    def handle_data(self, data: str) -> None:
+        if "code" not in self.open_tags and LEFTOVER_MARKDOWN.search(data):
+            raise ValueError(
+                f"Readers would see raw Markdown. Look for a missing blank line: {data}"
+            )
+        # Otherwise a term that is wrapped over two lines would get no tooltip.
+        self.builder.data(data if "pre" in self.open_tags else data.replace("\n", " "))
+
+
+def parse(page: str) -> Element:
+    """Returns the HTML that GitHub would show for a page."""
+    reader = TreeReader()
+    reader.feed(f"<div>{GITHUB.render(page)}</div>")
+    return reader.builder.close()
+
+
+def text_of(element: Element) -> str:
+    return "".join(element.itertext())
+
+
+def definitions(glossary: str) -> dict[str, str]:
+    """Returns, by the anchor of each term, the sentence of the glossary that defines the term."""
+    root = parse(glossary)
+    for anchor in root.iterfind(".//a[@id]"):
+        anchor.text = f"\0{anchor.get('id')}\0"
+    blocks = [*root.iter("li"), *root.iter("p")]
+    sentences = [part for block in blocks for part in re.split(r"(?<=\.) ", text_of(block))]
+    return {
+        anchor: re.sub("\0.*?\0", "", sentence).strip()
+        for sentence in sentences
+        for anchor in re.findall("\0(.*?)\0", sentence)
+    }
+
+
+def tooltips(glossary: str, anchors: list[str]) -> dict[str, str]:
+    """Returns the definition for each spelling of the terms, such as "Shard copies"."""
+    defined, spellings = definitions(glossary), {}
+    for anchor in anchors:
+        if anchor not in defined:
+            raise ValueError(f"The glossary has no term #{anchor}. Correct zensical.toml.")
+        term = anchor.replace("-", " ")
+        for words in (term, re.sub("y$", "ie", term) + "s"):
+            spellings[words] = spellings[words.capitalize()] = defined[anchor]
+    return spellings
+
+
+def add_tooltips(root: Element, spellings: dict[str, str]) -> None:
+    """Marks only a term's first use in each section, so that the page stays calm."""
+    for outer in root.iter():
+        if outer.tag in TAGS_WITHOUT_TOOLTIPS:
+            for inner in outer.iter():  # Python-Markdown leaves an AtomicString alone
+                inner.text = AtomicString(inner.text or "")
+                if inner is not outer:
+                    inner.tail = AtomicString(inner.tail or "")
+    AbbrTreeprocessor(abbrs=spellings).run(root)
+    explained = set[str]()
+    for element in root.iter():
+        if element.tag in ("h2", "h3"):
+            explained.clear()
+        elif element.tag == "abbr" and element.attrib["title"] in explained:
+            element.tag, element.attrib = "span", {}
+        elif element.tag == "abbr":
+            explained.add(element.attrib["title"])
+
+
+def add_anchors(root: Element) -> None:
+    """Numbers repeated headings like GitHub, with ``-1``, where the site would append ``_1``."""
+    earlier = Counter[str]()
+    for heading in (element for element in root.iter() if element.tag in HEADINGS):
+        anchor = anchor_of(text_of(heading))
+        heading.set("id", f"{anchor}-{earlier[anchor]}" if earlier[anchor] else anchor)
+        earlier[anchor] += 1
+
+
+def style_alerts(root: Element) -> None:
+    for alert in root.iterfind(".//div[@class]"):
+        if kind := alert.attrib["class"].partition("markdown-alert-")[2]:
+            alert.set("class", f"admonition {ALERT_STYLES.get(kind, kind)}")
+            alert[0].set("class", "admonition-title")
+
+
+def style_code(root: Element, md: Markdown) -> None:
+    """Highlights the fenced blocks, and marks those that the theme should draw with Mermaid."""
+    for block in root.findall(".//pre[code]"):
+        language = block[0].get("class", "text").removeprefix("language-")
+        if language == "mermaid":
+            block.set("class", "mermaid")
+        else:
+            lexer = get_lexer_by_name(language)
+            highlighted = highlight(text_of(block), lexer, HtmlFormatter(wrapcode=True))
+            block.remove(block[0])
+            block.tag, block.text = "p", md.htmlStash.store(highlighted)
+    for code in root.iter("code"):  # Python-Markdown would write a literal "&lt;" as an entity
+        code.text = code_escape(code.text or "")
+
+
+class SkipParser(Preprocessor):
+    """Sets the page aside, so that Python-Markdown parses an empty one."""
+
+    page = ""
+
+    def run(self, lines: list[str]) -> list[str]:
+        self.page = "\n".join(lines)
+        return []
+
+
+class BuildTree(Treeprocessor):
+    """Replaces the empty page's tree, from which Zensical then takes the table of contents."""
+
+    def __init__(self, md: Markdown, source: SkipParser, terms: list[str]) -> None:
+        super().__init__(md)
+        self.source, self.terms = source, terms
+
+    def run(self, root: Element) -> Element:
+        context = ContextPreprocessor.from_markdown(self.md)
+        assert context
+        path, project = context.page.path, context.config
+        try:
+            root = parse(self.source.page)
+        except ValueError as error:
+            raise ValueError(f"docs/{path}: {error}") from None
+        add_anchors(root)
+        for title in root.findall("h1"):  # so that the navigation, the page and the search agree
+            title[:], title.text = [], context.page.title
+        style_alerts(root)
+        style_code(root, self.md)
+        if path != GLOSSARY:
+            glossary = Path(project["root_dir"], project["docs_dir"], GLOSSARY).read_text()
+            add_tooltips(root, tooltips(glossary, self.terms))
+        return root
+
+
+class LikeGitHub(Extension):
+    def __init__(self, **options: Any) -> None:
+        self.config = {"tooltips": [[], "The glossary's anchors of the terms that get a tooltip"]}
+        super().__init__(**options)
+
+    def extendMarkdown(self, md: Markdown) -> None:  # noqa: N802
+        source = SkipParser(md)
+        md.preprocessors.register(source, "skip_parser", 100)
+        # Under this name, it replaces the processor that would parse all text a second time.
+        md.treeprocessors.register(BuildTree(md, source, self.getConfig("tooltips")), "inline", 20)
