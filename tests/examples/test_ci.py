@@ -49,7 +49,7 @@ def clone(tmp_path: Path) -> Path:
 def run_ci(clone: Path, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     """Runs ``.ci/run`` with the real nox, and with stand-ins for all that takes long.
 
-    CLUSTER and UNSHARE are exit codes of stand-ins, and MINOR is the minor version of Python.
+    CLUSTER, SITE and UNSHARE are exit codes of stand-ins, and MINOR is the minor version of Python.
     """
     shutil.copy(ROOT / "pyproject.toml", clone)
     write(clone / "noxfile.py", (ROOT / "noxfile.py").read_text() + WITHOUT_BUILDS)
@@ -61,8 +61,10 @@ def run_ci(clone: Path, *words: str, **variables: str) -> subprocess.CompletedPr
     write_script(stand_ins / "pytest", "")
     write_script(stand_ins / "unshare", 'exit "$UNSHARE"')
     real_nox = f'"{sys.executable}" -m nox --no-venv "$@"'
-    write_script(stand_ins / "nox", f'case "$*" in *static*) ;; *) {real_nox} ;; esac')
-    usual = {"CLUSTER": "0", "UNSHARE": "0", "MINOR": "11", "CI": "true"}
+    write_script(
+        stand_ins / "nox", f'case "$*" in *static*) ;; *site) exit "$SITE" ;; *) {real_nox} ;; esac'
+    )
+    usual = {"CLUSTER": "0", "SITE": "0", "UNSHARE": "0", "MINOR": "11", "CI": "true"}
     environment = {"PATH": f"{stand_ins}:{os.environ['PATH']}", **usual, **variables}
     command = [str(clone / ".ci" / "run"), *words]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -100,6 +102,13 @@ def test_green_means_tested(clone: Path, variables: dict[str, str]) -> None:
     assert ended.returncode == 1
     assert "Session dist failed" in ended.stderr
     assert "Passed" not in ended.stdout
+
+
+@pytest.mark.slow
+def test_a_broken_site_fails_even_the_short_checks(clone: Path) -> None:
+    ended = run_ci(clone, "--short", SITE="1")
+    assert ended.returncode == 1
+    assert ended.stdout.splitlines()[-1].startswith("== the documentation site")
 
 
 def commit(clone: Path, *names: str) -> None:
