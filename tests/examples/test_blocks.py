@@ -1,10 +1,11 @@
-"""Guards against commands in the guides that nobody has ever run.
+"""Guards against commands in the guides that nobody has ever run, or that cause trouble later.
 
 Each shell block is either declared by a test with ``pytest.mark.runs`` (tests/support/pages.py), or
 is listed with a reason in ``blocks-not-run.toml``.
 """
 
 import ast
+import re
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
@@ -12,11 +13,14 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from markdown_it import MarkdownIt
 
 from tests.support.examples import ROOT
 from tests.support.markdown import shell_blocks
 
 GUIDES = sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md"))
+READMES = ["README.md", "examples/README.md"]
+READMES += sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("charts/*/README.md"))
 
 NOT_RUN: dict[str, dict[str, str]] = tomllib.loads(
     Path(__file__).with_name("blocks-not-run.toml").read_text()
@@ -64,3 +68,97 @@ def test_each_block_is_run_or_listed(page: str) -> None:
 def test_the_list_has_only_existing_pages_and_gives_reasons() -> None:
     assert NOT_RUN.keys() <= set(GUIDES)
     assert all(reason for reasons in NOT_RUN.values() for reason in reasons.values())
+
+
+def commands(page: str) -> Iterator[str]:
+    """Yields the shell blocks and the code spans in their order, with continued lines joined."""
+    for token in MarkdownIt().parse(page):
+        if token.info == "sh":
+            yield token.content.replace("\\\n", " ")
+        yield from (span.content for span in token.children or () if span.type == "code_inline")
+
+
+BACKGROUND_FORWARD = re.compile(r"kubectl .*port-forward .*(?<![&>])&(?![&>])")
+
+
+def forwards_left_running(page: str) -> list[str]:
+    """Returns the port forwards in the background that no ``kill`` ends before the next one starts.
+
+    The next one could not bind the port, so its requests would reach the previous pod.
+    """
+    left, running = list[str](), list[str]()
+    for command in commands(page):
+        if started := BACKGROUND_FORWARD.findall(command):
+            left, running = left + running, started
+        running = running[len(re.findall(r"\bkill ", command)) :]
+    return left + running
+
+
+EDIT = re.compile(r"kubectl (?:[^\n|&;]* )?(?:edit|patch|scale|set|rollout undo) [^\n|&;]*")
+OBJECT_OF_HELM = re.compile(
+    r"\b(?:statefulsets?|sts|services?|svc|configmaps?|cm|cronjobs?)[ /]db-couchdb(?!-uuid)"
+)
+"""The pages call their release ``db``. Helm does not own its pods and PVCs, nor the Secret and the
+ConfigMap with the UUID, which a hook creates."""
+
+
+def edits_of_helms_objects(page: str) -> list[str]:
+    """Returns the commands that take a field from Helm 4, which then refuses to change it."""
+    edits = [edit for command in commands(page) for edit in EDIT.findall(command)]
+    return [edit for edit in edits if OBJECT_OF_HELM.search(edit)]
+
+
+FENCES_FOR_DATA = {"ini", "json", "mermaid", "python", "text", "toml", "yaml"}
+COMMAND = re.compile(r"(?:\A\s*|^\$ )(?:kubectl|helm|curl) ", re.MULTILINE)
+"""A command at the start of a block, or after a prompt. Elsewhere, it can be a part of some output.
+couchdiscover is left out, because its synopsis and the output of a rehearsal look like commands."""
+
+
+def hidden_commands(page: str) -> list[str]:
+    """Returns the blocks that have commands, but that ``shell_blocks`` would not find."""
+    return [
+        block.content
+        for block in MarkdownIt().parse(page)
+        if block.type in ("fence", "code_block") and block.markup + block.info != "```sh"
+        if block.info not in FENCES_FOR_DATA or COMMAND.search(block.content)
+    ]
+
+
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_each_port_forward_is_stopped(page: str) -> None:
+    assert forwards_left_running((ROOT / page).read_text()) == []
+
+
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_kubectl_edits_no_object_of_helm(page: str) -> None:
+    assert edits_of_helms_objects((ROOT / page).read_text()) == []
+
+
+@pytest.mark.parametrize("page", GUIDES)
+def test_commands_are_in_sh_fences(page: str) -> None:
+    assert hidden_commands((ROOT / page).read_text()) == []
+
+
+FORWARD = "```sh\nkubectl port-forward couchdb-0 5984 >/dev/null 2>&1 &\n```\n"
+
+
+def test_a_port_forward_needs_its_own_kill() -> None:
+    assert forwards_left_running(FORWARD)
+    assert forwards_left_running(f"{FORWARD}{FORWARD}Run `kill $!`.")
+    assert not forwards_left_running(f"{FORWARD}Run `kill $!`.")
+    assert not forwards_left_running("Run `kubectl port-forward couchdb-0 5984` in a terminal.")
+
+
+def test_only_edits_of_objects_that_helm_owns_are_reported() -> None:
+    assert edits_of_helms_objects("Run `kubectl -n prod rollout undo statefulset/db-couchdb`.")
+    assert edits_of_helms_objects("```sh\nkubectl scale --replicas=0 \\\n sts db-couchdb\n```")
+    assert not edits_of_helms_objects("Run `kubectl edit configmap db-couchdb-uuid`.")
+    assert not edits_of_helms_objects("Never use `kubectl scale` for `statefulset/db-couchdb`.")
+
+
+def test_commands_are_found_in_any_other_block() -> None:
+    assert hidden_commands("```bash\nrm -r data\n```")
+    assert hidden_commands("~~~sh\nrm -r data\n~~~")
+    assert hidden_commands("    rm -r data")
+    assert hidden_commands("```text\nkubectl delete pvc data\n```")
+    assert not hidden_commands("```text\nTo read the log, run:\n  kubectl logs couchdb-0\n```")

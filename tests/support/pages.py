@@ -4,8 +4,8 @@ A test declares the blocks that it runs, by their page and their first words:
 
     @pytest.mark.runs("docs/how-to/restore.md", "kubectl scale", "couchdiscover adopt")
 
-It then fails unless it has fetched each of them with ``block_of``, and tests/examples/test_blocks.py
-fails for a block of a guide that no test declares.
+It then fails unless it has fetched each of them with ``block_of``, and
+tests/examples/test_blocks.py fails for a block of a guide that no test declares.
 """
 
 import os
