@@ -100,6 +100,7 @@ def test_a_page_looks_as_on_github_and_has_tooltips(tmp_path: Path) -> None:
     [
         pytest.param("[a](missing.md)", "page does not exist", id="link"),
         pytest.param("[a](reference/glossary.md#missing)", "anchor does not exist", id="anchor"),
+        pytest.param("<details>\n\n[a](#b)\n\n</details>", "anchor does not exist", id="details"),
         pytest.param("Delete <pod> now.", "tutorial.md: <pod> is not closed", id="placeholder"),
         pytest.param("<details>\n**Bold**\n</details>", "raw Markdown", id="no blank line"),
     ],

@@ -26,7 +26,8 @@ def with_repository_links(page: Path, docs: Path, repository: str) -> str:
         path = target.relative_to(docs.parent).as_posix()
         return f"{repository}/{view}/main/{path}{separator}{anchor}"
 
-    return LINK.sub(rewrite, page.read_text())
+    # Without this attribute, Zensical would not check the links inside the element.
+    return LINK.sub(rewrite, page.read_text()).replace("<details", "<details markdown")
 
 
 def copy_pages(root: Path) -> None:
