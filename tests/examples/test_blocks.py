@@ -10,6 +10,7 @@ import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -103,9 +104,19 @@ ConfigMap with the UUID, which a hook creates."""
 
 
 def edits_of_helms_objects(page: str) -> list[str]:
-    """Returns the commands that take a field from Helm 4, which then refuses to change it."""
+    """Returns the commands that take a field from Helm 4, which then refuses to change it.
+
+    Two edits are harmless. The chart does not set ``updateStrategy``, and scaling to 0 and back
+    leaves ``replicas`` without an owner.
+    """
     edits = [edit for command in commands(page) for edit in EDIT.findall(command)]
-    return [edit for edit in edits if OBJECT_OF_HELM.search(edit)]
+    edits = [edit for edit in edits if OBJECT_OF_HELM.search(edit)]
+    return [
+        edit
+        for previous, edit in pairwise(["", *edits])
+        if '{"spec": {"updateStrategy"' not in edit
+        if not ("--replicas=" in edit and "--replicas=0" in previous + edit)
+    ]
 
 
 FENCES_FOR_DATA = {"ini", "json", "mermaid", "python", "text", "toml", "yaml"}
@@ -151,7 +162,9 @@ def test_a_port_forward_needs_its_own_kill() -> None:
 
 def test_only_edits_of_objects_that_helm_owns_are_reported() -> None:
     assert edits_of_helms_objects("Run `kubectl -n prod rollout undo statefulset/db-couchdb`.")
-    assert edits_of_helms_objects("```sh\nkubectl scale --replicas=0 \\\n sts db-couchdb\n```")
+    assert edits_of_helms_objects("```sh\nkubectl scale --replicas=5 \\\n sts db-couchdb\n```")
+    stop, start = (f"`kubectl scale sts db-couchdb --replicas={number}`" for number in (0, 3))
+    assert not edits_of_helms_objects(f"Run {stop}, and later {start}.")
     assert not edits_of_helms_objects("Run `kubectl edit configmap db-couchdb-uuid`.")
     assert not edits_of_helms_objects("Never use `kubectl scale` for `statefulset/db-couchdb`.")
 
