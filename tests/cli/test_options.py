@@ -20,7 +20,9 @@ from couchdiscover.cli.main import exit_code, read_outputs
 from couchdiscover.cli.options import Format
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.settings import Scheme, Settings
+from tests.support.examples import ROOT
 from tests.support.nodes import Make
+from tests.support.pages import block_of
 from tests.support.runs import fork_server, run
 
 Parse = Callable[..., Settings]
@@ -183,3 +185,11 @@ def test_a_wrong_command_line_gets_the_right_one(words: str, advice: str) -> Non
     ended = fork_server()(*words.split(), environment={}).expect(2)
     assert advice in ended.err
     assert "hunter2" not in ended.out + ended.err
+
+
+@pytest.mark.runs("docs/reference/options.md", "couchdiscover check")
+def test_the_example_of_the_page_finds_its_statefulset(make_sandbox: Make) -> None:
+    _, *words = block_of(ROOT / "docs/reference/options.md", "couchdiscover check").split()
+    sandbox = make_sandbox(3, namespace="db")
+    run(sandbox).expect(0)
+    assert run(sandbox, *words).expect(0).json["namespace"] == "db"
