@@ -1,11 +1,9 @@
 """Finds shared settings that differ between members, and decides which node's value to copy.
 
 All members must have the same administrator password hashes, ``[couchdb] uuid`` and session secret.
-These *shared settings* are the identity that the cluster shows to its clients: if they differ, a
-session from one node fails on the next, and replications lose their checkpoints. But CouchDB does
-not replicate its configuration, and a restarted container of the official image hashes the password
-anew, while its UUID and secret are either missing or come from the environment. Such differences
-are routine, so they never stop a command.
+But CouchDB does not replicate these *shared settings*, and a restarted container can come back with
+values of its own (docs/design/run-design.md#shared-settings). Such differences are routine, so they
+never stop a command.
 
 For example, after couchdb-2 restarts, couchdb-0 and couchdb-1 still agree. ``compare_settings``
 then returns a ``Repair`` that copies their values to couchdb-2. Without a majority, the node that
@@ -367,9 +365,8 @@ def uuid_seems_generated(observation: Observation) -> bool:
 def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
     """Returns ``{UUID: ""}`` if ``run`` could be too late to restore that UUID after a restart.
 
-    A UUID that seems generated is at risk in two cases. If ``_replicator`` has documents, its
-    replications start within seconds, and make the node generate a new UUID. And with a single
-    node, we cannot tell a newly generated UUID from a configured one.
+    A UUID that seems generated is at risk if ``_replicator`` has documents, or if there is only one
+    node (docs/design/run-design.md#the-uuid-cannot-be-restored).
 
     Like ``changed_uuids``, this is a finder: the key is the message's subject, and "" means that it
     has no detail.

@@ -214,13 +214,10 @@ def prepare_logins(
     ``pool`` holds all such clients and the credentials. When we run in a pod, the witness is that
     pod's own node. A pod is left out if its hashes are unknown.
 
-    For example, ``run`` in couchdb-2 has logged in to its own node, the witness. Through it, we
-    read couchdb-0's ``[admins]`` section, and check our passwords against that hash locally. If one
-    matches, we try to sign a session for it. If the hash rules out all, couchdb-0 gets an empty
-    list, and is never sent a wrong password.
-
-    Checking a hash costs no failed login. That matters because a pod keeps its address when
-    Kubernetes restarts its container, so CouchDB would add up the failures of all attempts.
+    Through the witness, we read each pod's ``[admins]`` section, and check our passwords against
+    that hash locally, which costs no failed login. If one matches, we try to sign a session for it
+    (docs/reference/security.md#sessions-that-couchdiscover-signs). If the hash rules out all, the
+    pod gets an empty list, and is never sent a wrong password.
     """
     answers = {pod: _read_config(pool, reader, witness, name) for pod, name in members.items()}
     configs = {pod: config for pod, config in answers.items() if config and _administrators(config)}
@@ -247,9 +244,8 @@ def prepare_logins(
 def _sign_session(config: Sections, user: str, server_time: float) -> SignedSession | None:
     """Returns a session for a user whose password ``_matching`` has not ruled out.
 
-    A session cookie is just a user name and a time, signed with the node's ``[chttpd_auth] secret``
-    and the salt of the user's hash. Both are in the member's ``config``, so we can create a cookie
-    that it accepts. ``server_time`` is the witness's clock, in Unix seconds.
+    The member's ``config`` has all that is needed to sign a cookie (``couch/sessions.py``).
+    ``server_time`` is the witness's clock, in Unix seconds.
 
     Returns None if the member needs a real login. That includes a hash in an unknown format,
     because a session would then grant access without anybody having verified the password.

@@ -1,11 +1,11 @@
 """Detects volumes that do not come from the same cluster, so that ``adopt`` hides no documents.
 
 ``adopt`` joins nodes whose volumes were written under other node names, for example restored
-snapshots. The join merges their shard maps, and if a database has two unrelated maps, CouchDB keeps
-one and the documents of the other side can no longer be read.
+snapshots. Like any join, that can hide the documents of a database that has two unrelated shard
+maps (``join_conflicts.py``).
 
-The check in ``join_conflicts.py`` is too strict for this purpose, because snapshots can be taken
-at different moments. Here, a volume may lack a map, or have an earlier revision of it.
+The check in that module is too strict for this purpose, because snapshots can be taken at different
+moments. Here, a volume may lack a map, or have an earlier revision of it.
 """
 
 from typing import NamedTuple

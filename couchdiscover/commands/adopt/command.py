@@ -1,8 +1,7 @@
 """The ``adopt`` command, which makes volumes readable again under new node names.
 
-When snapshots are restored into another namespace, for example, the shard maps still list the old
-node names, so CouchDB cannot find the files. An *adoption* writes the new names into the maps, and
-makes the copies equal.
+CouchDB cannot find files that the shard maps list under old node names, so an *adoption* writes the
+new names into the maps, and makes the copies equal (``plan.py``).
 
 The engine's loop repeatedly reads all nodes, passes that *observation* through
 ``Adoption.read_more``, and asks ``Adoption.plan`` for a *verdict*, such as to apply steps, wait or

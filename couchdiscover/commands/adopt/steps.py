@@ -1,7 +1,6 @@
 """The steps that ``adopt`` uses in addition to those of ``run``.
 
-``adopt`` makes volumes readable again after their nodes were renamed, for example by a restore into
-another namespace. Until then, the shard maps list the old names, so no database can be opened.
+``adopt`` makes volumes readable again after their nodes were renamed.
 
 A *step* is a record that describes one change (see ``engine/steps.py``). ``plan.py`` decides when
 each step is needed, and ``apply.py`` sends it.

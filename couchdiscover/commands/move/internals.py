@@ -3,25 +3,21 @@
 A *placeholder* is a made-up node name in a shard map. It never responds to a client's request, and
 it solves two problems:
 
-* CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
-  nodes, so listing the new node would expose its empty copy. Instead, we list a *fill placeholder*,
-  and redirect its replication to the new node.
-* While a range has an extra copy, requests must wait for a larger majority. But CouchDB derives the
-  quorum of the whole database from a single range, ``QUORUM_RANGE``. If that range gets no new copy
-  itself, we add a *quorum placeholder* to it.
-
-For example, a range on A, B and D gets a fourth copy on C, so a majority is three instead of two.
-If the quorum range still listed three names, CouchDB would keep waiting for only two responses.
-With the placeholder it lists four, so CouchDB waits for three. The quorum range's three real copies
-can still provide these, but none of them can be spared meanwhile.
+* Clients would read an empty copy if the shard map listed it, but CouchDB replicates only to listed
+  nodes. So we list a *fill placeholder*, and redirect its replication to the new node
+  (docs/design/moves-design.md#the-placeholder).
+* While a range has an extra copy, requests must wait for a larger majority, but CouchDB derives the
+  quorum from ``QUORUM_RANGE`` alone. If that range gets no new copy itself, we add a *quorum
+  placeholder* to it (docs/design/moves-design.md#the-quorum-of-four-copies).
 
 A move *fills* a file on a *target* node from the copy on a *source* node. An *entry* is the
 ``NewCopy`` that records this in the shard map, one per range. ``with_new_copies`` adds entries,
 targets and placeholders to a map, and ``redirects_of`` returns the redirects that it then needs.
 If a redirect points at its own node, the copy first needs ``checkpoints_to_itself``.
 
-All of this relies on undocumented behaviour of CouchDB. docs/design/moves-design.md lists that
-behaviour, and the releases that were tested. This module does no I/O.
+All of this relies on undocumented behaviour of CouchDB.
+docs/design/moves-design.md#undocumented-behaviour-that-it-relies-on lists that behaviour, and the
+releases that were tested. This module does no I/O.
 """
 
 import zlib

@@ -12,8 +12,8 @@ The setting keeps the name of its last owner after it has expired. So a run that
 knows that no other run has held the lease in between, and a run that reads no name knows that the
 lease node has restarted.
 
-A paused process cannot notice that its lease has expired. For that case, ``couch/writer.py`` sends
-dangerous requests with a short-lived cookie, so that CouchDB rejects them if they arrive late.
+A paused process cannot notice that its lease has expired. For that case, dangerous requests carry a
+short-lived cookie (``couch/sessions.py``).
 
 ``drain --cancel`` never takes the lease away from a drain. It asks the drain to stop, through a
 second setting, and waits.

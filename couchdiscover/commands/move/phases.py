@@ -1,14 +1,12 @@
 """Defines the phases in which a shard copy moves, and decides what a begun move does next.
 
 A CouchDB request keeps using the shard map with which it began, so for a while after each edit,
-requests with the old and the new map run side by side. Suppose that a range is on A, B and D, and
-that we replaced D with C in one edit. A write to A and D under the old map could then be missed by
-a read from B and C under the new one.
+requests with the old and the new map run side by side. If one edit replaced a node with another, a
+read could therefore miss an acknowledged write (docs/design/moves-design.md#the-idea).
 
-A move therefore goes from A B D to A B C D, waits until the requests with the old map have ended,
-and only then goes on to A B C. Only one copy of a range moves at a time, so the majorities of two
-consecutive maps always overlap, and requests with either map see every acknowledged write.
-docs/design/moves-design.md has the whole argument.
+So to move a copy from D to C, a range on A, B and D first goes to A B C D, and only when the
+requests with the old map have ended, to A B C. Only one copy of a range moves at a time, so that
+the majorities of two consecutive maps always overlap.
 
 In this example, D is the move's *source* and C its *target*. A move that *drops* a copy creates no
 new one: its target is a node that already stores the range. A node that is being drained is

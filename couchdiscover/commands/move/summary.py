@@ -10,9 +10,8 @@ The summary also predicts restarts and waits. Moves run in *rounds*, with at mos
 range. Before a round removes copies from the shard maps, it waits for *old requests*, which began
 with the previous maps. A drained node restarts during that wait, to end its own old requests.
 
-When a copy leaves a shard map, CouchDB starts that range from zero in each ``_changes`` feed that
-was reading the copy (docs/reference/scaling-reference.md, "Feeds and replications"). So the summary
-counts the databases that lose a copy.
+It counts the databases that lose a copy, because their ``_changes`` feeds can start a range from
+zero (docs/reference/scaling-reference.md#feeds-and-replications).
 """
 
 import math

@@ -1,15 +1,11 @@
 """A lock that lets only one run create databases at a time.
 
-For each request to create a database, CouchDB builds a shard map from the current second and a
-random choice of nodes (src/fabric/src/fabric_db_create.erl). So if two starting pods both create
-``_users``, they can leave conflicting shard maps, even if both requests go to the same node (seen
-with 3.3.1).
+If two starting pods both create ``_users``, they can leave conflicting shard maps, even if both
+requests go to the same node (seen with 3.3.1).
 
-We keep the lock in the in-memory configuration of the *coordinator*, the node through which the
-others join, because runs that see the same cluster choose the same coordinator. A run writes an
-entry of its own and then reads all entries, and it holds the lock if it finds no other entry.
-Because each run writes before it reads, at least one of two competing runs sees the other and backs
-off.
+So a run first writes an entry to the in-memory configuration of the *coordinator*, the node through
+which the others join, and holds the lock if it then finds no other entry there.
+docs/design/run-design.md#the-creation-lock explains why that suffices.
 
 The lease that protects shard moves cannot be used instead, because it is held for hours, and a
 starting pod must not wait that long.

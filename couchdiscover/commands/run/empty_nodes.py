@@ -78,9 +78,9 @@ def _wait_for_witness(observation: Observation, node: Node) -> Wait | None:
 def wait_for_earlier_cluster(observation: Observation, node: Node) -> Wait | None:
     """Holds back an empty pod while unavailable pods could hold the data of an existing cluster.
 
-    If the empty pod became Ready, applications would create their databases again. Each database
-    would then exist twice, and once the nodes met, CouchDB would hide the documents of one version.
-    With ``--start-alone``, the user assures us that there is no such cluster.
+    If the empty pod became Ready, applications would create their databases again, which hides
+    documents (docs/design/pod-start-design.md#an-empty-pod). With ``--start-alone``, the user
+    assures us that there is no such cluster.
     """
     policy, topology = observation.policy, observation.topology
     if policy.start_alone or not are_all_empty(observation):

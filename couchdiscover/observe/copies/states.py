@@ -160,9 +160,8 @@ def judge(facts: Facts) -> CopyState:
 def judge_caught_up(facts: Facts) -> CopyState:
     """Decides the state of a copy that has caught up with all its available sources.
 
-    One readable source on an intact volume is enough. With the default of three copies, CouchDB
-    confirms a write with status 201 once two have it, so this copy and any one source together
-    contain every such write.
+    One readable source on an intact volume is enough. With three copies, any two together contain
+    every write that got status 201 (docs/design/pod-start-design.md#other-copies-cannot-be-read).
 
     A refilled copy has lost its own writes, but is judged by the same rule. So while its second
     source is down, it can be ``COMPLETE`` without a write that only that source still has.

@@ -114,9 +114,9 @@ def _prepare_edits(
 def _fail_if_database_revived(context: MoveContext) -> None:
     """If an earlier edit has revived a database, deletes it again and raises CouchFailure.
 
-    If a client deletes a database on one node while we edit its map on another, the two revisions
-    conflict. CouchDB prefers the revision that is not deleted, so the database comes back.
-    ``find_revived`` looks for such conflicts with the edits that this run has noted.
+    Our edit of a shard map wins against a client's simultaneous deletion
+    (docs/design/moves-design.md#a-client-deletes-a-database-during-the-move). ``find_revived``
+    looks for such conflicts with the edits that this run has noted.
     """
     # One database is enough: the failure leads to a new plan, which deletes any others.
     for shard_map in context.map_edits.find_revived(context.readers):
@@ -162,8 +162,8 @@ def _fill_shard_caches(context: MoveContext, database: str) -> None:
 def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:
     """Waits until no node is behind. A node that has caught up is not queried again.
 
-    CouchDB replicates ``_dbs`` in a ring, from each node to the next, and that can get stuck. So
-    every ``RING_SECONDS`` (20 s), we copy the maps directly to the nodes that are still behind.
+    The replication of ``_dbs`` can get stuck, so every ``RING_SECONDS`` (20 s), we copy the maps
+    directly to the nodes that are still behind.
     """
     behind = sorted(context.observation.available_names)
     copy_at = context.clock.now() + RING_SECONDS

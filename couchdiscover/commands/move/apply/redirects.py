@@ -5,17 +5,14 @@ nodes, so listing the new node would expose its empty copy. Instead, we list a m
 the *placeholder*, and use ``[mem3.redirects]`` on one existing copy, the *source*, to send its
 traffic to the new node, the *target*. We call this a *fill*, and its two copies a *transfer*.
 
-The range's other copies also replicate to the placeholder. Without a redirect that fails, because
-no such node exists, and before CouchDB 3.5.1 it is retried every 5 s until it succeeds or the node
-restarts, which floods the log. So they are redirected to the source, which already has the file.
-For example, to fill couchdb-3 from couchdb-2, we redirect the placeholder to couchdb-3 on
-couchdb-2, and to couchdb-2 on couchdb-0 and couchdb-1.
+The range's other copies also replicate to the placeholder, and need a real receiver too
+(``REDIRECTS`` in ``commands/move/internals.py`` says why). So they are redirected to the source,
+which already has the file. For example, to fill couchdb-3 from couchdb-2, we redirect the
+placeholder to couchdb-3 on couchdb-2, and to couchdb-2 on couchdb-0 and couchdb-1.
 
-A second kind of placeholder only raises the quorum. After the fill, the shard map lists both
-the old and the new copy for a while. Requests then need three of four responses, or a read could
-miss a write. But CouchDB derives a database's quorum only from the range that would contain
-``_design/foo``. If that range is not moving itself, a placeholder becomes its fourth member. Its
-copies also need a real receiver, so each is redirected to the next one, in a ring.
+A second kind of placeholder only raises the quorum
+(docs/design/moves-design.md#the-quorum-of-four-copies). The copies of its range also need a real
+receiver, so each is redirected to the next one, in a ring.
 
 This module sets the redirects, and ``commands/move/internals.py`` decides where each one points. A
 move removes neither the redirects, which last until the node restarts, nor the checkpoints that
@@ -67,9 +64,8 @@ def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
 def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redirect]) -> None:
     """Sets these redirects in the nodes' memory.
 
-    A copy that is redirected to itself first gets checkpoints that say "nothing left to replicate".
-    Without a checkpoint, CouchDB looks for the point at which the histories of the two files
-    diverge, and crashes because they are identical.
+    A copy that is redirected to itself first gets checkpoints that say "nothing left to replicate",
+    because that replication would crash otherwise (``checkpoints_to_itself``).
     """
 
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:

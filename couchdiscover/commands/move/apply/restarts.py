@@ -8,9 +8,8 @@ So that the Service does not send clients to a node that is down, we first set `
 nolb``, which fails only ``/_up``, and wait as long as the readiness probe needs to notice. This is
 skipped if it would not take the pod out of the Service, or would make Kubernetes restart the pod.
 
-Together with the mode, we write a setting of our own, the *owner*, which attributes the mode to a
-drain. Neither is persisted, so the restart clears both. If the run is killed before the restart,
-the owner shows the next run that no operator has set the mode, so that it may end the maintenance.
+We record a drain as the mode's *owner*, so that the next run may end the mode if this one is killed
+before the restart (``commands/run/repair/apply/maintenance.py``).
 """
 
 from contextlib import ExitStack, suppress
@@ -30,8 +29,7 @@ from couchdiscover.observe.readers import Readers
 def restart(context: MoveContext, name: str) -> None:
     """Restarts a node. If that fails, tries to return its pod to the Service.
 
-    Internal replication does not keep a shard's settings and local documents in sync, so the move
-    copies them itself. Right before the restart, we copy the changed ones from the node's shard
+    Right before the restart, we copy the changed settings and local documents from the node's shard
     files to the copies that stay. Any later difference can then be treated as a write that the node
     missed while it was down, so that its outdated value does not overwrite the newer one.
 

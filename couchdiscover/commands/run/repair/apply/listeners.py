@@ -1,12 +1,11 @@
 """Makes ``couch_peruser`` and CouchDB's replicator notice that a shard map has changed.
 
-Both follow the changes of the shard copies on their own node, but do not look up these copies again
-when a shard map is edited. If a node gains a copy of ``_users``, some new users would never get
-their databases. If it gains a copy of ``_replicator``, the replications in it might not start. So
-we restart ``couch_peruser``, and wake the replicator with a write.
+Neither looks up its shard copies again when a shard map is edited, so users could lack their
+databases, and replications might not start. We therefore restart ``couch_peruser``, and wake the
+replicator with a write.
 
-docs/design/moves-design.md lists all such parts of CouchDB. The functions raise CouchFailure if a
-request fails.
+docs/design/moves-design.md#parts-of-couchdb-that-remember-their-copies explains this behaviour. The
+functions raise CouchFailure if a request fails.
 """
 
 import secrets
@@ -59,10 +58,10 @@ def restart_peruser(writer: NodeWriter) -> None:
 def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
     """Makes the nodes start the replications in these copies. Ignores non-replicator databases.
 
-    A node reads the copies that its shard maps list when it starts, and any other copy only after a
-    write to it (src/couch/src/couch_multidb_changes.erl). So we make the least visible write there
-    is, a deleted design document, with an ID that hashes into the copy's range. We do not
-    purge this tombstone, so it stays in the database and appears in its ``_changes``.
+    A node reads a new copy only after a write to it (docs/design/moves-design.md#the-replicator).
+    So we make the least visible write there is, a deleted design document, with an ID that hashes
+    into the copy's range. We do not purge this tombstone, so it stays in the database and appears
+    in its ``_changes``.
     """
     # The revision is stored as given (new_edits=false), and CouchDB ignores one that the file
     # already has. A random revision is a real write even if we have woken this copy before.

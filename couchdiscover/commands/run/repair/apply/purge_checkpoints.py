@@ -1,14 +1,10 @@
 """Removes the names of former nodes from purge checkpoints, which CouchDB 3.5.2 cannot handle.
 
 A *purge checkpoint* is a local document in a shard file. It records how many purges the file has
-exchanged with another copy, and has a node name in its field ``target``. Before CouchDB 3.5.2
-replicates or compacts a file, it converts each of these names with ``binary_to_existing_atom``
-(src/mem3/src/mem3_rep.erl, ``verify_checkpoint_shard``). That raises an error for a name that the
-node has not seen since it started.
-
-For example, couchdb-3 is drained and removed. Everything works until couchdb-0 restarts, perhaps
-months later in an upgrade from 3.3. From then on, couchdb-0 can neither replicate nor compact a
-file that has exchanged a purge with couchdb-3.
+exchanged with another copy, and has a node name in its field ``target``. If a node has not seen
+that name since it started, CouchDB 3.5.2 can neither replicate nor compact the file
+(``verify_checkpoint_shard`` in src/mem3/src/mem3_rep.erl). See
+docs/reference/problems.md#purge-checkpoints-of-a-former-node.
 
 A node reads the names in ``_nodes`` when it starts, so a checkpoint is harmless while its target is
 a member. Therefore we correct the checkpoints first, and remove the member afterwards. If the run
