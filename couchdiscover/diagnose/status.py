@@ -142,7 +142,7 @@ def count_copies_of(observation: Observation, pod: str) -> CopyCounts:
         return CopyCounts()
     copies = observation.copies
     total = sum(len(observation.mapped_on(name)) for name in names)
-    verified = sum(copies.tally.verified_by_node.get(name, 0) for name in names)
+    verified = sum(len(copies.tally.verified_copies.on(name)) for name in names)
     behind = sum(len(copies.files_on(name, CopyState.INCOMPLETE)) for name in names)
     # "0 behind" would be misleading if the node has copies, but we have compared none of them.
     none_compared = total > 0 and verified == 0 and behind == 0

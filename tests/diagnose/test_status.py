@@ -20,6 +20,7 @@ from couchdiscover.cluster.nodes import (
     UnavailableNode,
 )
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy, Trace, VolumeMarker
 from couchdiscover.diagnose.status import CopyCounts, count_copies_of, status_of
 from couchdiscover.net.address import Address
@@ -151,7 +152,8 @@ def test_each_status_has_a_case_and_is_documented_in_the_order_of_precedence() -
     assert {status for _, status in CASES.values()} == {*NodeStatus}
 
 
-SAMPLE = Copies(tally=Tally(verified=4, verified_by_node={name(1): 3, name(2): 1}))
+VERIFIED = CopySet(Copy(name(ordinal), SHOP.file(RANGE)) for ordinal in (1, 2))
+SAMPLE = Copies(tally=Tally(verified=2, verified_copies=VERIFIED))
 COUNTS = {
     "nothing was compared": (with_copies(), CopyCounts(3, 0, None)),
     "a sample": (with_copies(copies=SAMPLE), CopyCounts(3, 1, 0)),

@@ -1,0 +1,160 @@
+"""Decides, for each unavailable pod, whether the other nodes have all of its ranges.
+
+An operator gives up a dead pod's volume on this answer, so a wrong "yes" loses data. The shard maps
+alone cannot answer it, because they also list copies that are empty, outdated or missing. And we
+cannot compare any copy with the pod's own, because the pod does not respond.
+
+So we rely on a majority. CouchDB confirms a write with status 201 once most copies of its range
+have it, so any majority of the copies includes one with that write. A range is *safe* if a majority
+of its copies are on settled nodes (``_is_settled``), and this run has verified them against each
+other. Shard maps are also written to a majority, so most members must be settled as well.
+
+For example, couchdb-2 is dead in a cluster of three, and stores a copy of these databases:
+
+    database  other copies                              the range is
+    orders    verified on couchdb-0 and couchdb-1       safe
+    users     the same, but outside the sample          unverified
+    pair      only on couchdb-0, which could be behind  unverified
+    single    none                                      dependent on couchdb-2
+
+The answer is "no" if any range is dependent, "yes" if all are safe, and otherwise "unknown". No
+answer covers writes that only the pod has, such as those with status 202. Sends no requests.
+"""
+
+from enum import Enum, auto
+from functools import partial
+
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
+from couchdiscover.couch.shards import count_copies
+from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.output.listing import join_names, shorten
+from couchdiscover.output.report import UnavailableReport
+
+
+class _Range(Enum):
+    """What the other nodes have of one range of an unavailable pod."""
+
+    SAFE = auto()
+    UNVERIFIED = auto()
+    DEPENDENT = auto()
+
+
+def judge_unavailable_pods(observation: Observation) -> list[UnavailableReport]:
+    """Returns the answer for each unavailable pod, in the order of the pods."""
+    pods = [pod for pod in observation.topology.pod_names if pod in observation.unavailable]
+    return [_judge_pod(observation, pod) for pod in pods]
+
+
+def _judge_pod(observation: Observation, pod: str) -> UnavailableReport:
+    names = [name for name, owner in observation.pod_by_name.items() if owner == pod]
+    files = {kind: FileSet() for kind in _Range}
+    judge = partial(_judge_range, observation, _intact(observation), _trusted(observation))
+    own_files = FileSet().union(*map(observation.mapped_on, names))
+    for same_layout in observation.maps.split_by_layout(own_files):
+        for kind, alike in group_by_answers(same_layout, judge):
+            files[kind].update(alike)
+    dependent = files[_Range.DEPENDENT].databases
+    unverified = {*files[_Range.UNVERIFIED].databases, *_with_unreliable_maps(observation)}
+    unverified.difference_update(dependent)
+    obstacle = _obstacle(observation) if names else "no responding node knows its node name"
+    cannot_tell = f"Cannot tell whether the other nodes have all ranges of {pod}"
+
+    def explain(shown: int) -> str:
+        if dependent:
+            return (
+                f"These databases depend on {pod}: {join_names(dependent, shown=shown)}. No "
+                "responding node has an intact copy of some of their ranges. Keep the pod's volume."
+            )
+        if obstacle:
+            return f"{cannot_tell}: {obstacle}."
+        if unverified:
+            is_sample = observation.copies.tally.not_yet_read and not observation.policy.all_copies
+            return (
+                f"{cannot_tell}. Too few copies of these databases are verified: "
+                f"{join_names(unverified, shown=shown)}."
+                + (" Run `couchdiscover check --all-copies`." if is_sample else "")
+            )
+        return f"The other nodes have all ranges of {pod}."
+
+    answer = "no" if dependent else "unknown" if obstacle or unverified else "yes"
+    return UnavailableReport(pod, answer, dependent, sorted(unverified), shorten(explain))
+
+
+def _judge_range(
+    observation: Observation, intact: CopySet, trusted: CopySet, group: FileGroup
+) -> _Range:
+    """Judges the range that represents a group of files, and narrows the group to those like it."""
+    # The copies can have different ranges, if only some nodes have split their shards.
+    listed = observation.overlapping_copies(group.file)
+
+    def count(copies: CopySet) -> int:
+        ranges = (file.range for node, file in listed if group.is_in(copies.on(node), file.range))
+        return count_copies(tuple(ranges), group.file.range)
+
+    if count(intact) == 0:
+        return _Range.DEPENDENT
+    is_majority = 2 * count(trusted) > len({copy.node for copy in listed})
+    return _Range.SAFE if is_majority else _Range.UNVERIFIED
+
+
+def _intact(observation: Observation) -> CopySet:
+    """Returns the copies on running nodes that could be complete, whether verified or not."""
+    copies = CopySet()
+    for node in observation.nodes:
+        if node.name not in lost_volumes(observation):
+            copies.add_files(node.name, node.files)
+    # We cannot list the files of members outside the StatefulSet.
+    for name in observation.members_without_pod & observation.connected:
+        copies.add_files(name, observation.mapped_on(name))
+    return copies - observation.copies.unreadable
+
+
+def _trusted(observation: Observation) -> CopySet:
+    """Returns the copies on settled nodes that this run has verified against the other copies."""
+    copies = CopySet()
+    for node in filter(_is_settled, observation.nodes):
+        verified = observation.copies.tally.verified_copies.on(node.name)
+        # Copies also agree if they lack the same documents. So we leave out those that an earlier
+        # run has found behind and, below, those whose files were missing during this run.
+        behind = map(verified.of_database, node.catch_up_record.databases)
+        copies.add_files(node.name, verified.difference(*behind))
+    return copies - observation.copies.not_sources
+
+
+def _is_settled(node: Node) -> bool:
+    """Whether a node serves clients from a volume that ``run`` has verified under its present name.
+
+    It is not enough that the volume is not known to be lost, because the only node that remembers
+    the previous volume could be the unavailable one.
+    """
+    is_own_volume = node.volume_marker is not None and node.volume_marker.node == node.name
+    return is_own_volume and node.has_verified_volume and not node.is_in_maintenance
+
+
+def _with_unreliable_maps(observation: Observation) -> set[str]:
+    """Returns the databases whose shard maps need not show where their documents are.
+
+    A move lists a new copy before it is verified, and the losing revision of a conflict can list
+    other files. If a database has files but no shard map, an unavailable pod could have that map.
+    """
+    maps = observation.maps
+    without_map = {*maps.unmapped(observation.files)} - observation.deleted
+    return without_map.union(maps.where(lambda each: each.conflicting or each.moving is not None))
+
+
+def _obstacle(observation: Observation) -> str:
+    """Returns why an unavailable pod could store ranges that we do not know of, or ""."""
+    if len(observation.existing_clusters) > 1:
+        return "the responding nodes form separate clusters"
+    settled, members = sum(map(_is_settled, observation.nodes)), len(observation.all_members)
+    if 2 * settled <= members:
+        return (
+            f"only {settled} of {members} members serve clients from a volume that "
+            "`couchdiscover run` has verified, so shard maps could be missing"
+        )
+    # For example, the pod's volume was restored from another namespace, and is not adopted yet.
+    if observation.mapped.keys() - observation.names_in_use:
+        return "the shard maps list unknown nodes, whose files could be on its volume"
+    return ""

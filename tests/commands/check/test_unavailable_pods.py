@@ -1,0 +1,334 @@
+"""``check`` must not wrongly say that the other nodes have all ranges of an unavailable pod.
+
+An operator deletes the pod's PVC on that answer. The shard maps could suggest a "yes" in each of
+these cases, which have a test each:
+
+* A listed copy is empty or outdated, because it is being refilled or moved, or has missed writes.
+* A listed copy is missing or unreadable.
+* We have not read a listed copy: it is outside the sample, on another unavailable pod, or on a
+  member outside the StatefulSet.
+* The maps do not show what the pod stores: they are incomplete or in conflict, or use a node name
+  that we cannot attribute to the pod.
+"""
+
+from typing import Any
+
+import pytest
+
+from couchdiscover.observe.copies import search
+from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.real import RealNode
+from tests.support.many import add_databases
+from tests.support.nodes import (
+    Make,
+    ask,
+    create_database_on,
+    create_documents,
+    has_equal_copies,
+    intercept,
+    put,
+    remove_member,
+    separate,
+    stop_pods,
+)
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.shard_files import (
+    edit_map,
+    files_of,
+    make_cluster,
+    name_wrong_node,
+    split_on_one_node,
+)
+from tests.support.situations import add_member, configure, pass_time, reconnect
+from tests.support.waiting import wait_until
+
+FIRST, SECOND, DEAD_POD = "couchdb-0", "couchdb-1", "couchdb-2"
+SHARD_MAP = "/_node/_local/_dbs/orders"
+YES = f"The other nodes have all ranges of {DEAD_POD}."
+
+
+def check(sandbox: Sandbox, *words: str) -> dict[str, Any]:
+    """Returns what ``check`` reports about ``DEAD_POD``."""
+    ended = run(sandbox, "check", *words)
+    (report,) = (each for each in ended.json["unavailable_pods"] if each["pod"] == DEAD_POD)
+    assert (report["ranges_elsewhere"] == "yes") == (report["message"] == YES)
+    return dict(report)
+
+
+def assert_unknown(sandbox: Sandbox, cause: str) -> None:
+    report = check(sandbox, "--all-copies")
+    assert report["ranges_elsewhere"] == "unknown", report
+    assert cause in report["message"]
+
+
+def assert_depends(sandbox: Sandbox, database: str) -> None:
+    report = check(sandbox, "--all-copies")
+    assert report["ranges_elsewhere"] == "no", report
+    assert database in report["dependent_databases"]
+
+
+def names(sandbox: Sandbox, *pods: str) -> set[str]:
+    return {sandbox.nodes[pod].name for pod in pods}
+
+
+def with_orders(make: Make) -> Sandbox:
+    """Like ``make_cluster``, but also for real nodes."""
+    sandbox = form_cluster(make(3))
+    create_documents(sandbox, FIRST, "orders")
+    wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)
+    return sandbox
+
+
+# --- the usual answers ---
+
+
+def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real: Make) -> None:
+    sandbox = with_orders(newest_or_real)
+    assert run(sandbox, "check").json["unavailable_pods"] == []
+    single = create_database_on(sandbox, names(sandbox, DEAD_POD))
+    sandbox.stop(DEAD_POD)
+    assert check(sandbox)["dependent_databases"] == [single]
+    text = run(sandbox, "check", "--output=text").expect(3, f"Expected {DEAD_POD} to answer").out
+    assert f"These databases depend on {DEAD_POD}: {single}." in text
+
+    ask(sandbox, FIRST, f"/{single}", "DELETE")
+    wait_until(lambda: check(sandbox)["message"] == YES, clock=sandbox.network)
+    assert YES in run(sandbox, "check", "--output=text").expect(3).out.splitlines()
+
+
+def test_a_single_copy_on_another_pod_does_not_matter(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    create_database_on(sandbox, names(sandbox, SECOND))
+    stop_pods(sandbox, DEAD_POD)
+    assert check(sandbox)["message"] == YES
+
+
+@pytest.mark.parametrize("stopped", [DEAD_POD, SECOND], ids=["split", "unsplit"])
+def test_the_halves_of_a_split_copy_stand_for_the_whole(make_sandbox: Make, stopped: str) -> None:
+    sandbox = split_on_one_node(make_sandbox)
+    sandbox.stop(stopped)
+    (report,) = run(sandbox, "check").json["unavailable_pods"]
+    assert report["ranges_elsewhere"] == "yes"
+
+
+# --- a listed copy is empty or outdated ---
+
+
+@pytest.mark.parametrize("state", ["unnoticed", "refilling", "closed"])
+def test_a_copy_on_a_new_volume_does_not_count(make_sandbox: Make, state: str) -> None:
+    sandbox = make_cluster(make_sandbox)
+    pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
+    for number in range(3):
+        put(sandbox, FIRST, f"/{pair}/d{number}", {})
+    pass_time(sandbox)
+    sandbox.closes_new_volumes = state == "closed"
+    sandbox.pause_replication(SECOND, documents=1)
+    sandbox.lose_volume(SECOND)
+    if state == "refilling":
+        run(sandbox, "--timeout=2s", pod=SECOND).expect(4)
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    assert_depends(sandbox, pair)
+    assert "orders" in check(sandbox)["unverified_databases"]
+
+
+def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_real: Make) -> None:
+    """Both new copies can be equal, because they lack the same documents."""
+    sandbox = with_orders(newest_or_real)
+    for pod in (FIRST, SECOND):
+        sandbox.stop(pod)
+        sandbox.wipe(pod)
+        if not sandbox.is_real:
+            sandbox.pause_replication(pod)
+    for pod in (FIRST, SECOND):
+        sandbox.start(pod)
+    if not sandbox.is_real:
+        pass_time(sandbox)
+    sandbox.stop(DEAD_POD, kill=True)
+    assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
+    for pod in (FIRST, SECOND):
+        run(sandbox, "--timeout=3s", pod=pod)
+    assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
+
+
+def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(SECOND)
+    put(sandbox, FIRST, "/orders/missed", {})
+    sandbox.pause_replication(SECOND)
+    sandbox.start(SECOND)
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "verified: orders.")
+    sandbox.resume_replication(SECOND)
+    pass_time(sandbox)
+    assert check(sandbox)["message"] == YES
+
+
+def test_two_copies_that_a_run_has_found_behind_do_not_count(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    separate(sandbox, DEAD_POD)
+    put(sandbox, DEAD_POD, "/orders/missed", {})
+    for pod in (FIRST, SECOND):
+        sandbox.pause_replication(pod)
+    reconnect(sandbox, DEAD_POD)
+    run(sandbox, "--timeout=20s").expect(4)
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "verified: orders.")
+
+
+def test_a_single_other_copy_could_have_missed_writes(newest_or_real: Make) -> None:
+    sandbox = form_cluster(newest_or_real(3))
+    pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
+    sandbox.stop(SECOND)
+    put(sandbox, DEAD_POD, f"/{pair}/missed", {})
+    sandbox.stop(DEAD_POD)
+    sandbox.start(SECOND)
+    assert_unknown(sandbox, pair)
+
+
+def test_a_node_in_maintenance_mode_does_not_count(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    configure(sandbox, [SECOND], "couchdb/maintenance_mode", "true")
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "only 1 of 3 members")
+
+
+def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    shard_map = ask(sandbox, FIRST, SHARD_MAP)
+    source, target = sandbox.nodes[DEAD_POD].name, sandbox.nodes[SECOND].name
+    moves = {range_: [source, target, True, 1000] for range_ in shard_map["by_range"]}
+    put(sandbox, FIRST, SHARD_MAP, shard_map | {"couchdiscover": moves})
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "verified: orders.")
+
+
+# --- a listed copy is missing or unreadable ---
+
+
+def test_missing_files_do_not_count(newest_or_real: Make) -> None:
+    sandbox = with_orders(newest_or_real)
+    sandbox.stop(DEAD_POD)
+    for pod in (FIRST, SECOND):
+        if isinstance(node := sandbox.nodes[pod], RealNode):
+            for file in node.data.glob("shards/*/orders.*.couch"):
+                file.unlink()
+        else:
+            for path in files_of(sandbox, pod, "orders"):
+                del sandbox.node(pod).volume.shards[path]
+    assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
+
+
+@pytest.mark.parametrize("damaged", [[SECOND], [FIRST, SECOND]], ids=["one", "both"])
+def test_unreadable_copies_do_not_count(make_sandbox: Make, damaged: list[str]) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(DEAD_POD)
+
+    def fail(pod: str, request: Request) -> Response | None:
+        is_damaged = pod in damaged and "orders." in request.path
+        return Response(500, {"error": "badmatch", "reason": "corrupt"}) if is_damaged else None
+
+    intercept(sandbox, fail)
+    if FIRST in damaged:
+        assert_depends(sandbox, "orders")
+    else:
+        assert_unknown(sandbox, "verified: orders.")
+
+
+# --- a listed copy was not read ---
+
+
+@pytest.mark.slow
+def test_only_all_copies_reads_beyond_the_sample(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search, "SEARCH_SECONDS", 0.0)  # each observation reads only one batch
+    sandbox = form_cluster(make_sandbox(3))
+    add_databases(sandbox, sandbox.pods, search.SAMPLE)  # with two ranges each
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    report = check(sandbox)
+    assert report["ranges_elsewhere"] == "unknown"
+    assert report["message"].endswith("Run `couchdiscover check --all-copies`.")
+    assert check(sandbox, "--all-copies")["message"] == YES
+
+
+def test_a_check_for_serving_reads_too_little(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(DEAD_POD)
+    assert check(sandbox, "--for=serving")["ranges_elsewhere"] == "unknown"
+
+
+def test_unavailable_pods_do_not_vouch_for_each_other(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 5)
+    ask(sandbox, FIRST, "/orders", "DELETE")
+    pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
+    stop_pods(sandbox, SECOND, DEAD_POD)
+    reports = run(sandbox, "check").json["unavailable_pods"]
+    assert [report["dependent_databases"] for report in reports] == [[pair], [pair]]
+
+
+def test_a_member_outside_the_statefulset_does_not_count(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox, 4)
+    outside = make_sandbox(1, statefulset="zone-b", beside=sandbox).nodes["zone-b-0"].name
+    add_member(sandbox, FIRST, outside)
+    pass_time(sandbox)
+    owners = [outside, *names(sandbox, FIRST, DEAD_POD)]
+    edit_map(sandbox, "orders", lambda by_range: dict.fromkeys(by_range, owners))
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "verified: orders.")
+
+
+# --- the shard maps do not show what the pod stores ---
+
+
+def test_the_only_responding_node_has_missed_a_database(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(FIRST)
+    put(sandbox, SECOND, "/missed")
+    stop_pods(sandbox, SECOND, DEAD_POD)
+    sandbox.start(FIRST)
+    assert_unknown(sandbox, "shard maps could be missing")
+
+
+def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(DEAD_POD)
+    path, file = files_of(sandbox, FIRST, "orders").popitem()
+    sandbox.node(FIRST).volume.shards[path.replace("orders", "unmapped")] = file.copy()
+    assert_unknown(sandbox, "verified: unmapped.")
+
+
+def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    separate(sandbox, DEAD_POD)
+    for pod in (FIRST, DEAD_POD):
+        put(sandbox, pod, SHARD_MAP, ask(sandbox, pod, SHARD_MAP) | {"edited": pod})
+    reconnect(sandbox, DEAD_POD)
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "verified: orders.")
+
+
+def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(DEAD_POD)
+    remove_member(sandbox, FIRST, sandbox.nodes[DEAD_POD].name)
+    pass_time(sandbox)
+    assert_unknown(sandbox, "no responding node knows its node name")
+
+
+def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    name_wrong_node(sandbox)
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "list unknown nodes")
+
+
+def test_no_node_responds(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    stop_pods(sandbox, *sandbox.pods)
+    assert_unknown(sandbox, "no responding node")
+    assert "ranges" not in run(sandbox, "check", "--output=text").out
