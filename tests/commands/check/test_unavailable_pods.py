@@ -11,11 +11,13 @@ these cases, which have a test each:
   that we cannot attribute to the pod.
 """
 
+from itertools import product
 from typing import Any
 
 import pytest
 
 from couchdiscover.observe.copies import search
+from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.real import RealNode
 from tests.support.many import add_databases
@@ -31,7 +33,7 @@ from tests.support.nodes import (
     separate,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
+from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.shard_files import (
     edit_map,
@@ -165,6 +167,7 @@ def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> Non
     assert check(sandbox)["message"] == YES
 
 
+@pytest.mark.slow
 def test_two_copies_that_a_run_has_found_behind_do_not_count(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     separate(sandbox, DEAD_POD)
@@ -221,6 +224,22 @@ def test_missing_files_do_not_count(newest_or_real: Make) -> None:
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
 
 
+def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(DEAD_POD)
+    volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
+    paths = [*files_of(sandbox, FIRST, "orders")]
+    for shards, path in product(volumes, paths):
+        del shards[path]
+
+    def create_empty_files() -> None:
+        for shards, path in product(volumes, paths):
+            shards[path] = File()
+
+    call_after_requests(sandbox, "orders.", create_empty_files, times=0)
+    assert_unknown(sandbox, "verified: orders.")
+
+
 @pytest.mark.parametrize("damaged", [[SECOND], [FIRST, SECOND]], ids=["one", "both"])
 def test_unreadable_copies_do_not_count(make_sandbox: Make, damaged: list[str]) -> None:
     sandbox = make_cluster(make_sandbox)
@@ -240,7 +259,6 @@ def test_unreadable_copies_do_not_count(make_sandbox: Make, damaged: list[str]) 
 # --- a listed copy was not read ---
 
 
-@pytest.mark.slow
 def test_only_all_copies_reads_beyond_the_sample(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
