@@ -4,14 +4,11 @@ The advice comes from the documentation, and from messages that are not covered 
 single problem.
 """
 
-from dataclasses import replace
-
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.nodes import (
     Make,
-    ask,
     assert_ready,
     create_database_on,
     intercept,
@@ -19,34 +16,10 @@ from tests.support.nodes import (
     separate,
 )
 from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.scaling import number_pods
 from tests.support.situations import configure, make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
-
-
-def number_pods(sandbox: Sandbox, start: int, replicas: int) -> None:
-    """Changes ``ordinals.start`` and ``replicas`` at once. Pods get the volumes of their names."""
-    sandbox.deployment = replace(sandbox.deployment, ordinals_start=start)
-    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
-    statefulset["spec"]["ordinals"] = {"start": start}
-    sandbox.api.put(statefulset)
-    sandbox.scale(replicas)
-    pass_time(sandbox)
-
-
-def test_number_pods_from_1(make_sandbox: Make) -> None:
-    """As in docs/how-to/moving-data.md."""
-    sandbox = make_cluster(make_sandbox)
-    sandbox.scale(4)
-    assert run(sandbox).code == 0
-    assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
-    number_pods(sandbox, 1, 3)
-    for command in ("run", "check"):
-        ended = run(sandbox, command)
-        ended.expect(0)
-    assert_ready(sandbox)
-    assert ask(sandbox, "couchdb-3", "/orders/first")["amount"] == 1
 
 
 def test_undo_a_change_of_the_first_number(make_sandbox: Make) -> None:

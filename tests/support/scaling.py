@@ -1,6 +1,7 @@
 """A cluster with data on all nodes, for the tests of ``scale``."""
 
 import itertools
+from dataclasses import replace
 
 from couchdiscover.couch.shards import has_hash
 from couchdiscover_sandbox.couchdb.documents import Document
@@ -54,6 +55,17 @@ def add_pending_pods(sandbox: Sandbox, size: int) -> None:
     sandbox.scale(size, running=False)
     for pod in sandbox.pods[old:]:
         sandbox.set_phase(pod, "pending")
+
+
+def number_pods(sandbox: Sandbox, start: int, replicas: int) -> None:
+    """Changes ``ordinals.start`` and ``replicas`` at once. Pods get the volumes of their names."""
+    sandbox.deployment = replace(sandbox.deployment, ordinals_start=start)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    statefulset["spec"]["ordinals"] = {"start": start}
+    sandbox.api.put(statefulset)
+    sandbox.scale(replicas)
+    if not sandbox.is_real:
+        sandbox.network.skip(60)
 
 
 def put_claim(sandbox: Sandbox, pod: str, phase: str = "Bound", **spec: object) -> None:

@@ -4,16 +4,24 @@ A move can undo a purge that happens while it runs. Following the advice must re
 that came back, but not those that clients have created again since.
 """
 
+import json
 from typing import Any
 
+import pytest
+
 from tests.support.copies import paths_by_pod
+from tests.support.examples import ROOT
 from tests.support.nodes import Make, ask, put, send_request
+from tests.support.pages import block_of
+from tests.support.pasting import paste
 from tests.support.runs import form_cluster
 
+PAGE = "docs/reference/scaling-reference.md"
 FIRST = "couchdb-0"
 OLD, NEW = {"value": "old"}, {"value": "new"}
 
 
+@pytest.mark.runs(PAGE, "purges=")
 def test_repeating_the_purges_spares_documents_that_were_created_again(
     newest_or_real: Make,
 ) -> None:
@@ -45,7 +53,10 @@ def test_repeating_the_purges_spares_documents_that_were_created_again(
     assert [name for name in names if not has_purged_revision(name)] == ["other-content"]
 
     # The operator skips the document with the same content, and overlooks the other two.
-    send("POST", "_purge", {name: purges[name] for name in names if name != "same-content"})
+    repeat = block_of(ROOT / PAGE, "purges=").replace("orders", "app")
+    assert paste(sandbox, repeat).code != 0, "the file is missing"
+    body = json.dumps({name: purges[name] for name in names if name != "same-content"})
+    assert paste(sandbox, f"echo '{body}' >purges.json\n{repeat}").code == 0
     assert read("came-back")["error"] == "not_found"
     assert {name: {"value": read(name)["value"]} for name in created_again} == created_again
     assert not has_purged_revision("came-back-beside-new")

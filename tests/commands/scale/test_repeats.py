@@ -5,7 +5,6 @@ the last writes to those files, bringing back deleted documents from them, and l
 pod become Ready before it has joined.
 """
 
-import json
 import secrets
 import time
 from functools import partial
@@ -15,12 +14,11 @@ from urllib.parse import quote
 import pytest
 
 from couchdiscover_sandbox.couchdb.volume import has_hash
-from tests.support.examples import ROOT
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE
-from tests.support.markdown import shell_blocks
 from tests.support.nodes import Make, ask, put, send_request
-from tests.support.pages import shell
+from tests.support.old_files import OldFile
+from tests.support.pasting import paste
 from tests.support.processes import Result
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
@@ -96,23 +94,14 @@ def write_late(sandbox: Sandbox, document: Row) -> list[Row]:
 
 def follow_the_page(sandbox: Sandbox, refusal: Result, user: str = "") -> None:
     """Runs the commands of "Old files" for each warning. Only a ``user`` saves documents."""
-    section = (ROOT / "docs/how-to/moving-data.md").read_text().partition("## Old files")[2]
-    _, list_revisions, save, delete = shell_blocks(section)[:4]
     files = OLD_FILE.findall(said(refusal))
     assert files
     for pod, path in files:
-        node = "{}:{}".format(*sandbox.address(pod))
-        variables = {
-            "admin": f"{sandbox.deployment.user}:{sandbox.deployment.password}",
-            "db": f"{node}/app",
-            "old": f"{node}/_node/_local/{path.replace('/', '%2F')}",
-            "user": user,
-        }
-        lacking = json.loads(shell(list_revisions, variables))
-        assert lacking
-        for name in (name for name in lacking if user and name.startswith("late-")):
-            shell(save, variables | {"id": name, "rev": lacking[name]["missing"][0]})
-        shell(delete, variables)
+        steps = OldFile(sandbox, pod, path, "app")
+        unwanted = "missing | grep -v ^late- >kept; mv kept" if user else "missing >"
+        assert "?rev=" in paste(sandbox, steps.begin).out
+        commands = f"{steps.begin}{unwanted} unwanted.txt\n{steps.save(user)}{steps.delete}"
+        assert paste(sandbox, commands).out.endswith('unused\n{"ok":true}\n')
 
 
 def test_pods_that_return_together_join_before_they_are_ready(real_sandbox: Make) -> None:

@@ -1,0 +1,213 @@
+"""Follows the guide and the reference on scaling, with their own commands.
+
+Each test reads the documents at the end, and first shows that a failed step keeps the destructive
+one from happening. kubectl is a stand-in (``tests/support/pasting.py``).
+"""
+
+import json
+import secrets
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+from tests.support.examples import ROOT
+from tests.support.nodes import Make, ask, assert_ready, put, send_request, stop_pods
+from tests.support.old_files import OldFile
+from tests.support.pages import block_of
+from tests.support.pasting import Pasted, paste
+from tests.support.runs import form_cluster, run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import put_claim
+from tests.support.situations import configure
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+GUIDE = "docs/how-to/moving-data.md"
+REFERENCE = "docs/reference/scaling-reference.md"
+FIRST, SECOND = "couchdb-0", "couchdb-1"
+DOCUMENTS = 40
+
+PLAN_UP = "couchdiscover scale --statefulset couchdb --replicas 4 --dry-run"
+UP = "couchdiscover scale --statefulset couchdb --replicas 4\n"
+PLAN_DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --dry-run"
+DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --termination-log"
+UNREAD = "couchdiscover scale --statefulset couchdb --replicas 3 --remove-unread"
+VERIFY = "couchdiscover check --statefulset couchdb\n"
+RESTART = "couchdiscover check --statefulset couchdb --wait && kubectl"
+WITHOUT_FEED = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_global"
+SPLIT = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_reshard"
+FEWER = "couchdiscover scale --statefulset couchdb --replicas 2"
+RENUMBER = "couchdiscover scale --statefulset couchdb --replicas 4 --no-rebalance"
+
+
+def follow(sandbox: Sandbox, start: str, *, page: str = GUIDE, code: int = 0) -> Pasted:
+    pasted = paste(sandbox, block_of(ROOT / page, start))
+    pasted.runs[-1].expect(code)
+    assert bool(pasted.code) == bool(code)
+    return pasted
+
+
+def assert_stops(sandbox: Sandbox, start: str, *, page: str = GUIDE) -> None:
+    """Asserts that a block fails at its first couchdiscover, whose option we make invalid."""
+    block = block_of(ROOT / page, start)
+    pasted = paste(sandbox, block.replace("--statefulset couchdb", "--statefulset=A_b", 1))
+    assert [ended.code for ended in pasted.runs] == [2]
+    assert pasted.code != 0
+
+
+def with_orders(make: Make, nodes: int) -> Sandbox:
+    sandbox = form_cluster(make(nodes))
+    for pod in sandbox.pods:
+        put_claim(sandbox, pod)
+    put(sandbox, FIRST, "/orders?q=4")
+    for number in range(DOCUMENTS):
+        put(sandbox, FIRST, f"/orders/d{number}?w=3", {"text": secrets.token_hex(20_000)})
+    return sandbox
+
+
+def assert_has_orders(sandbox: Sandbox) -> None:
+    assert_ready(sandbox)
+    for pod in sandbox.pods:
+        assert len(ask(sandbox, pod, "/orders/_all_docs")["rows"]) == DOCUMENTS
+
+
+def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
+    return [path for path in ask(sandbox, pod, "/_node/_local/_all_dbs") if f"/{database}." in path]
+
+
+@pytest.mark.moves
+@pytest.mark.runs(GUIDE, PLAN_UP, UP, RESTART, "couchdiscover rebalance", WITHOUT_FEED)
+@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "grep -o", VERIFY)
+def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
+    sandbox = with_orders(newest_or_real, 3)
+    put(sandbox, FIRST, "/_global_changes")
+    follow(sandbox, PLAN_UP, code=3)
+    follow(sandbox, UP)
+    put_claim(sandbox, "couchdb-3")
+
+    def count_files() -> int:
+        return sum(len(files_on(sandbox, pod, "orders")) for pod in sandbox.pods)
+
+    uid = sandbox.existing[FIRST].uid
+    assert_stops(sandbox, RESTART)
+    assert sandbox.existing[FIRST].uid == uid
+    for pod in sandbox.pods[:3]:
+        assert paste(sandbox, block_of(ROOT / GUIDE, RESTART).replace(FIRST, pod)).code == 0
+    follow(sandbox, "couchdiscover rebalance")
+    feed_files = files_on(sandbox, FIRST, "_global_changes")
+    assert_stops(sandbox, WITHOUT_FEED)
+    assert files_on(sandbox, FIRST, "_global_changes") == feed_files
+    assert count_files() > 3 * 4
+    follow(sandbox, WITHOUT_FEED)
+    assert count_files() == 3 * 4
+    assert send_request(sandbox, FIRST, "/_global_changes").ok
+
+    follow(sandbox, PLAN_DOWN, code=3)
+    down = block_of(ROOT / GUIDE, DOWN) + block_of(ROOT / GUIDE, "grep -o")
+    down = down.replace("scale-down.txt", str(tmp_path / "scale-down.txt"))
+    # The stand-in for kubectl would raise an error for the PVC of a pod that still exists.
+    assert paste(sandbox, down.replace("--replicas 3", "--replicas 2")).runs[0].code == 6
+    assert paste(sandbox, down).code == 0
+    assert not sandbox.has_old_volume("couchdb-3")
+    follow(sandbox, VERIFY)
+    assert_has_orders(sandbox)
+
+
+@pytest.mark.moves
+@pytest.mark.runs(GUIDE, UNREAD)
+def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
+    sandbox = with_orders(newest_or_real, 4)
+    put(sandbox, FIRST, "/single?n=1&q=4")
+    stop_pods(sandbox, "couchdb-3")
+    assert len(follow(sandbox, UNREAD, code=3).runs) == 1
+    assert sandbox.replicas == 4
+    ask(sandbox, FIRST, "/single", "DELETE")
+    follow(sandbox, UNREAD)
+    assert sandbox.has_old_volume("couchdb-3")
+    assert {*map(len, ask(sandbox, FIRST, "/orders/_shards")["shards"].values())} == {3}
+    assert_has_orders(sandbox)
+
+
+@pytest.mark.moves
+@pytest.mark.runs(REFERENCE, FEWER)
+def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
+    sandbox = with_orders(newest_or_real, 3)
+    follow(sandbox, FEWER, page=REFERENCE, code=6)
+    assert sandbox.replicas == 3
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    follow(sandbox, FEWER, page=REFERENCE)
+    assert sandbox.replicas == 2
+    assert_has_orders(sandbox)
+
+
+@pytest.mark.moves
+@pytest.mark.runs(REFERENCE, RENUMBER)
+def test_number_pods_from_1(newest_or_real: Make) -> None:
+    sandbox = with_orders(newest_or_real, 3)
+    assert_stops(sandbox, RENUMBER, page=REFERENCE)
+    assert FIRST in sandbox.pods
+    follow(sandbox, RENUMBER, page=REFERENCE)
+    assert sandbox.pods == ["couchdb-1", "couchdb-2", "couchdb-3"]
+    assert_has_orders(sandbox)
+
+
+@pytest.mark.runs(GUIDE, SPLIT)
+def test_ranges_are_split(real_sandbox: Make) -> None:
+    sandbox = with_orders(real_sandbox, 2)
+    assert_stops(sandbox, SPLIT)
+    assert ask(sandbox, FIRST, "/_reshard")["total"] == 0
+    follow(sandbox, SPLIT)
+    wait_until(lambda: ask(sandbox, FIRST, "/_reshard")["completed"] == 2 * 4)
+    run(sandbox, "rebalance").expect(0)
+    assert len(ask(sandbox, FIRST, "/orders/_shards")["shards"]) == 2 * 4
+    assert_has_orders(sandbox)
+
+
+@pytest.mark.runs(GUIDE, "admin=", "file=", "user=", "left=", "send ")
+def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make) -> None:
+    """The file is on another pod than the one that receives the requests."""
+    sandbox = form_cluster(real_sandbox(2))
+    shop, odd_id = quote("shop/eu", safe=""), quote("a b/ü&?", safe="")
+    shard_map_path = f"/_node/_local/_dbs/{shop}"
+
+    def send(path: str, method: str = "GET", body: object = None) -> Any:
+        return ask(sandbox, SECOND, f"/{shop}/{path}", method, body)
+
+    def create_shop() -> dict[str, str]:
+        put(sandbox, SECOND, f"/{shop}?q=1")
+        return {name: send(name, "PUT", {"state": 1})["rev"] for name in ("edited", "deleted")}
+
+    revisions = create_shop()
+    send(f"edited?rev={revisions['edited']}", "PUT", {"state": 2})
+    send(f"deleted?rev={revisions['deleted']}", "DELETE")
+    send(odd_id, "PUT", {"_attachments": {"note": {"data": "aGVsbG8="}}})
+    send("_design/app", "PUT", {})
+    send("unwanted", "PUT", {})
+    (path,) = files_on(sandbox, SECOND, "shop/eu")
+    steps = OldFile(sandbox, SECOND, path, "shop/eu")
+
+    def is_deleted_by(*commands: str) -> bool:
+        paste(sandbox, "\n".join([steps.begin, *commands, steps.delete]))
+        return path not in files_on(sandbox, SECOND, "shop/eu")
+
+    assert not is_deleted_by(), "a shard map lists the file"
+
+    # Give the database a shard map with other files, as the winner of a conflict would.
+    shard_map = ask(sandbox, SECOND, shard_map_path)
+    ask(sandbox, SECOND, f"{shard_map_path}?rev={shard_map['_rev']}", "DELETE")
+    wait_until(lambda: not any(send_request(sandbox, pod, f"/{shop}").ok for pod in sandbox.pods))
+    assert not is_deleted_by(steps.save()), "there is no database to save into"
+    wait_until(lambda: not path.endswith(f".{int(sandbox.network.wall())}"))
+    assert create_shop() == revisions
+    assert not is_deleted_by(steps.save("nobody:wrong")), "saving has failed"
+    assert is_deleted_by("missing | grep ^unwanted >line; mv line unwanted.txt", steps.save())
+
+    read = paste(sandbox, steps.begin + block_of(ROOT / GUIDE, "send ")).out.splitlines()[-1]
+    assert json.loads(read)["doc_count"] == 3
+    assert {row["id"] for row in send("_all_docs")["rows"]} == {"edited", "a b/ü&?", "_design/app"}
+    assert send_request(sandbox, FIRST, f"/{shop}/{odd_id}/note").text == "hello"
+    edited = send("edited?conflicts=true")
+    assert (edited["state"], edited.get("_conflicts")) == (2, None)

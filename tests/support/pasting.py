@@ -1,0 +1,93 @@
+"""Runs the commands of a page in bash, against a sandbox instead of a Kubernetes cluster.
+
+``couchdiscover`` and ``kubectl`` are shell functions that hand their arguments to the test's own
+process, and wait for an exit code. So the command skips its waits on simulated nodes, as with
+``run``, and a stand-in for kubectl can restart nodes. Neither prints anything to the shell.
+"""
+
+import json
+import os
+import shlex
+import socket
+import subprocess
+from dataclasses import dataclass, field
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.support.pages import LIKE_A_TERMINAL
+from tests.support.processes import Result
+from tests.support.runs import run
+from tests.support.sandbox import Sandbox
+from tests.support.scaling import number_pods
+
+FUNCTIONS = r"""
+call() {
+  { printf '%q ' "$@"; echo; } >&"$CALLS"
+  read -r code <&"$CALLS"
+  return "$code"
+}
+couchdiscover() { call couchdiscover "$@"; }
+kubectl() { call kubectl "$@"; }
+couch() {
+  curl -fsS --user "$LOGIN" -H 'Content-Type: application/json' "$ADDRESS$2" "${@:3}"
+}
+"""
+"""``couch`` stands in for that of docs/how-to/troubleshooting.md, and uses the first pod."""
+
+
+@dataclass
+class Pasted:
+    """What has happened to pasted commands."""
+
+    code: int = 0
+    """Not 0 if any line has failed."""
+    out: str = ""
+    runs: list[Result] = field(default_factory=list)
+    """The results of the calls of couchdiscover."""
+
+
+def paste(sandbox: Sandbox, commands: str) -> Pasted:
+    """Runs commands in an empty folder, as if they were pasted into a terminal."""
+    variables = {
+        "PATH": os.environ["PATH"],
+        "LOGIN": f"{sandbox.deployment.user}:{sandbox.deployment.password}",
+        "ADDRESS": "{}:{}".format(*sandbox.address(sandbox.pods[0])),
+    }
+    pasted, (ours, theirs) = Pasted(), socket.socketpair()
+    with TemporaryDirectory() as folder, ours, ours.makefile() as calls:
+        output = Path(folder, ".output")
+        with theirs, output.open("w") as stdout:
+            shell = subprocess.Popen(
+                ["bash", "-c", FUNCTIONS + LIKE_A_TERMINAL.format(commands)],
+                cwd=folder,
+                env=variables | {"CALLS": str(theirs.fileno())},
+                stdout=stdout,
+                pass_fds=[theirs.fileno()],
+            )
+        try:
+            for program, *words in map(shlex.split, calls):
+                if program == "kubectl":
+                    _kubectl(sandbox, words)
+                else:
+                    pasted.runs.append(run(sandbox, *words))
+                ours.sendall(b"%d\n" % (0 if program == "kubectl" else pasted.runs[-1].code))
+        except BaseException:
+            shell.kill()
+            raise
+        pasted.code, pasted.out = shell.wait(), output.read_text()
+    return pasted
+
+
+def _kubectl(sandbox: Sandbox, words: list[str]) -> None:
+    match words:
+        case ["delete", "pod", pod]:
+            sandbox.replace(pod)
+        case ["delete", "pvc", pvc]:
+            sandbox.delete_claim(pvc.removeprefix("data-"))
+        case ["patch", "statefulset", "couchdb", "--patch", patch]:
+            spec = json.loads(patch)["spec"]
+            number_pods(sandbox, spec["ordinals"]["start"], spec["replicas"])
+        case ["wait", "--for=delete", pod, *_]:
+            assert pod.removeprefix("pod/") not in sandbox.existing
+        case _:
+            raise AssertionError(f"no stand-in for kubectl {words}")
