@@ -14,10 +14,14 @@ from tests.support.examples import ROOT
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import Namespace
 from tests.support.pages import run_block
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
 
-PAGE = ROOT / "docs" / "how-to" / "kubernetes-nodes.md"
+GUIDE = "docs/how-to/kubernetes-nodes.md"
+PAGE = ROOT / GUIDE
+DRAIN = "couchdiscover check --statefulset db-couchdb --wait"
+GIVE_UP = "couchdiscover check --statefulset db-couchdb --all-copies |"
 FIRST, SECOND, _ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 
@@ -33,31 +37,44 @@ def workers(namespace: Namespace, cluster: ClusterRelease, strict: str) -> Itera
     namespace.kubectl("uncordon", *names)
 
 
+@pytest.mark.runs(GUIDE, DRAIN, "kubectl uncordon")
 def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> None:
     uids = namespace.uids(*PODS)
     with writing_client(namespace, FIRST, "db-couchdb") as statuses:
         for worker in workers:
-            run_block(namespace, PAGE, "couchdiscover check", NODE=worker)
+            run_block(namespace, PAGE, DRAIN, NODE=worker)
             run_block(namespace, PAGE, "kubectl uncordon", NODE=worker)
     assert {*uids}.isdisjoint(namespace.uids(*PODS))
     assert "refused" not in statuses
 
 
+@pytest.mark.runs(GUIDE, "NODE=", GIVE_UP, "kubectl rollout")
 def test_a_worker_dies_with_its_volume(
     namespace: Namespace, cluster: ClusterRelease, workers: list[str]
 ) -> None:
-    power, dead = os.environ["E2E_POWER"], {"NODE": workers[0], "POD": FIRST}
+    power = os.environ["E2E_POWER"]
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
+
+    def assert_stops(start: str, pod: str, kept: str) -> None:
+        with pytest.raises(subprocess.CalledProcessError):
+            run_block(namespace, PAGE, start, POD=pod)
+        assert "deletionTimestamp" not in namespace.get(kept)["metadata"]
+
+    def has_all_ranges() -> bool:
+        (report,) = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
+        return bool(report["ranges_elsewhere"] == "yes")
+
     with writing_client(namespace, FIRST, "db-couchdb"):
         subprocess.run([power, "off", workers[0]], check=True)
         try:
             namespace.kubectl("wait", "--for=condition=Ready=false", f"pod/{FIRST}", "--timeout=5m")
-            assert "No other copy: single" in run_block(namespace, PAGE, "kubectl port-f", **dead)
-            assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
-            assert "have all ranges" in run_block(namespace, PAGE, "kubectl port-f", **dead)
             assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
-            run_block(namespace, PAGE, "kubectl delete pvc", **dead)
-            run_block(namespace, PAGE, "kubectl rollout")
+            assert_stops(GIVE_UP, FIRST, f"pvc/data-{FIRST}")
+            assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
+            wait_until(has_all_ranges, 300)
+            assert_stops("NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
+            for start in ("NODE=", GIVE_UP, "kubectl rollout"):
+                run_block(namespace, PAGE, start, POD=FIRST)
         finally:
             subprocess.run([power, "on", workers[0]], check=True)
             namespace.kubectl("wait", "--for=create", f"node/{workers[0]}", "--timeout=5m")

@@ -1,0 +1,83 @@
+"""Guards against docs/how-to/kubernetes-nodes.md deleting a PVC that the cluster still needs.
+
+A volume breaks while its Kubernetes node keeps running, so unlike ``test_kubernetes_nodes.py``,
+this test also works on a cluster that others use.
+"""
+
+import re
+import shlex
+import subprocess
+from contextlib import suppress
+
+import pytest
+
+from tests.support.examples import ROOT
+from tests.support.helm import ClusterRelease
+from tests.support.kubectl import Namespace
+from tests.support.pages import block_of, run_block
+from tests.support.waiting import wait_until
+
+GUIDE = "docs/how-to/kubernetes-nodes.md"
+PAGE = ROOT / GUIDE
+CHECK = "couchdiscover check --statefulset db-couchdb --all-copies\n"
+GIVE_UP = "couchdiscover check --statefulset db-couchdb --all-copies |"
+BROKEN, HEALTHY = "db-couchdb-0", "db-couchdb-1"
+DOCUMENTS = 100
+
+
+def count_own_orders(namespace: Namespace) -> int:
+    """Returns the number of documents in the files of the pod whose volume was replaced."""
+    files = [path for path in namespace.ask(BROKEN, "/_node/_local/_all_dbs") if "/orders." in path]
+    copies = [namespace.ask(BROKEN, f"/_node/_local/{path.replace('/', '%2F')}") for path in files]
+    return sum(copy["doc_count"] for copy in copies)
+
+
+@pytest.mark.runs(GUIDE, "POD=", CHECK, GIVE_UP, "kubectl rollout")
+def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
+    namespace: Namespace, cluster: ClusterRelease
+) -> None:
+    cluster.succeed(*cluster.installation())
+    assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
+    assert namespace.ask(HEALTHY, "/orders", "PUT")["ok"]
+    namespace.ask(HEALTHY, "/orders/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})
+    assert f"POD={BROKEN}" in block_of(PAGE, "POD=")
+    run_block(namespace, PAGE, "POD=")
+    pvc = namespace.get("pvc", f"data-{BROKEN}")["metadata"]
+
+    def fail(start: str, pod: str = BROKEN) -> str:
+        with pytest.raises(subprocess.CalledProcessError) as failure:
+            run_block(namespace, PAGE, start, POD=pod)
+        assert all(
+            "deletionTimestamp" not in each["metadata"] for each in namespace.get("pvc")["items"]
+        )
+        return str(failure.value.output)
+
+    def report() -> str:
+        pods = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
+        return "".join(pod["ranges_elsewhere"] for pod in pods)
+
+    def break_volume() -> None:
+        with suppress(AssertionError):  # the script ends with the container
+            namespace.bash(BROKEN, "chmod 0 /opt/couchdb/data/*.couch; kill 1")
+        wait_until(lambda: report() == "no", 120)
+
+    break_volume()
+    assert f"These databases depend on {BROKEN}: single." in fail(CHECK)
+    fail(GIVE_UP)
+
+    namespace.ask(HEALTHY, "/single", "DELETE")
+    wait_until(lambda: report() == "yes", 120)
+    print(fail(CHECK))
+    fail(GIVE_UP, HEALTHY)
+    print(run_block(namespace, PAGE, GIVE_UP, POD=BROKEN))
+    run_block(namespace, PAGE, "kubectl rollout")
+    assert namespace.get("pvc", f"data-{BROKEN}")["metadata"]["uid"] != pvc["uid"]
+    assert count_own_orders(namespace) == DOCUMENTS
+
+    # "The check never says yes": the operator runs only the lines that delete.
+    assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
+    break_volume()
+    for words in re.findall(r"kubectl (delete [^&\n]+)", block_of(PAGE, GIVE_UP)):
+        namespace.kubectl(*shlex.split(words.replace("$POD", BROKEN)))
+    assert "shards_lost" in fail("kubectl rollout")
+    assert count_own_orders(namespace) == DOCUMENTS
