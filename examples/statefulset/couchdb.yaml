@@ -161,7 +161,7 @@ spec:
           #
           # After its first success, the probe only checks /_up, so that a new password does not make the
           # pod unready. If /_up requires credentials (401), the probe cannot detect maintenance mode. It
-          # is written in bash, because the image has no HTTP client.
+          # needs only bash, so that it also works in an image without curl.
           readinessProbe:
             exec:
               command:

@@ -40,8 +40,8 @@ cat <&3
 """
 """A bash script that sends an HTTP request as the administrator. Takes a path, a method and a body.
 
-It uses ``/dev/tcp`` because CouchDB's container has no HTTP client. It reads the password from the
-container's environment, so that no command line contains it.
+It uses ``/dev/tcp`` because our stand-in for CouchDB's image has no curl. It reads the password
+from the container's environment, so that no command line contains it.
 """
 
 LOG_IN = r"""
