@@ -16,16 +16,18 @@ from couchdiscover.commands.run.repair.apply import purge_checkpoints
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.copies import paths_by_pod
 from tests.support.guard import Guard
-from tests.support.markdown import section, shell_blocks
 from tests.support.moves import dies_when_copies_are_named
 from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
-from tests.support.pages import shell
+from tests.support.pages import block_of
+from tests.support.remedies import PROBLEMS, Operator, filled_in
 from tests.support.runs import form_cluster, run
 from tests.support.sandbox import Sandbox
 from tests.support.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
-PAGE = Path(__file__).parents[3] / "docs/reference/problems.md"
+PAGE = "docs/reference/problems.md"
+LIST = "pod=POD checkpoints="
+DELETE = "while read"
 PROBLEM = "purge_checkpoints_outdated"
 
 slow = pytest.mark.slow
@@ -286,13 +288,10 @@ def test_the_checks_object_if_the_checkpoints_stay(
     assert "still contains" in guard.harmful[0]
 
 
-def commands_of_the_page(sandbox: Sandbox, folder: Path) -> tuple[str, str, dict[str, str]]:
-    """Returns the scripts that list and delete the checkpoints, and their variables."""
-    text = section(PAGE.read_text(), "Purge checkpoints of a former node")
-    *_, listing, deletion = (f"cd {folder}\n{block}" for block in shell_blocks(text))
-    host, port = sandbox.address(FIRST)
-    variables = {"URL": f"http://{host}:{port}", "PASSWORD": sandbox.deployment.password}
-    return listing, deletion, variables
+def list_checkpoints(operator: Operator, pod: str = FIRST) -> list[str]:
+    """Runs the page's listing, and returns the former node of each checkpoint."""
+    lines = operator.type(filled_in(block_of(PROBLEMS, LIST), {"POD": pod})).splitlines()
+    return [line.split()[0] for line in lines]
 
 
 @slow
@@ -305,13 +304,14 @@ def test_the_commands_of_the_page_end_the_warning(newest_or_real: Make, tmp_path
         checkpoint = f"_local/purge-mem3-{ask(sandbox, pod, path)['uuid']}-{'1' * 32}"
         put(sandbox, pod, f"{path}/{checkpoint}", {"target": DEAD, "purge_seq": 0})
     assert PROBLEM in run(sandbox, "check").problems
-    listing, deletion, variables = commands_of_the_page(sandbox, tmp_path)
-    shell(listing, variables)
-    shell(deletion, variables)
+    operator = Operator(sandbox, tmp_path)
+    list_checkpoints(operator)
+    operator.paste(DELETE)
     assert PROBLEM not in run(sandbox, "check").problems
 
 
 @slow
+@pytest.mark.runs(PAGE, LIST, DELETE)
 def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
     newest_or_real: Make, tmp_path: Path
 ) -> None:
@@ -328,10 +328,12 @@ def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
         put(sandbox, pod, f"{path}/{member}", {"target": sandbox.nodes[FIRST].name, "purge_seq": 0})
         put(sandbox, pod, f"{path}/_local/of-a-client", {"target": DEAD})
 
-    listing, deletion, variables = commands_of_the_page(sandbox, tmp_path)
-    assert [line.split()[0] for line in shell(listing, variables).splitlines()] == [DEAD, DEAD]
-    shell(deletion, variables)
-    assert shell(listing, variables) == ""
+    operator = Operator(sandbox, tmp_path)
+    assert list_checkpoints(operator, "mistyped") == [], "unknown members are not former members"
+    assert operator.paste(DELETE) == []
+    assert list_checkpoints(operator) == [DEAD, DEAD]
+    operator.paste(DELETE)
+    assert list_checkpoints(operator) == []
     for pod in files:
         assert local_ids(pod) & {former, member, "_local/of-a-client"} == {
             member,

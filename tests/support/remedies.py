@@ -1,0 +1,85 @@
+"""Lets a test paste the commands of docs/reference/problems.md into a shell beside a sandbox.
+
+A sandbox has no containers, so kubectl is a stand-in: ``kubectl exec`` runs its command on this
+machine, where curl's configuration redirects localhost:5984 to the pod's node. Any other call of
+kubectl is only recorded. tests/e2e/test_problems.py uses the real kubectl.
+"""
+
+import json
+import re
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from couchdiscover_sandbox.real import RealNode
+from tests.support.examples import ROOT
+from tests.support.pages import block_of, shell
+from tests.support.sandbox import Sandbox
+
+PROBLEMS = ROOT / "docs/reference/problems.md"
+TROUBLESHOOTING = ROOT / "docs/how-to/troubleshooting.md"
+
+KEEP_VARIABLES = """
+touch variables && . ./variables
+trap 'declare -p $(compgen -v | grep -E "^([a-z]|FROM$|TO$)" | grep -v has_failed) >variables' EXIT
+"""
+"""Passes the variables that the page uses from one shell to the next."""
+
+STAND_INS = f"""
+set +o pipefail # as in a terminal
+couchdiscover() {{ '{sys.executable}' -P -m couchdiscover "$@" >&2; }}
+kubectl() {{
+  if [ "$1" = exec ]; then CURL_HOME=$PWD/$2 "${{@:6}}"; else echo "$*" >>kubectl.log; fi
+}}
+"""
+
+
+def filled_in(block: str, values: dict[str, str]) -> str:
+    """Replaces a block's words in capitals, such as POD, as the reader does."""
+    return re.sub(r"(?<!\$)\b[A-Z]+\b", lambda word: values.get(word[0], word[0]), block)
+
+
+def json_values(output: str) -> list[Any]:
+    """Parses the JSON values that several commands have printed."""
+    values, decoder = [], json.JSONDecoder()
+    while output := output.lstrip():
+        value, end = decoder.raw_decode(output)
+        values.append(value)
+        output = output[end:]
+    return values
+
+
+@dataclass
+class Operator:
+    """A reader of the page, whose shell has the function ``couch`` and keeps its variables."""
+
+    sandbox: Sandbox
+    folder: Path
+
+    def paste(self, start: str, **values: str) -> list[Any]:
+        """Runs the block of problems.md that begins with ``start``, and returns CouchDB's
+        responses. Raises CalledProcessError if a line fails."""
+        block = filled_in(block_of(PROBLEMS, start), values)
+        if "POD" in values and isinstance(node := self.sandbox.nodes[values["POD"]], RealNode):
+            block = block.replace("/opt/couchdb/data", str(node.data))
+        return json_values(self.type(block))
+
+    def type(self, commands: str) -> str:
+        """Runs any commands, and returns their output. Raises CalledProcessError."""
+        for pod in self.sandbox.existing:
+            host, port = self.sandbox.address(pod)
+            (self.folder / pod).mkdir(exist_ok=True)
+            (self.folder / pod / ".curlrc").write_text(f"connect-to localhost:5984:{host}:{port}\n")
+        prelude = f"cd '{self.folder}'\n{KEEP_VARIABLES}{STAND_INS}"
+        login = self.sandbox.deployment
+        variables = {"COUCHDB_USER": login.user, "COUCHDB_PASSWORD": login.password}
+        variables |= self.sandbox.environment() | {"no_proxy": "*"}
+        couch = block_of(TROUBLESHOOTING, "couch() {")
+        return shell(prelude + couch + commands, variables)
+
+    @property
+    def kubectl_calls(self) -> list[str]:
+        """The arguments of each call of kubectl, except ``kubectl exec``."""
+        log = self.folder / "kubectl.log"
+        return log.read_text().splitlines() if log.exists() else []
