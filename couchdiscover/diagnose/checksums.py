@@ -1,12 +1,9 @@
 """Detects when a CouchDB release is too old to read the data on its volume.
 
-CouchDB 3.5 writes xxHash checksums, but 3.3 knows only MD5. After a rollback, 3.3 reports no error.
-It silently uses the last header of each file that it can verify (src/couch/src/couch_file.erl,
-``find_header``), so every document reverts to its state at the time of the upgrade.
-
-A warning stored in a document would vanish in the same way. However, 3.3 still lists the names of
-newer files. We therefore create an empty database, the *checksum marker*, on each node that writes
-xxHash. If a 3.3 node lists that database, it has been rolled back.
+CouchDB 3.3 silently ignores what 3.5 wrote with xxHash checksums (src/couch/src/couch_file.erl,
+``find_header``). So each node that writes them gets an empty database, the *checksum marker*, and a
+3.3 node that lists it has been rolled back. See
+docs/how-to/upgrades.md#how-couchdiscover-recognizes-a-rollback.
 
 This module only computes, and sends no requests.
 """

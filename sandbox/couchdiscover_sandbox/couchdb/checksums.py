@@ -1,12 +1,8 @@
 """Simulates the data that seems to vanish when a node is downgraded to CouchDB 3.3.
 
-Newer releases can write xxHash checksums instead of MD5 checksums, and 3.5 does so by default
-(``[couchdb] write_xxhash_checksums``). CouchDB 3.3 cannot verify these, so it sees each file as it
-was at its last MD5 checksum. For example, a shard file that was created under 3.5 looks empty under
-3.3, and its database is missing from ``_dbs``. The data reappears after an upgrade, except in the
-files to which 3.3 has written.
-
-We imitate this with a snapshot of the volume, taken before the first xxHash checksum is written.
+CouchDB 3.3 sees each file as it was at its last MD5 checksum, and the newer data reappears after an
+upgrade, except in the files to which 3.3 has written (docs/how-to/upgrades.md#after-a-rollback). We
+imitate this with a snapshot of the volume, taken before the first xxHash checksum is written.
 
 Sources: experiments with CouchDB 3.5.2 and 3.3.1. The simulator differs from them in three ways: it
 reads the setting only when a node starts, it compacts nothing, and a newer shard file is lost only
