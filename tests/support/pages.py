@@ -51,7 +51,11 @@ def run_block(namespace: Namespace, page: Path, start: str, **variables: str) ->
 
     kubectl, helm and couchdiscover use the test's namespace. Raises CalledProcessError.
     """
-    block = block_of(page, start)
+    return run_commands(namespace, block_of(page, start), **variables)
+
+
+def run_commands(namespace: Namespace, block: str, **variables: str) -> str:
+    """Like ``run_block``, for a text such as several blocks that share their shell variables."""
     # Aliases, because `kill $!` would not reach the child of a function.
     aliases = f"""
         shopt -s expand_aliases

@@ -1,0 +1,200 @@
+"""Follows docs/how-to/rotation.md from top to bottom, on one release of two pods.
+
+Each procedure first runs with a failing step, after which nothing may have changed. A mistake in
+these commands could store an empty password, or stop all pods for nothing.
+"""
+
+import base64
+import os
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from subprocess import CalledProcessError
+
+import pytest
+
+from tests.support.examples import ROOT
+from tests.support.helm import ClusterRelease
+from tests.support.kubectl import GET, LOG_IN, Namespace
+from tests.support.pages import block_of, run_commands
+
+PAGE = "docs/how-to/rotation.md"
+SET_ADMIN = "ADMIN="
+VERIFY = "couchdiscover run"
+NEW_PASSWORD = "password="
+RESTART = "kubectl rollout restart"
+SET_PASSWORD = "stored="
+ADD_ALICE = "url=localhost:15984/_node/_local/_config/admins"
+KEEP_ALICE = "helm upgrade db charts/couchdb-cluster --reuse-values"
+DELETE_ALICE = "nodes="
+FORGET_ALICE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
+NEW_SECRET = "secret="
+NEW_COOKIE = "cookie="
+STORE_UUID = "UUID="
+COPY_UUID = "url=localhost:15984/_node/_local/_config/couchdb"
+RECOVER_SECRET = "values="
+REPLACE_SECRET = "new_password="
+
+FIRST, _ = PODS = ("db-couchdb-0", "db-couchdb-1")
+ALICE = "alice:her-password"
+
+
+@dataclass
+class Operator:
+    """Pastes the page's blocks into a shell."""
+
+    namespace: Namespace
+    folder: Path
+
+    def paste(self, *starts: str, **variables: str) -> str:
+        """Runs blocks in one shell, so that they share their variables."""
+        commands = "".join(block_of(ROOT / PAGE, start) for start in starts)
+        output = run_commands(self.namespace, commands, **variables)
+        print(output)
+        return output
+
+    def paste_with_failing(self, program: str, *starts: str, **variables: str) -> None:
+        """Runs blocks while a program fails, and asserts that they change nothing."""
+        fake = self.folder / program / program
+        fake.parent.mkdir(exist_ok=True)
+        fake.write_text("#!/bin/sh\nexit 1\n")
+        fake.chmod(0o700)
+        before = self.state()
+        with suppress(CalledProcessError):
+            self.paste(*starts, PATH=f"{fake.parent}:{os.environ['PATH']}", **variables)
+        assert self.state() == before
+
+    def state(self) -> list[object]:
+        """Returns everything that a procedure can change."""
+        objects = self.namespace.get("secrets,configmaps,pods")["items"]
+        return [
+            [(obj["metadata"]["uid"], obj.get("data")) for obj in objects if not is_of_job(obj)],
+            self.namespace.get("statefulset", "db-couchdb")["spec"],
+            [self.namespace.ask(pod, "/_node/_local/_config") for pod in PODS],
+        ]
+
+    def secret(self, key: str) -> str:
+        return base64.b64decode(self.namespace.get("secret", "db-couchdb")["data"][key]).decode()
+
+    def accepting(self, header: str) -> list[str]:
+        """Returns the pods through which a request with this header can read the order."""
+        ask = self.namespace.bash
+        return [pod for pod in PODS if '"items":7' in ask(pod, GET, "5984", "/shop/order", header)]
+
+    def verify(self) -> None:
+        assert '"shop"' in self.paste(SET_ADMIN, VERIFY)
+        assert self.accepting(basic(f"admin:{self.secret('COUCHDB_PASSWORD')}")) == [*PODS]
+
+
+def is_of_job(obj: dict[str, dict[str, dict[str, str]]]) -> bool:
+    return "job-name" in obj["metadata"].get("labels", {})
+
+
+def basic(credentials: str) -> str:
+    return f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}"
+
+
+def change_the_password(operator: Operator) -> None:
+    previous = operator.secret("COUCHDB_PASSWORD")
+    operator.paste_with_failing("openssl", NEW_PASSWORD)
+    operator.paste(NEW_PASSWORD, RESTART)
+    operator.verify()
+    assert operator.secret("COUCHDB_FORMER_PASSWORD") == previous
+    assert operator.accepting(basic(f"admin:{previous}")) == []
+
+
+def add_and_delete_an_administrator(operator: Operator) -> None:
+    """Helm also shows here that it accepts the StatefulSet after `kubectl rollout restart`."""
+    operator.paste_with_failing("curl", SET_ADMIN, ADD_ALICE, KEEP_ALICE)
+    operator.paste(SET_ADMIN, ADD_ALICE, KEEP_ALICE)
+    assert operator.accepting(basic(ALICE)) == [*PODS]
+    operator.paste_with_failing("jq", SET_ADMIN, DELETE_ALICE)
+    operator.paste(SET_ADMIN, DELETE_ALICE)
+    assert operator.accepting(basic(ALICE)) == []
+    operator.paste(FORGET_ALICE)
+    assert operator.accepting(basic(ALICE)) == []
+
+
+def change_the_session_secret(operator: Operator) -> None:
+    session = (
+        "Cookie: " + re.findall(r"AuthSession=[^;]+", operator.namespace.bash(FIRST, LOG_IN))[0]
+    )
+    assert FIRST in operator.accepting(session)
+    operator.paste_with_failing("openssl", NEW_SECRET)
+    operator.paste(NEW_SECRET)
+    operator.verify()
+    for pod in PODS:
+        secret = operator.namespace.ask(pod, "/_node/_local/_config/chttpd_auth/secret")
+        assert secret == operator.secret("COUCHDB_SECRET")
+    assert operator.accepting(session) == []
+    operator.namespace.assert_sessions_work(*PODS)
+
+
+def change_the_uuid(operator: Operator) -> str:
+    """Returns the new UUID."""
+    previous = operator.namespace.ask(FIRST, "/")["uuid"]
+    operator.paste_with_failing("openssl", SET_ADMIN, STORE_UUID, COPY_UUID)
+    operator.paste(SET_ADMIN, STORE_UUID, COPY_UUID)
+    (uuid,) = {operator.namespace.ask(pod, "/")["uuid"] for pod in PODS}
+    assert uuid != previous
+    return str(uuid)
+
+
+def set_the_password_on_each_node(operator: Operator) -> None:
+    """Leaving out the restart has the same effect as a ``local.d`` that survives it."""
+    previous = f"admin:{operator.secret('COUCHDB_PASSWORD')}"
+    operator.paste(NEW_PASSWORD)
+    operator.paste_with_failing("jq", SET_PASSWORD, ADMIN=previous, POD=FIRST)
+    for pod in PODS:
+        operator.paste(SET_PASSWORD, ADMIN=previous, POD=pod)
+    operator.verify()
+
+
+def change_the_cookie(operator: Operator) -> None:
+    previous = operator.secret("COUCHDB_ERLANG_COOKIE")
+    operator.paste(NEW_COOKIE)
+    operator.verify()
+    cookies = {operator.namespace.bash(pod, "printenv COUCHDB_ERLANG_COOKIE") for pod in PODS}
+    assert cookies == {operator.secret("COUCHDB_ERLANG_COOKIE") + "\n"} != {previous + "\n"}
+
+
+def lose_the_secret(operator: Operator) -> None:
+    namespace = operator.namespace
+    values, uids = namespace.get("secret", "db-couchdb")["data"], namespace.uids(*PODS)
+    with pytest.raises(CalledProcessError):  # the Secret still exists
+        operator.paste(REPLACE_SECRET)
+    namespace.kubectl("delete", "secret", "db-couchdb")
+    with pytest.raises(CalledProcessError):  # there is no Secret to patch
+        operator.paste(NEW_COOKIE)
+    operator.paste_with_failing("grep", RECOVER_SECRET)
+    operator.paste_with_failing("openssl", REPLACE_SECRET)
+    operator.paste(RECOVER_SECRET)
+    recovered = namespace.get("secret", "db-couchdb")["data"]
+    assert recovered == {key: value for key, value in values.items() if "FORMER" not in key}
+    assert namespace.uids(*PODS) == uids
+
+    namespace.kubectl("delete", "secret", "db-couchdb")
+    namespace.kubectl("delete", "pod", *PODS)
+    operator.paste(REPLACE_SECRET)
+    operator.verify()
+
+
+@pytest.mark.timeout(2400)
+@pytest.mark.runs(PAGE, SET_ADMIN, VERIFY, NEW_PASSWORD, RESTART, NEW_SECRET, NEW_COOKIE)
+@pytest.mark.runs(PAGE, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
+@pytest.mark.runs(PAGE, STORE_UUID, COPY_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
+def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
+    cluster.succeed(*cluster.installation("replicas=2"))
+    assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
+    assert namespace.ask(FIRST, "/shop/order", "PUT", {"items": 7})["ok"]
+    operator = Operator(namespace, tmp_path)
+
+    change_the_password(operator)
+    add_and_delete_an_administrator(operator)
+    change_the_session_secret(operator)
+    uuid = change_the_uuid(operator)  # before the cookie, whose restart shows that the UUID lasts
+    set_the_password_on_each_node(operator)
+    change_the_cookie(operator)
+    lose_the_secret(operator)
+    assert [namespace.ask(pod, "/")["uuid"] for pod in PODS] == [uuid, uuid]
