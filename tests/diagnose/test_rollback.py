@@ -1,18 +1,20 @@
 """Guards against a rollback from CouchDB 3.5 to 3.3 that goes unnoticed.
 
-CouchDB 3.3 cannot verify the checksums that 3.5 writes by default, so that data seems to vanish. No
-command may exit with 0 after such a rollback.
+No command may exit with 0 after such a rollback, which hides data
+(docs/how-to/upgrades.md#upgrade-from-33). The last tests follow that page.
 """
 
+import re
+import shlex
 from pathlib import Path
 
 import pytest
+import requests
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
 from couchdiscover_sandbox.testbed import API, Proceed
 from tests.support.examples import ROOT
-from tests.support.markdown import shell_blocks
 from tests.support.nodes import (
     QUICK,
     Make,
@@ -24,7 +26,7 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.pages import shell
+from tests.support.pages import block_of
 from tests.support.processes import REAL_PASSWORD, Result
 from tests.support.releases import real_releases
 from tests.support.runs import form_cluster, run
@@ -38,10 +40,23 @@ NAME = "couchdiscover-xxhash"
 MARKER = f"/_node/_local/{NAME}"
 LAST = "couchdb-2"
 
+PAGE = "docs/how-to/upgrades.md"
+UPGRADE_FROM_33 = (
+    "couchdiscover check --statefulset db-couchdb &&\n"
+    "  helm upgrade db charts/couchdb-cluster --reuse-values"
+)
+GO_BACK = (
+    "couchdiscover check --statefulset db-couchdb &&\n"
+    '  helm upgrade db charts/couchdb-cluster --set image="$OLD'
+)
+PREPARE_VOLUMES = "kubectl get pod"
+REPLACE_VOLUME = "couchdiscover check --statefulset db-couchdb --all-copies"
+
 Release = str | Path
+Ini = dict[str, dict[str, str]]
 
 
-def checksums(xxhash: str) -> dict[str, dict[str, str]]:
+def checksums(xxhash: str) -> Ini:
     return {"couchdb": {"write_xxhash_checksums": xxhash}}
 
 
@@ -57,13 +72,17 @@ def upgraded(sandbox: Sandbox, release: Release = NEW) -> Sandbox:
     """Forms a cluster, upgrades it, and then writes to an older and to a new database."""
     put(form_cluster(sandbox), "couchdb-0", "/orders")
     roll(sandbox, release)
+    write_since_upgrade(sandbox)
+    return sandbox
+
+
+def write_since_upgrade(sandbox: Sandbox) -> None:
     put(sandbox, "couchdb-0", "/orders/since", {})
     create_documents(sandbox, "couchdb-0", "late")
     wait_until(
         lambda: has_equal_copies(sandbox, "late") and has_equal_copies(sandbox, "orders"),
         clock=sandbox.network,
     )
-    return sandbox
 
 
 def marked(sandbox: Sandbox) -> list[str]:
@@ -134,15 +153,6 @@ def test_a_rollback_stops_at_its_first_pod(
     assert_nothing_is_missing(sandbox)
 
 
-def test_with_md5_from_the_start_nothing_is_hidden(
-    make_sandbox: Make, releases: tuple[Release, Release]
-) -> None:
-    old, new = releases
-    sandbox = upgraded(on_release(make_sandbox, 2, old, ini=checksums("false")), new)
-    roll(sandbox, old)
-    assert_nothing_is_missing(sandbox)
-
-
 def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox: Make) -> None:
     """CouchDB 3.3 empties a file for good if it finds no header there that it can verify."""
     sandbox = upgraded(make_sandbox(1, version=OLD))
@@ -175,19 +185,6 @@ def test_a_release_that_reads_both_checksums_passes(make_sandbox: Make) -> None:
     assert_nothing_is_missing(sandbox)
     sandbox.upgrade(LAST, OLD)
     assert_refused(run(sandbox, pod=LAST))
-
-
-def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Release]) -> None:
-    old, new = releases
-    sandbox = upgraded(on_release(make_sandbox, 3, old), new)
-    for pod in reversed(sandbox.pods):
-        sandbox.stop(pod)
-        sandbox.lose_volume(pod)
-        sandbox.upgrade(pod, old)
-        sandbox.start(pod)
-        ended = run(sandbox, pod=pod)
-        ended.expect(0)
-    assert_nothing_is_missing(sandbox)
 
 
 @pytest.mark.parametrize(
@@ -297,25 +294,92 @@ def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) ->
     assert run(sandbox, "check").code == 0
 
 
-@pytest.mark.real
-def test_the_way_back_by_compaction(make_sandbox: Make) -> None:
-    """With the commands of docs/how-to/upgrades.md."""
-    old, new = two_releases()
-    ini = checksums("true")
-    sandbox = upgraded(on_release(make_sandbox, 2, old, ini=ini), new)
-    page = (ROOT / "docs/how-to/upgrades.md").read_text().partition("# Compact all files\n")[2]
-    compact, delete_marker = shell_blocks(page)
-    login = {"admin": f"{sandbox.deployment.user}:{sandbox.deployment.password}"}
+def follow(
+    sandbox: Sandbox, start: str, release: Release, pod: str = "", ini: Ini | None = None
+) -> bool:
+    """Runs the commands of a block of the page until one fails, and returns whether none has.
 
-    def on_each_pod(commands: str) -> None:
-        for pod in sandbox.pods:
-            shell(commands.replace("localhost:5984", "{}:{}".format(*sandbox.address(pod))), login)
+    The sandbox stands in for Kubernetes, so that two real releases can take part. Helm's rollout
+    starts ``release`` with the block's settings, which it adds to the sandbox's ``ini``.
+    tests/e2e/test_upgrades.py runs the same blocks with the real Helm and kubectl.
+    """
+    block = block_of(ROOT / PAGE, start).replace("\\\n", "").replace("db-couchdb", "couchdb")
+    for command in block.replace("$POD", pod).split("&&"):
+        match shlex.split(command):
+            case ["couchdiscover", *words]:
+                if run(sandbox, *words).code != 0:
+                    return False
+            case ["kubectl", "get", "pod", name]:
+                if name not in sandbox.pods:
+                    return False
+            case ["kubectl", "delete", pvc, name]:
+                assert (pvc, name) == (f"pvc/data-{pod}", f"pod/{pod}")
+                sandbox.stop(pod)
+                sandbox.lose_volume(pod)
+                sandbox.upgrade(pod, release)
+                sandbox.start(pod)
+                run(sandbox, pod=pod).expect(0)
+            case ["kubectl", "patch", *_]:
+                assert "OnDelete" in command, "otherwise, Helm's next command starts a rollout"
+            case ["helm", *words] if "--no-hooks" in words:
+                assert "OnDelete" in block
+            case ["helm", *_] if ini is not None:
+                for section, key, value in re.findall(r"config\.(\w+)\.(\w+)=(\w+)", command):
+                    ini.setdefault(section, {})[key] = value
+                sandbox.rotate()  # writes the ini files again
+                roll(sandbox, release)
+            case _:
+                pytest.fail(f"no stand-in for {command}")
+    return True
 
-    ini |= checksums("false")
-    sandbox.rotate()  # writes the ini files again
-    roll(sandbox, new)
-    on_each_pod(compact)
-    wait_until(lambda: "compaction" not in str(ask(sandbox, "couchdb-0", "/_active_tasks")))
-    on_each_pod(delete_marker)
-    roll(sandbox, old)
+
+def can_log_in(sandbox: Sandbox) -> bool:
+    url = "http://{}:{}/_session".format(*sandbox.address("couchdb-0"))
+    return requests.post(url, json={"name": "ann", "password": "her-password"}, timeout=60).ok
+
+
+@pytest.mark.runs(PAGE, UPGRADE_FROM_33, GO_BACK)
+def test_both_settings_keep_the_way_back_open(
+    make_sandbox: Make, releases: tuple[Release, Release]
+) -> None:
+    old, new = releases
+    is_real = isinstance(old, Path)  # simulated nodes let only administrators log in
+    ini: Ini = {"couchdb": {}}
+    sandbox = form_cluster(on_release(make_sandbox, 2, old, ini=ini))
+    put(sandbox, "couchdb-0", "/orders")
+    user = {"name": "ann", "password": "her-password", "roles": [], "type": "user"}
+    put(sandbox, "couchdb-0", "/_users/org.couchdb.user:ann", user)
+    assert follow(sandbox, UPGRADE_FROM_33, new, ini=ini)
+    assert not is_real or can_log_in(sandbox)  # 3.5 could now rewrite the hash
+    write_since_upgrade(sandbox)
+    assert follow(sandbox, GO_BACK, old, ini=ini)
     assert_nothing_is_missing(sandbox)
+    assert not is_real or can_log_in(sandbox)
+
+
+@pytest.mark.moves
+@pytest.mark.runs(PAGE, PREPARE_VOLUMES, REPLACE_VOLUME)
+def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Release]) -> None:
+    """A database with a single copy survives, and no volume is deleted while a peer is down."""
+    old, new = releases
+    sandbox = upgraded(on_release(make_sandbox, 2, old), new)
+    put(sandbox, "couchdb-0", "/single?n=1&q=1")
+    put(sandbox, "couchdb-0", "/single/only", {})
+    assert follow(sandbox, PREPARE_VOLUMES, old)
+
+    sandbox.stop("couchdb-0")
+    assert not follow(sandbox, REPLACE_VOLUME, old, "couchdb-1")
+    sandbox.start("couchdb-0")
+    run(sandbox, pod="couchdb-0").expect(0)
+    assert marked(sandbox) == sandbox.pods, "both still have their volumes"
+
+    for pod in reversed(sandbox.pods):
+        assert follow(sandbox, REPLACE_VOLUME, old, pod)
+    assert marked(sandbox) == []
+    assert_nothing_is_missing(sandbox)
+    assert all(send_request(sandbox, pod, "/single/only").ok for pod in sandbox.pods)
+
+
+@pytest.mark.runs(PAGE, PREPARE_VOLUMES)
+def test_the_only_node_keeps_its_volume(make_sandbox: Make) -> None:
+    assert not follow(upgraded(make_sandbox(1, version=OLD)), PREPARE_VOLUMES, OLD)
