@@ -36,6 +36,9 @@ COPY_UUID = "url=localhost:15984/_node/_local/_config/couchdb"
 RECOVER_SECRET = "values="
 REPLACE_SECRET = "new_password="
 
+CHEAP_HASHES = "config.chttpd_auth.iterations=10"
+"""Saves the time that CouchDB spends on the password at each of the many restarts."""
+
 FIRST, _ = PODS = ("db-couchdb-0", "db-couchdb-1")
 ALICE = "alice:her-password"
 
@@ -109,10 +112,10 @@ def add_and_delete_an_administrator(operator: Operator) -> None:
     operator.paste_with_failing("curl", SET_ADMIN, ADD_ALICE, KEEP_ALICE)
     operator.paste(SET_ADMIN, ADD_ALICE, KEEP_ALICE)
     assert operator.accepting(basic(ALICE)) == [*PODS]
+    operator.paste(FORGET_ALICE)
     operator.paste_with_failing("jq", SET_ADMIN, DELETE_ALICE)
     operator.paste(SET_ADMIN, DELETE_ALICE)
-    assert operator.accepting(basic(ALICE)) == []
-    operator.paste(FORGET_ALICE)
+    assert operator.paste(SET_ADMIN, DELETE_ALICE).count("not_found") == len(PODS)
     assert operator.accepting(basic(ALICE)) == []
 
 
@@ -185,7 +188,7 @@ def lose_the_secret(operator: Operator) -> None:
 @pytest.mark.runs(PAGE, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
 @pytest.mark.runs(PAGE, STORE_UUID, COPY_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
-    cluster.succeed(*cluster.installation("replicas=2"))
+    cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
     assert namespace.ask(FIRST, "/shop/order", "PUT", {"items": 7})["ok"]
     operator = Operator(namespace, tmp_path)

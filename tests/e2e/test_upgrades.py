@@ -37,6 +37,9 @@ PREPARE_VOLUMES = "kubectl get pod"
 REPLACE_VOLUME = "couchdiscover check --statefulset db-couchdb --all-copies"
 RESET_STRATEGY = "kubectl get statefulset"
 
+CHEAP_HASHES = "config.chttpd_auth.iterations=10"
+"""Saves the time that CouchDB spends on the password at each of the many restarts."""
+
 FIRST, LAST = PODS = ("db-couchdb-0", "db-couchdb-1")
 STATEFULSET = "statefulset/db-couchdb"
 SETTINGS = ("couchdb/write_xxhash_checksums", "chttpd_auth/upgrade_hash_on_auth")
@@ -122,7 +125,7 @@ def replace_the_volumes(namespace: Namespace, old: str) -> None:
 @pytest.mark.runs(PAGE, GO_BACK, PREPARE_VOLUMES, REPLACE_VOLUME, RESET_STRATEGY)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
     old, new = cluster.couchdb_image, namespace.images[f"{OUR_IMAGE}/couchdb"]
-    cluster.succeed(*cluster.installation("replicas=2"))
+    cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
     assert namespace.ask(FIRST, "/shop/order", "PUT", {"items": 7})["ok"]
 
