@@ -1,4 +1,5 @@
-# The defaults fit the official CouchDB chart in the same release. README.md says what the hooks do.
+# The defaults fit the official CouchDB chart in the same release. docs/how-to/own-chart.md says what the hooks do.
+# Such paths are in https://github.com/your.account/couchdiscover.
 
 image: localhost/couchdiscover:1.0.0
 imagePullPolicy: IfNotPresent
@@ -41,7 +42,7 @@ env: []
 
 # When a CouchDB container restarts, settings that all nodes must share, such as the administrator's password hash, can
 # diverge. The CronJob repairs them. If it is not enabled, it is suspended, and
-# only serves as a template for manual runs: see "Run it by hand" in README.md.
+# only serves as a template for manual runs: see docs/how-to/install.md#in-a-job.
 cronJob:
   enabled: false
   schedule: "*/10 * * * *"

@@ -2,7 +2,8 @@
 # pods wait until both exist.
 #
 # It does not change objects that exist. If the Secret is missing although older PVCs exist, the Job fails
-# instead of creating new passwords. To use your own values, see "Passwords and secrets" in ../README.md.
+# instead of creating new passwords. To use your own values, see
+# docs/how-to/manifests.md#passwords-and-secrets.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

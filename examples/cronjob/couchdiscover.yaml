@@ -1,10 +1,9 @@
 # A CronJob that keeps shared settings identical on all nodes of the StatefulSet "couchdb". Use it in
 # addition to another example. It needs Kubernetes 1.29 or newer.
 #
-# Use it if CouchDB's container can restart without couchdiscover running afterwards. The official image
-# then hashes the administrator's password with a new salt, and because session cookies depend on that
-# salt, a session from one node can fail on the others. The CronJob never forms a cluster, so apply it
-# once the cluster exists.
+# Use it if CouchDB's container can restart without couchdiscover running afterwards, because a session from
+# one node can then fail on the others: see docs/how-to/manifests.md#after-a-restart. The CronJob never forms
+# a cluster, so apply it once the cluster exists.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

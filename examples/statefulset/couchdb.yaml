@@ -1,8 +1,8 @@
 # A CouchDB StatefulSet for couchdiscover. Nodes keep their name, UUID and secrets when a pod is
 # replaced. Kubernetes 1.29 or newer.
 #
-# The pods need a Secret and a ConfigMap, which ../credentials/ creates: see "Passwords and secrets" in
-# ../README.md.
+# The pods need a Secret and a ConfigMap, which ../credentials/ creates: see
+# docs/how-to/manifests.md#passwords-and-secrets.
 apiVersion: v1
 kind: Service
 metadata:

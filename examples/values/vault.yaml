@@ -1,5 +1,5 @@
 # Three nodes. A controller such as External Secrets fills the Secret, and Prometheus reads the metrics.
-# "Your own Secret" in ../../charts/couchdb-cluster/README.md shows how to apply an ExternalSecret early enough.
+# docs/how-to/helm.md#a-secret-from-external-secrets shows how to apply an ExternalSecret early enough.
 existingSecret: from-vault
 secretKeys:
   user: login

@@ -15,7 +15,7 @@ import pytest
 
 from tests.e2e.cluster.programs import HELM_3
 from tests.support.deployments import (
-    README,
+    HELM_GUIDE,
     SCALING_REFERENCE,
     parent_chart,
     values_file,
@@ -114,7 +114,7 @@ def test_a_secret_that_only_a_pod_creates(
 ) -> None:
     """The test plays the CSI driver: it creates the Secret once the pod has mounted the volume."""
     cluster = replace(cluster, version=HELM_3)  # the other tests use Helm 4
-    values = values_on(README, "secretProviderClass")
+    values = values_on(HELM_GUIDE, "secretProviderClass")
     values["extraVolumes"] = [{"name": "secrets-store", "emptyDir": {}}]
     options = [values_file(tmp_path, values), "replicas=1,databases={orders}", "--wait-for-jobs"]
 
@@ -151,7 +151,7 @@ def test_a_node_port_admits_clients_by_their_addresses(
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.connect((max(addresses), 1))  # sends nothing, but chooses the source address
         client = probe.getsockname()[0]
-    values = values_on(README, "nodePort")
+    values = values_on(HELM_GUIDE, "nodePort")
     port = values["service"]["nodePort"]
     admit_client = f"networkPolicy.clients[1].ipBlock.cidr={client}/32"
 

@@ -28,7 +28,7 @@ def assert_one_cluster(namespace: Namespace, size: int) -> None:
 
 @pytest.mark.release
 def test_the_job(namespace: Namespace) -> None:
-    """As in the README: one ``kubectl apply`` creates credentials, pods and the Job."""
+    """As in the guide: one ``kubectl apply`` creates credentials, pods and the Job."""
     first = namespace.run_job(statefulset_patch("Parallel"))
     first.expect(0)
     namespace.wait_for_rollout()

@@ -1,6 +1,6 @@
 """Guards against an alert rule that fires at the wrong time, or never.
 
-The rule is taken from the README of couchdb-cluster and evaluated with the real ``promtool``.
+The rule is taken from docs/how-to/helm.md and evaluated with the real ``promtool``.
 """
 
 import re
@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.deployments import HELM_GUIDE
 from tests.support.helm import CLUSTER_CHART, render
 
 pytestmark = pytest.mark.slow
@@ -63,7 +64,7 @@ def pod(ordinal: int, connected: str, job: str = OURS) -> list[dict[str, str]]:
 def test_when_it_fires(
     promtool: str, tmp_path: Path, series: list[dict[str, str]], alerts: int
 ) -> None:
-    section = (CLUSTER_CHART / "README.md").read_text().partition("## Metrics")[2]
+    section = HELM_GUIDE.read_text().partition("## Metrics")[2]
     (tmp_path / "values.yaml").write_text(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
     objects = render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml")
     assert "PodMonitor/db-couchdb" in objects

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from couchdiscover import __version__
-from tests.support.examples import container
+from tests.support.examples import ROOT, container
 from tests.support.helm import (
     CHART,
     UUID,
@@ -204,11 +204,11 @@ def test_the_example_renders_while_the_subchart_is_switched_off(example: Path) -
 
 
 @pytest.mark.parametrize("is_enabled", [True, False], ids=["switched on", "switched off"])
-def test_the_includes_of_the_readme(tmp_path: Path, is_enabled: bool) -> None:
-    readme = (CHART / "README.md").read_text()
-    blocks = re.findall(r"```yaml\n(.*?)```", readme, re.DOTALL)
+def test_the_includes_of_the_guide(tmp_path: Path, is_enabled: bool) -> None:
+    guide = (ROOT / "docs" / "how-to" / "own-chart.md").read_text()
+    blocks = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
     (before,) = (block for block in blocks if "couchdiscover.before" in block)
-    (notes,) = re.findall(r"`({{ with .*)` to your `NOTES.txt`", readme)
+    (notes,) = re.findall(r"`({{ with .*)` to your `NOTES.txt`", guide)
     dependency = {"name": CHART.name, "version": __version__, "condition": "couchdiscover.enabled"}
     parent = {"apiVersion": "v2", "name": "a", "version": "1.0.0", "dependencies": [dependency]}
     shutil.copytree(CHART, tmp_path / "charts" / CHART.name)

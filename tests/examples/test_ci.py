@@ -4,6 +4,7 @@ The scripts in ``.ci`` may leave out long tests, but they must say so, and must 
 page that a long test reads.
 """
 
+import fnmatch
 import os
 import shutil
 import subprocess
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.examples import ROOT
-from tests.support.long_pages import PATTERNS, is_listed
+from tests.support.long_pages import PATTERNS
 
 WITHOUT_BUILDS = """
 import types
@@ -132,7 +133,7 @@ def is_only_pages(clone: Path, base: str = "HEAD^") -> bool:
         pytest.param(["README.md", "docs/reference/options.md"], True, id="pages"),
         pytest.param(["README.md", "noxfile.py"], False, id="a page and code"),
         pytest.param(["README.md", "docs/how-to/gitops.md"], False, id="a page of a long test"),
-        pytest.param(["charts/couchdb-cluster/README.md"], False, id="the README of a chart"),
+        pytest.param(["docs/how-to/helm.md"], False, id="a page that a pattern lists"),
         pytest.param([], False, id="no change"),
     ],
 )
@@ -162,4 +163,5 @@ def test_a_long_test_cannot_read_a_page_that_is_not_listed() -> None:
 def test_each_listed_page_exists() -> None:
     folders = [ROOT / name for name in ("charts", "docs", "examples", "tests")]
     pages = [*ROOT.glob("*.md"), *(page for folder in folders for page in folder.rglob("*.md"))]
-    assert len({page.resolve() for page in pages if is_listed(page)}) == len(PATTERNS)
+    names = [page.relative_to(ROOT).as_posix() for page in pages]
+    assert [pattern for pattern in PATTERNS if not fnmatch.filter(names, pattern)] == []

@@ -237,9 +237,9 @@ def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
     ]
 
 
-def test_the_examples_in_the_readme(tmp_path: Path) -> None:
-    readme, names = (CLUSTER_CHART / "README.md").read_text(), set[str]()
-    for block in re.findall(r"```yaml\n(.*?)```", readme, re.DOTALL):
+def test_the_examples_in_the_guide(tmp_path: Path) -> None:
+    guide, names = (ROOT / "docs" / "how-to" / "helm.md").read_text(), set[str]()
+    for block in re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL):
         (tmp_path / "values.yaml").write_text(block)
         names |= render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml").keys()
     assert {"ExternalSecret/my-secret", "HTTPRoute/db-couchdb", "PodMonitor/db-couchdb"} < names

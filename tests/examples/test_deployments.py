@@ -13,7 +13,7 @@ from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.policies import selects
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.deployments import (
-    README,
+    HELM_GUIDE,
     SCALING_REFERENCE,
     parent_chart,
     values_file,
@@ -133,7 +133,7 @@ def test_the_values_of_a_load_balancer_reach_only_the_service_for_clients(tmp_pa
         "loadBalancerIP": "198.51.100.7",
         "loadBalancerSourceRanges": ["192.0.2.0/24", "2001:db8::/32"],
     }
-    values = values_on(README, "nodePort")
+    values = values_on(HELM_GUIDE, "nodePort")
     values["service"] |= spec
     objects = render(CLUSTER_CHART, values_file(tmp_path, values))
     service = objects["Service/db-couchdb"]
@@ -157,7 +157,7 @@ def test_the_first_hooks_pass_without_a_secret_that_comes_later(
     make_sandbox: Make, tmp_path: Path, uuid: list[str]
 ) -> None:
     """With the user's own UUID, the credentials hook has nothing to create, but still checks."""
-    values = values_file(tmp_path, values_on(README, "secretProviderClass"))
+    values = values_file(tmp_path, values_on(HELM_GUIDE, "secretProviderClass"))
     objects, sandbox = render(CLUSTER_CHART, values, *uuid), make_sandbox(0)
     code, log = play_module(sandbox, objects, SECRETS)
     assert code == 0, log

@@ -57,7 +57,8 @@ def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy: Pat
     assert accounts(copy) == {OWNER, OWNER.lower()}
     after = texts(copy)
     assert [name for name, text in after.items() if UNPUBLISHED.search(text)] == []
-    assert f"pipx install git+https://github.com/{OWNER}/couchdiscover@v" in after["README.md"]
+    source = f"git+https://github.com/{OWNER}/couchdiscover@v"
+    assert f"pipx install {source}" in after["docs/how-to/install.md"]
     assert f"--install db oci://ghcr.io/{OWNER.lower()}/charts/" in after["README.md"]
     pages = f"https://github.com/{OWNER}/couchdiscover/blob/main/docs"
     assert f'DOCS = "{pages}"' in after["couchdiscover/output/report.py"]

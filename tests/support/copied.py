@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.support.examples import EXAMPLES
+from tests.support.examples import EXAMPLES, ROOT
 from tests.support.markdown import code
 
 WORKFLOW = EXAMPLES / "ci" / "workflow.yaml"
@@ -22,8 +22,10 @@ def copy_for_workflow(folder: Path) -> Path:
 
 
 def copy_example(name: str, folder: Path) -> None:
-    """Copies an example to ``folder/examples``, with the folders that examples/README.md
-    requires."""
-    (others,) = re.findall(r"Copy it together with (.*)", (EXAMPLES / "README.md").read_text())
+    """Copies an example to ``folder/examples``, with the folders that
+    docs/how-to/manifests.md requires."""
+    (others,) = re.findall(
+        r"Copy it together with (.*)", (ROOT / "docs/how-to/manifests.md").read_text()
+    )
     for copied in {name, *code(others)}:
         shutil.copytree(EXAMPLES / copied, folder / "examples" / copied)

@@ -11,7 +11,7 @@ import yaml
 from tests.support.examples import ROOT
 from tests.support.helm import CLUSTER_CHART, to_install
 
-README = CLUSTER_CHART / "README.md"
+HELM_GUIDE = ROOT / "docs" / "how-to" / "helm.md"
 SCALING_REFERENCE = ROOT / "docs" / "reference" / "scaling-reference.md"
 
 

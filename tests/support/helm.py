@@ -123,7 +123,7 @@ class Release:
         return self.helm("upgrade", "--install", "db", str(self.chart), *values_and_options)
 
     def upgrade(self, *options: str) -> subprocess.CompletedProcess[str]:
-        """Upgrades the release with the command from the README."""
+        """Upgrades the release with the command from the guide."""
         chart = str(self.chart)
         return self.helm("upgrade", "db", chart, "--reuse-values", "--timeout=30m", *options)
 
@@ -158,11 +158,11 @@ class ClusterRelease:
         return ended.stdout
 
     def installation(self, *values: str) -> list[str]:
-        """Returns the arguments of the README's command, with these values."""
+        """Returns the arguments of the guide's command, with these values."""
         options = options_for([*self.values, *values])
         return ["upgrade", "--install", "db", str(to_install(CLUSTER_CHART)), "--wait", *options]
 
     def upgrade(self, *values: str) -> None:
-        """Changes values as the README says. Raises AssertionError."""
+        """Changes values as the guide says. Raises AssertionError."""
         options = ["--reuse-values", "--timeout=30m", *(f"--set={value}" for value in values)]
         self.succeed("upgrade", "db", str(to_install(CLUSTER_CHART)), *options)

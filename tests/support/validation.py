@@ -6,12 +6,13 @@ import re
 from collections.abc import Iterator
 from types import ModuleType
 
-from tests.support.examples import EXAMPLES, Object, containers
+from tests.support.examples import ROOT, Object, containers
 
 
 def oldest_minor() -> int:
     """Returns the minor version of the oldest Kubernetes that the examples support."""
-    (minor,) = re.findall(r"Kubernetes 1\.(\d+) or newer", (EXAMPLES / "README.md").read_text())
+    guide = (ROOT / "docs/how-to/manifests.md").read_text()
+    (minor,) = re.findall(r"Kubernetes 1\.(\d+) or newer", guide)
     return int(minor)
 
 

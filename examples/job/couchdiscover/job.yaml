@@ -5,7 +5,7 @@
 # Run it again after a CouchDB pod or container has restarted: ../again/ has the command. Until then, the
 # administrator's sessions can fail on other nodes. ../../cronjob/ does this automatically.
 #
-# If your StatefulSet has another name, see "Another name" in ../../README.md.
+# If your StatefulSet has another name, see docs/how-to/manifests.md#another-name.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -332,7 +332,7 @@ def test_a_dry_run_writes_no_record(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 def test_the_record_is_lost_with_its_volume(make_sandbox: Make) -> None:
-    """The chart's README documents this limitation."""
+    """docs/how-to/helm.md documents this limitation."""
     sandbox = installed(make_sandbox, 4)
     sandbox.lose_volume("couchdb-2")
     pass_time(sandbox)
