@@ -23,6 +23,15 @@ FIRST, LAST, SERVICE = "db-couchdb-0", "db-couchdb-3", "db-couchdb"
 STAYING = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
 
+PAGE = "docs/how-to/gitops.md"
+RESULT = "kubectl -n couchdb logs job/db-couchdiscover-after"
+HOOK_LOG = "argocd app logs"
+SYNC = "argocd app sync"
+END_SYNC = "argocd app terminate-op db    #"
+REPLACE_SYNC = "argocd app terminate-op db\nargocd"
+RUN_CRON_JOB = "kubectl -n couchdb create job"
+FIND_POD = "kubectl -n couchdb get pods"
+
 
 @pytest.fixture(scope="module")
 def argo_cd(
@@ -67,22 +76,25 @@ def is_cordoned(namespace: Namespace, pod: str) -> bool:
     return bool(namespace.ask(FIRST, f"/_node/_local/_nodes/{name}").get("decom"))
 
 
+@pytest.mark.runs(PAGE, "kubectl apply", "argocd app get", RESULT, SYNC, END_SYNC)
 def test_a_second_sync_and_a_wrong_image(app: Application) -> None:
     namespace, image = app.namespace, app.values["image"]
     before = identity(namespace), namespace.uids(*STAYING)
     with writing_client(namespace, FIRST, SERVICE):
-        app.shell("argocd app sync db")
+        app.follow(SYNC)
+        assert "The cluster is ready" in app.follow(RESULT)
         assert (identity(namespace), namespace.uids(*STAYING)) == before
 
         app.apply(image=f"{image}-mistyped")
         app.wait_until(lambda sync: "healthy state of apps/StatefulSet" in sync.get("message", ""))
         app.apply(image=image)
-        app.follow("waiting for healthy state")
+        app.follow(END_SYNC)
         app.wait_for_sync("Succeeded")
         app.shell("argocd app wait db --sync --health --timeout 300")
     namespace.assert_data_on(FIRST, 3)
 
 
+@pytest.mark.runs(PAGE, HOOK_LOG, SYNC, REPLACE_SYNC, RUN_CRON_JOB, FIND_POD)
 def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
     """One history, because each part needs the result of the part before."""
     namespace = app.namespace
@@ -112,11 +124,12 @@ def scale_up_after_a_failed_cronjob(app: Application) -> None:
     schedule = json.dumps({"spec": {"schedule": once["cronJob"]["schedule"]}})
     namespace.kubectl("patch", "cronjob", "db-couchdiscover", "--patch", schedule)
     wait_until(lambda: has_failed_last_run(namespace), 300, pause=2)
+    assert "Error" in app.follow(FIND_POD)
     namespace.ask(FIRST, MAINTENANCE, "PUT", "false")
 
     message = app.sync_to("Failed", replicas=4)
     assert "CronJob has not completed its last execution successfully" in message
-    app.follow("CronJob has not completed")
+    app.follow(RUN_CRON_JOB)
     namespace.assert_data_on(FIRST, 4)
 
 
@@ -132,12 +145,12 @@ def take_back_a_failed_scale_down(app: Application) -> None:
     namespace.ask(LAST, MAINTENANCE, "PUT", "nolb")
     message = app.sync_to("Failed", replicas=3, couchdiscover=hooks | {"timeout": "30s"})
     assert "backoff limit" in message
-    assert "maintenance_mode" in app.follow("only an exit code")
+    assert "maintenance_mode" in app.follow(HOOK_LOG)
     assert not app.operation.get("retryCount")
     namespace.ask(LAST, MAINTENANCE, "PUT", "false")
 
     app.apply(replicas=4, couchdiscover=hooks)
-    app.follow("has failed, and you")
+    app.follow(SYNC)
     assert (replicas(namespace), is_cordoned(namespace, LAST)) == (4, False)
 
 
@@ -146,7 +159,7 @@ def take_back_a_running_scale_down(app: Application) -> None:
     app.apply(replicas=3)
     wait_until(lambda: is_cordoned(namespace, LAST), 300, pause=1)
     app.apply(replicas=4)
-    app.follow("still runs, and you")
+    app.follow(REPLACE_SYNC)
     assert (replicas(namespace), is_cordoned(namespace, LAST)) == (4, False)
     namespace.assert_data_on(FIRST, 4)
 
@@ -155,5 +168,6 @@ def delete_and_create(app: Application) -> None:
     app.shell("argocd app delete db --yes --wait")
     app.namespace.wait_for_no_pods()
     assert "exit code 6" in app.sync_to("Failed")
-    assert f"data-{LAST}" in app.follow("only an exit code")
-    app.follow("new Application")
+    assert f"data-{LAST}" in app.follow(HOOK_LOG)
+    app.namespace.kubectl("delete", "pvc", f"data-{LAST}")
+    app.follow(SYNC)

@@ -6,7 +6,6 @@ an existing cluster.
 
 import base64
 import json
-import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,7 +15,7 @@ import yaml
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.clients import writing_client
-from tests.support.examples import EXAMPLES
+from tests.support.examples import EXAMPLES, ROOT
 from tests.support.helm import (
     CHART,
     CLUSTER_CHART,
@@ -28,6 +27,7 @@ from tests.support.helm import (
 )
 from tests.support.kubectl import Json, Namespace
 from tests.support.markdown import code
+from tests.support.pages import block_of
 
 FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
 STAYING = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
@@ -122,9 +122,8 @@ def test_the_advice_for_an_impatient_helm(namespace: Namespace, cluster: Cluster
     assert_failed(impatient, TIMED_OUT)
     history = json.loads(cluster.succeed("history", "db", "--output=json"))
     (revision,) = (entry["revision"] for entry in history if entry["status"] == "deployed")
-    page = (CHART / "README.md").read_text()
-    (advice,) = re.findall(r"`(helm rollback RELEASE[^`]*)`", page)
-    cluster.succeed(*advice.replace("RELEASE REVISION", f"db {revision}").split()[1:])
+    advice = block_of(ROOT / "docs/how-to/helm.md", "helm rollback")
+    cluster.succeed(*advice.replace("REVISION", str(revision)).split()[1:])
     namespace.assert_data_on(FIRST, 4)
 
 

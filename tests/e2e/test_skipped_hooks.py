@@ -14,13 +14,14 @@ import pytest
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.examples import ROOT
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed
+from tests.support.helm import ClusterRelease, assert_failed
 from tests.support.kubectl import Namespace
 from tests.support.pages import run_block
 
 ALL = ("secrets", "before", "after")
 RECEIPT = "db-couchdiscover-receipt"
-README = CLUSTER_CHART / "README.md"
+PAGE = "docs/how-to/helm.md"
+RUN_ALL = "kubectl delete configmap"
 
 
 @contextmanager
@@ -36,7 +37,13 @@ def running_only(namespace: Namespace, *suffixes: str) -> Iterator[None]:
     assert {name for uid, name in jobs().items() if uid not in earlier} == {*suffixes}
 
 
-@pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
+@pytest.mark.parametrize(
+    "version",
+    [
+        pytest.param(HELM_3, id="helm3"),
+        pytest.param(HELM, id="helm4", marks=pytest.mark.runs(PAGE, RUN_ALL)),
+    ],
+)
 def test_only_jobs_with_work_run(
     namespace: Namespace,
     cluster: ClusterRelease,
@@ -62,7 +69,7 @@ def test_only_jobs_with_work_run(
     if version == HELM:  # the page's commands run with this Helm, in the repository's root
         monkeypatch.chdir(ROOT)
         with running_only(namespace, *ALL):
-            run_block(namespace, README, "kubectl delete configmap")
+            run_block(namespace, ROOT / PAGE, RUN_ALL)
     with running_only(namespace):
         cluster.succeed(*command)
     with running_only(namespace, *ALL):  # although revision 2 itself has run no Job

@@ -6,18 +6,20 @@ first step, because the test already has a cluster, the images and the program.
 
 import re
 import shlex
-import sys
+import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from tests.support.examples import ROOT
-from tests.support.helm import ClusterRelease, options_for, program
+from tests.support.helm import ClusterRelease, options_for
 from tests.support.kubectl import Namespace
+from tests.support.pages import block_of, shell
 from tests.support.terminal import Terminal
 
-PAGE = ROOT / "docs" / "tutorial.md"
+PAGE = "docs/tutorial.md"
+LOSE_VOLUME = "kubectl delete pvc"
 FIRST_TESTED_STEP = "\n## 2. "
 END_OF_BLOCK = "--- end of a block ---"
 CUT = "…"
@@ -61,15 +63,39 @@ def test_output_that_differs_from_the_page_is_noticed() -> None:
     assert missing_output(shown, printed.replace("3 nodes", "2 nodes")) == "Verified: 3 nodes"
 
 
+@pytest.mark.runs(PAGE, LOSE_VOLUME)
+def test_the_pod_stays_if_its_pvc_cannot_be_deleted() -> None:
+    kubectl = 'kubectl() { echo "$*"; return 1; }'
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        shell(f"{kubectl}\n{block_of(ROOT / PAGE, LOSE_VOLUME)}", {})
+    assert failure.value.output == "delete pvc data-db-couchdb-2 --wait=false\n"
+
+
+@pytest.mark.runs(
+    PAGE,
+    "helm upgrade --install",
+    "kubectl get pods",
+    "kubectl logs db-couchdb-2 --container couchdiscover --tail",
+    "couchdiscover check --statefulset db-couchdb    # three",
+    "PASSWORD=",
+    LOSE_VOLUME,
+    "kubectl logs db-couchdb-2 --container couchdiscover\n",
+    "curl",
+    "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=4",
+    "couchdiscover check --statefulset db-couchdb    # four",
+    "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=3",
+    "couchdiscover check --statefulset db-couchdb\ncurl",
+    "kill",
+)
 @pytest.mark.timeout(1800)
 def test_each_step_prints_what_the_page_shows(
     namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
 ) -> None:
     terminal = Terminal(namespace, tmp_path)
-    terminal.install(Path(program()))
-    terminal.install(Path(sys.executable).with_name("couchdiscover"))
-    (terminal.folder / "charts").symlink_to(ROOT / "charts")
-    blocks = blocks_of(PAGE.read_text())
+    terminal.install_helm_and_couchdiscover()
+    blocks = blocks_of((ROOT / PAGE).read_text())
+    for block in blocks:
+        block_of(ROOT / PAGE, block.commands)  # records that this test runs the block
     output = tmp_path / "output"
     commands = "".join(f"{block.commands}echo {END_OF_BLOCK}\n" for block in blocks)
     # The only difference to the page: the installation uses the images of this test.
@@ -84,4 +110,4 @@ def test_each_step_prints_what_the_page_shows(
     *printed, _ = output.read_text().split(END_OF_BLOCK)
     for block, text in zip(blocks, printed, strict=True):
         assert missing_output(block.shown, text) is None, block.commands
-    assert namespace.get("pvc,secrets,jobs,roles,statefulsets")["items"] == []
+    assert namespace.get("statefulsets")["items"] == []

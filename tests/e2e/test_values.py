@@ -4,9 +4,11 @@ Each file is installed on a real Kubernetes cluster.
 """
 
 import json
+import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import yaml
@@ -17,9 +19,11 @@ from tests.support.helm import (
     ClusterRelease,
     assert_failed,
     example_values,
+    options_for,
     render,
 )
 from tests.support.kubectl import GET, Namespace
+from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
@@ -27,6 +31,7 @@ pytestmark = pytest.mark.timeout(1800)
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 KEYS = ("COUCHDB_USER", "COUCHDB_PASSWORD", "COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE")
 UUID = "0123456789abcdef" * 2
+GITOPS = "docs/how-to/gitops.md"
 
 
 def write_notes(namespace: Namespace, database: str) -> None:
@@ -87,9 +92,10 @@ def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: Cluste
     cluster.succeed("test", "db")
 
 
-def test_without_hooks(namespace: Namespace, cluster: ClusterRelease) -> None:
+@pytest.mark.runs(GITOPS, "size=3")
+def test_without_hooks(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
     namespace.create_secret("couchdb-admin", *KEYS)
-    values = [example_values("no-hooks"), "--no-hooks", f"config.couchdb.uuid={UUID}"]
+    values = [example_values("no-hooks"), "--no-hooks", f"config.couchdb.uuid={UUID}", "replicas=4"]
     objects = render(CLUSTER_CHART, *values, *cluster.values, namespace=namespace.name)
     namespace.kubectl("apply", "--filename=-", text=yaml.safe_dump_all(objects.values()))
     namespace.wait_for_rollout("statefulset/db-couchdb")
@@ -99,6 +105,15 @@ def test_without_hooks(namespace: Namespace, cluster: ClusterRelease) -> None:
     assert_notes(namespace, "orders")
     assert namespace.ask(FIRST, "/orders")["cluster"]["n"] == 3
     assert namespace.ask(FIRST, "/")["uuid"] == UUID
+
+    terminal = Terminal(namespace, tmp_path)
+    terminal.install_helm_and_couchdiscover()
+    my_values = {"--values my-values.yaml": shlex.join(options_for([*values, *cluster.values]))}
+    terminal.fail(GITOPS, "size=3", my_values | {"size=3": "size=2"})  # too few for three copies
+    assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 4
+    terminal.follow(GITOPS, "size=3", my_values)
+    namespace.assert_data_on(FIRST, 3)
+    assert_notes(namespace, "orders")
 
 
 def test_data_in_a_subfolder(namespace: Namespace, cluster: ClusterRelease) -> None:

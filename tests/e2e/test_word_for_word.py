@@ -4,35 +4,70 @@ The Job and the smoke test are run with the exact commands of their pages, and t
 the cluster has changed.
 """
 
+import shutil
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.support.copied import copy_example, copy_for_workflow
 from tests.support.examples import EXAMPLES
 from tests.support.kubectl import Namespace
-from tests.support.markdown import shell_blocks
 from tests.support.terminal import Terminal
 
+PAGE = "docs/how-to/manifests.md"
+INSTALL = "kubectl delete job couchdiscover"
+AGAIN = "kubectl replace"
+UNINSTALL = "kubectl delete -k"
 
+
+@pytest.mark.runs(PAGE, INSTALL, "kubectl rollout status", AGAIN, UNINSTALL)
+@pytest.mark.runs("docs/how-to/rehearsal.md", "kubectl get")
 def test_the_job_also_after_a_scale_up(namespace: Namespace, tmp_path: Path) -> None:
     terminal = Terminal(namespace, tmp_path)
+    terminal.install_helm_and_couchdiscover()
     copy_example("job", terminal.folder)
     terminal.name_images("examples")
-    blocks = shell_blocks((EXAMPLES / "README.md").read_text())
-    assert terminal.run(blocks[0])
+    terminal.follow(PAGE, INSTALL)
+    password = terminal.follow(PAGE, "kubectl rollout status").splitlines()[-1]
+    is_the_password = password == namespace.bash("couchdb-0", 'printf %s "$COUCHDB_PASSWORD"')
+    assert is_the_password
     namespace.assert_ready(3)
+    assert namespace.ask("couchdb-0", "/orders", "PUT")["ok"]
+    assert namespace.ask("couchdb-0", "/orders/first", "PUT", {"items": 7})["ok"]
+    assert "Verified: 3 nodes" in terminal.follow("docs/how-to/rehearsal.md", "kubectl get")
 
     statefulset = terminal.folder / "examples" / "statefulset" / "couchdb.yaml"
     statefulset.write_text(statefulset.read_text().replace("replicas: 3", "replicas: 4"))
-    assert terminal.run(blocks[0])
+    terminal.follow(PAGE, INSTALL)
     namespace.assert_ready(4, seconds=0)
     namespace.wait_for_rollout()
 
-    (again,) = (block for block in blocks if "examples/job/again" in block)
     for _ in range(2):
-        assert terminal.run(again)
+        terminal.follow(PAGE, AGAIN)
         assert namespace.wait_for_job("couchdiscover-again").succeeded
+
+    terminal.fail(PAGE, UNINSTALL)  # the folder cronjob has not been copied
+    assert namespace.get("statefulset", "couchdb")["status"]["readyReplicas"] == 4
+    shutil.copytree(EXAMPLES / "cronjob", terminal.folder / "examples" / "cronjob")
+    terminal.follow(PAGE, UNINSTALL)
+    namespace.wait_for_no_pods()
+    terminal.follow(PAGE, INSTALL)
+    assert namespace.ask("couchdb-3", "/orders/first")["items"] == 7
+
+
+@pytest.mark.runs(PAGE, "kubectl create secret")
+def test_own_credentials_are_not_replaced(namespace: Namespace, tmp_path: Path) -> None:
+    def versions() -> list[str]:
+        objects = namespace.get("secret/couchdb-admin", "configmap/couchdb-uuid")["items"]
+        return [obj["metadata"]["resourceVersion"] for obj in objects]
+
+    terminal = Terminal(namespace, tmp_path)
+    terminal.follow(PAGE, "kubectl create secret")
+    before = versions()
+    namespace.create_credentials()
+    terminal.fail(PAGE, "kubectl create secret")
+    assert versions() == before
 
 
 def test_the_workflow_also_against_a_broken_cluster(namespace: Namespace, tmp_path: Path) -> None:

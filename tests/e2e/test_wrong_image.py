@@ -16,14 +16,22 @@ from couchdiscover.credentials.job import SAME_INSTALLATION
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.copied import copy_example
-from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, program
+from tests.support.examples import OUR_IMAGE, ROOT
+from tests.support.helm import ClusterRelease, program
 from tests.support.kubectl import Namespace
-from tests.support.markdown import section, shell_blocks
+from tests.support.pages import block_of
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until
 
 MISSING = "localhost/missing:3.5"
+
+MANIFESTS = "docs/how-to/manifests.md"
+CREATE_SECRET = "kubectl get secret/couchdb-admin"
+APPLY = "kubectl delete job couchdb-credentials"
+DELETE_PODS = "kubectl delete pods"
+
+CHART = "docs/how-to/helm.md"
+UPGRADE = "helm upgrade --install db charts/couchdb-cluster --reuse-values"
 
 
 def wait_for_the_error(namespace: Namespace) -> None:
@@ -35,15 +43,19 @@ def write_order(namespace: Namespace, pod: str) -> None:
     assert namespace.ask(pod, "/orders/first", "PUT", {"items": 7})["ok"]
 
 
+@pytest.mark.runs(MANIFESTS, CREATE_SECRET, APPLY, DELETE_PODS)
 def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
     terminal, image = Terminal(namespace, tmp_path), namespace.images[OUR_IMAGE]
     copy_example("initcontainer", terminal.folder)
-    page = section((EXAMPLES / "README.md").read_text(), "Change the image")
-    create_secret, apply, replace_pods = shell_blocks(page)
+
+    def apply() -> None:
+        terminal.follow(MANIFESTS, CREATE_SECRET)
+        terminal.follow(MANIFESTS, APPLY, {"examples/job": "examples/initcontainer"})
 
     def change_to(image: str) -> None:
         terminal.name_images("examples", image)
-        assert terminal.run(create_secret + apply + replace_pods)
+        apply()
+        terminal.follow(MANIFESTS, DELETE_PODS)
         namespace.assert_ready(3)
         for pod in namespace.pods():
             assert namespace.get("pod", pod)["spec"]["initContainers"][-1]["image"] == image
@@ -61,7 +73,7 @@ def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
     secret = namespace.get("secret", "couchdb-admin")["data"]
     uuid, uids = namespace.ask("couchdb-0", "/")["uuid"], namespace.uids("couchdb-0", "couchdb-1")
     terminal.name_images("examples", MISSING)
-    assert terminal.run(create_secret + apply)
+    apply()
     wait_until(lambda: "Init:ImagePullBackOff" in namespace.kubectl("get", "pods"), 240, pause=2)
     change_to(image)
     assert namespace.uids("couchdb-0", "couchdb-1") == uids
@@ -72,10 +84,11 @@ def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
     assert namespace.ask("couchdb-2", "/orders/first")["items"] == 7
 
     namespace.kubectl("delete", "secret", "couchdb-admin")
-    assert terminal.run(create_secret)
+    terminal.follow(MANIFESTS, CREATE_SECRET)
     assert "couchdb-admin" not in namespace.kubectl("get", "secrets"), "a lost Secret is replaced"
 
 
+@pytest.mark.runs(CHART, UPGRADE, DELETE_PODS)
 @pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
 @pytest.mark.parametrize("key", ["couchdiscover.image", "image"])
 def test_the_chart(
@@ -84,8 +97,7 @@ def test_the_chart(
     terminal = Terminal(namespace, tmp_path)
     terminal.install(Path(program(version)))
     (terminal.folder / "charts").symlink_to(ROOT / "charts")
-    page = section((CLUSTER_CHART / "README.md").read_text(), "A wrong image")
-    upgrade, delete_pods = shell_blocks(page)
+    upgrade = block_of(ROOT / CHART, UPGRADE)
     right = cluster.couchdb_image if key == "image" else cluster.image
 
     def upgrade_to(image: str) -> str:
@@ -101,7 +113,7 @@ def test_the_chart(
         assert helm.wait(60) != 0
         helm = terminal.start(upgrade_to(right))
         wait_until(has_right_template, 240, pause=2)  # the page's minute
-        assert terminal.run(delete_pods)
+        terminal.follow(CHART, DELETE_PODS)
         assert helm.wait(600) == 0
 
     take_way_out_of(shlex.join(["helm", *cluster.installation(f"{key}={MISSING}")]))

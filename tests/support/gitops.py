@@ -16,22 +16,13 @@ import yaml
 
 from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
 from tests.support.kubectl import Json, Namespace
-from tests.support.markdown import section, shell_blocks
+from tests.support.pages import LIKE_A_TERMINAL, block_of
 from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs" / "how-to" / "gitops.md"
 
 SYNC_SECONDS = 900
 FINAL_PHASES = ("Succeeded", "Failed", "Error")
-
-
-def commands_for(symptom: str) -> list[str]:
-    """Returns the shell commands in the page's Argo CD subsection whose heading has these words."""
-    remedies = section(PAGE.read_text(), "Argo CD").split("\n#### ")[1:]
-    (remedy,) = (text for text in remedies if symptom in text.splitlines()[0])
-    commands = "".join(shell_blocks(remedy)).splitlines()
-    assert commands, remedy
-    return commands
 
 
 def read_application(repository: Path, namespace: Namespace) -> Json:
@@ -95,13 +86,14 @@ class Application:
     def apply(self, **values: object) -> None:
         """Creates the Application, or changes its values."""
         self.values.update(values)
-        self.shell("kubectl apply --filename=-", json.dumps(self.manifest))
+        (self.namespace.folder / "db.yaml").write_text(json.dumps(self.manifest))
+        self.follow("kubectl apply")
 
-    def shell(self, command: str, text: str | None = None) -> str:
+    def shell(self, command: str) -> str:
         """Runs a command, and returns its output. Raises AssertionError if it fails."""
         ended = subprocess.run(
             ["bash", "-c", command],
-            input=text,
+            cwd=self.namespace.folder,
             env=self.environment,
             capture_output=True,
             text=True,
@@ -111,9 +103,9 @@ class Application:
         assert ended.returncode == 0, f"{command}: {ended.stdout[-2000:]}{ended.stderr}"
         return ended.stdout
 
-    def follow(self, symptom: str) -> str:
-        """Runs the page's commands for a symptom, and returns their output."""
-        return "".join(self.shell(command) for command in commands_for(symptom))
+    def follow(self, start: str) -> str:
+        """Runs the page's block that begins with these words, and returns its output."""
+        return self.shell(LIKE_A_TERMINAL.format(block_of(PAGE, start)))
 
     def sync_to(self, phase: str, **values: object) -> str:
         """Changes values, waits for the automated sync, and asserts that it ends in this phase.
@@ -128,7 +120,7 @@ class Application:
         self.wait_until(lambda operation: operation["phase"] in FINAL_PHASES)
         operation = self.operation
         assert operation["phase"] == phase, operation.get("message")
-        return self.shell("argocd app get db")
+        return self.follow("argocd app get")
 
     def wait_until(self, holds: Callable[[Json], bool]) -> None:
         """Waits until the state of a sync of the present values meets a condition."""

@@ -2,12 +2,16 @@
 
 import os
 import subprocess
+import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 import yaml
 
-from tests.support.examples import OUR_IMAGE
+from tests.support.examples import OUR_IMAGE, ROOT
+from tests.support.helm import program
 from tests.support.kubectl import Namespace
+from tests.support.pages import LIKE_A_TERMINAL, block_of
 
 
 class Terminal:
@@ -29,10 +33,44 @@ class Terminal:
         )
         assert self.run(f"kubectl config set-context --current --namespace={namespace.name}")
 
-    def install(self, program: Path) -> None:
+    def install(self, path: Path) -> None:
         """Puts a program into PATH."""
         self._programs.mkdir(exist_ok=True)
-        (self._programs / program.name).symlink_to(program)
+        (self._programs / path.name).symlink_to(path)
+
+    def install_helm_and_couchdiscover(self) -> None:
+        """Puts both programs into PATH, and links our charts into the folder, as in a clone."""
+        self.install(Path(program()))
+        self.install(Path(sys.executable).with_name("couchdiscover"))
+        (self.folder / "charts").symlink_to(ROOT / "charts")
+
+    def paste(self, commands: str) -> subprocess.CompletedProcess[str]:
+        """Runs all lines, even after one has failed. ``stdout`` includes the errors."""
+        return subprocess.run(
+            ["bash", "-c", LIKE_A_TERMINAL.format(commands)],
+            cwd=self.folder,
+            env=self._variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+
+    def follow(self, page: str, start: str, changes: Mapping[str, str] = {}) -> str:
+        """Pastes a block of a page, and returns its output. Raises AssertionError if it fails.
+
+        ``page`` is a path below the root. ``changes`` maps words of the block to their
+        replacements.
+        """
+        ended = self.paste(_changed(block_of(ROOT / page, start), changes))
+        assert ended.returncode == 0, ended.stdout
+        return ended.stdout
+
+    def fail(self, page: str, start: str, changes: Mapping[str, str] = {}) -> str:
+        """Like ``follow``, but raises AssertionError unless the block fails."""
+        ended = self.paste(_changed(block_of(ROOT / page, start), changes))
+        assert ended.returncode != 0, ended.stdout
+        return ended.stdout
 
     def start(self, commands: str) -> subprocess.Popen[bytes]:
         """Runs the commands until one fails, and does not wait."""
@@ -55,6 +93,13 @@ class Terminal:
         _edit_kustomization(self.folder / parent / "image", images=entries)
         # The StatefulSet does not include that file, and this cluster can lack CouchDB's image.
         _edit_kustomization(self.folder / parent / "statefulset", components=["../image"])
+
+
+def _changed(block: str, changes: Mapping[str, str]) -> str:
+    for old, new in changes.items():
+        assert old in block, f"the block no longer contains {old!r}"
+        block = block.replace(old, new)
+    return block
 
 
 def _edit_kustomization(folder: Path, **fields: object) -> None:

@@ -1,0 +1,196 @@
+"""Guards against a procedure of docs/how-to/helm.md that fails, or that deletes too much.
+
+The tests paste the page's commands into a shell, with Helm 4. Before a procedure that deletes
+something succeeds, it runs once with an earlier step that fails.
+"""
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+
+from tests.support.examples import ROOT
+from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed, options_for
+from tests.support.kubectl import Namespace
+from tests.support.pages import block_of
+from tests.support.terminal import Terminal
+
+PAGE = "docs/how-to/helm.md"
+INSTALLING = "docs/how-to/install.md"
+FIRST = "db-couchdb-0"
+
+INSTALL = "helm upgrade --install db charts/couchdb-cluster --wait"
+SCALE_UP = "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=4"
+SCALE_DOWN = "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=3"
+JOIN_LOG = "kubectl logs --follow job/db-couchdiscover-after"
+DRAIN_LOG = "kubectl logs --follow job/db-couchdiscover-before"
+DELETE_PVC = "pod=db-couchdb-3"
+SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h --set config"
+REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
+FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
+ENLARGE = "kubectl patch"
+STOP = "kubectl scale statefulset/db-couchdb --replicas=0"
+START = "kubectl scale statefulset/db-couchdb --replicas=3"
+ROLL_BACK = "helm rollback"
+DELETE_ALL = "helm uninstall"
+
+
+@pytest.fixture
+def terminal(namespace: Namespace, tmp_path: Path) -> Terminal:
+    terminal = Terminal(namespace, tmp_path)
+    terminal.install_helm_and_couchdiscover()
+    return terminal
+
+
+def install(terminal: Terminal, namespace: Namespace, *values: str) -> None:
+    """Installs the release, and writes the document that ``assert_data`` reads."""
+    images = {"--set couchdiscover.image=IMAGE": shlex.join(options_for(values))}
+    terminal.follow(PAGE, INSTALL, images)
+    assert namespace.ask(FIRST, "/orders?q=8", "PUT")["ok"]
+    assert namespace.ask(FIRST, "/orders/first", "PUT", {"items": 7})["ok"]
+
+
+def assert_data(namespace: Namespace) -> None:
+    assert namespace.ask(FIRST, "/orders/first")["items"] == 7
+
+
+def live_names(namespace: Namespace, kinds: str) -> set[str]:
+    """Returns the objects that nobody has asked to delete. A PVC outlives that while it is used."""
+    found = (item["metadata"] for item in namespace.get(kinds)["items"])
+    return {metadata["name"] for metadata in found if "deletionTimestamp" not in metadata}
+
+
+@pytest.mark.runs(PAGE, INSTALL, SCALE_UP, JOIN_LOG, SCALE_DOWN, DRAIN_LOG, DELETE_PVC)
+def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
+    namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
+) -> None:
+    install(terminal, namespace, *cluster.values)
+    terminal.follow(PAGE, SCALE_UP)
+    assert "The cluster is ready with 4 nodes." in terminal.follow(PAGE, JOIN_LOG)
+    namespace.assert_data_on(FIRST, 4)
+
+    terminal.fail(PAGE, DELETE_PVC)  # the pod still runs
+    assert "data-db-couchdb-3" in live_names(namespace, "pvc")
+
+    terminal.follow(PAGE, SCALE_DOWN)
+    assert "It is safe to remove these pods" in terminal.follow(PAGE, DRAIN_LOG)
+    namespace.wait_for_no_pods("statefulset.kubernetes.io/pod-name=db-couchdb-3")
+
+    # As if a pod had been removed without a drain: it is gone, but the log does not list its PVC.
+    claim = namespace.get("pvc", "data-db-couchdb-3")
+    spec = {key: claim["spec"][key] for key in ("accessModes", "resources")}
+    undrained = claim | {"metadata": {"name": "data-db-couchdb-4"}, "spec": spec, "status": {}}
+    namespace.kubectl("create", "--filename=-", text=json.dumps(undrained))
+    terminal.fail(PAGE, DELETE_PVC, {"db-couchdb-3": "db-couchdb-4"})
+
+    terminal.follow(PAGE, DELETE_PVC)
+    assert live_names(namespace, "pvc") == {f"data-db-couchdb-{n}" for n in (0, 1, 2, 4)}
+    namespace.assert_data_on(FIRST, 3)
+    assert_data(namespace)
+
+
+@pytest.mark.runs(PAGE, INSTALL, "kubectl get pods", "helm test", "kubectl get secret")
+@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK, DELETE_ALL)
+@pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
+def test_the_life_of_one_node(
+    namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
+) -> None:
+    """One history, because each installation is expensive."""
+    install(terminal, namespace, *cluster.values, "replicas=1")
+    look_at_the_cluster(terminal, namespace)
+    stop_and_start(terminal, namespace)  # first, to show that the later upgrades have no conflict
+    set_and_remove_a_setting(terminal, namespace)
+    resolve_a_conflict(terminal, namespace, cluster)
+    enlarge_the_volumes(terminal, namespace)
+    end_a_pending_rollback(terminal, namespace, cluster)
+    delete_for_good(terminal, namespace)
+
+
+def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
+    assert "db-couchdiscover-secrets" in terminal.follow(PAGE, "kubectl get pods")
+    assert "The write test passed" in terminal.follow(PAGE, "helm test")
+    password = namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
+    is_the_password = terminal.follow(PAGE, "kubectl get secret") == password
+    assert is_the_password
+    assert "The cluster is ready." in terminal.follow(INSTALLING, "couchdiscover check")
+
+    # The page says to repeat the second line until the pod has started.
+    create, log = block_of(ROOT / INSTALLING, "job=run").splitlines()
+    repeated = f"{create}\nfor _ in {{1..120}}; do\n{log}\n[ $? = 0 ] && break; sleep 1; done"
+    assert "The cluster is ready" in terminal.paste(repeated).stdout
+    (job,) = (name for name in live_names(namespace, "jobs") if name.startswith("run-"))
+    namespace.wait_for_job(job).expect(0)
+
+
+def stop_and_start(terminal: Terminal, namespace: Namespace) -> None:
+    terminal.follow(PAGE, STOP)
+    namespace.wait_for_no_pods()
+    terminal.follow(PAGE, START, {"--replicas=3": "--replicas=1"})
+    assert_data(namespace)
+
+
+def set_and_remove_a_setting(terminal: Terminal, namespace: Namespace) -> None:
+    terminal.follow(PAGE, SET)
+    assert namespace.ask(FIRST, "/_node/_local/_config/chttpd")["require_valid_user"] == "true"
+    terminal.follow(PAGE, REMOVE)
+    assert "require_valid_user" not in namespace.ask(FIRST, "/_node/_local/_config/chttpd")
+    assert_data(namespace)
+
+
+def resolve_a_conflict(terminal: Terminal, namespace: Namespace, cluster: ClusterRelease) -> None:
+    """The changed field is outside the pod template, so that no pod has to restart."""
+    label = "app.kubernetes.io/name"
+    namespace.kubectl("label", "statefulset/db-couchdb", f"{label}=edited", "--overwrite")
+    upgrade = cluster.helm("upgrade", "db", str(CLUSTER_CHART), "--reuse-values")
+    assert_failed(upgrade, "Apply failed with 1 conflict")
+    terminal.follow(PAGE, FORCE)
+    assert namespace.get("statefulset", "db-couchdb")["metadata"]["labels"][label] != "edited"
+    assert_data(namespace)
+
+
+def enlarge_the_volumes(terminal: Terminal, namespace: Namespace) -> None:
+    """The test's StorageClass cannot expand volumes, so the patch only succeeds as a dry run."""
+    pods, statefulset = namespace.uids(FIRST), namespace.get("statefulset", "db-couchdb")
+    namespace.kubectl("create", "quota", "small", "--hard=requests.storage=20Gi")
+    terminal.fail(PAGE, ENLARGE)  # the quota refuses it even if the StorageClass does not
+    uid = namespace.get("statefulset", "db-couchdb")["metadata"]["uid"]
+    assert uid == statefulset["metadata"]["uid"]
+    namespace.kubectl("delete", "quota", "small")
+
+    output = terminal.follow(PAGE, ENLARGE, {"--patch": "--dry-run=client --output=yaml --patch"})
+    assert "storage: 50Gi" in output
+    (template,) = namespace.get("statefulset", "db-couchdb")["spec"]["volumeClaimTemplates"]
+    assert template["spec"]["resources"]["requests"]["storage"] == "50Gi"
+    assert namespace.uids(FIRST) == pods
+    assert "require_valid_user =" not in str(namespace.get("configmap", "db-couchdb")["data"])
+    assert_data(namespace)
+
+
+def end_a_pending_rollback(
+    terminal: Terminal, namespace: Namespace, cluster: ClusterRelease
+) -> None:
+    history = json.loads(cluster.succeed("history", "db", "--output=json"))
+    (revision,) = (str(entry["revision"]) for entry in history if entry["status"] == "deployed")
+    assert cluster.helm("rollback", "db", revision, "--timeout=1s").returncode == 1
+    upgrade = cluster.helm("upgrade", "db", str(CLUSTER_CHART), "--reuse-values")
+    assert_failed(upgrade, "another operation")
+    terminal.follow(PAGE, ROLL_BACK, {"REVISION": revision})
+    assert json.loads(cluster.succeed("status", "db", "-o=json"))["info"]["status"] == "deployed"
+    assert_data(namespace)
+
+
+def delete_for_good(terminal: Terminal, namespace: Namespace) -> None:
+    claim, credentials = f"data-{FIRST}", {"db-couchdb", "db-couchdb-uuid"}
+    terminal.fail(PAGE, DELETE_ALL, {"uninstall db": "uninstall mistyped"})
+    assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")
+    assert_data(namespace)
+
+    terminal.fail(PAGE, DELETE_ALL, {"data-db-couchdb": "data-mistyped"})
+    assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")
+
+    # A PVC that was restored from a snapshot can lack the chart's label.
+    namespace.kubectl("label", "pvc", claim, "couchdiscover/statefulset-")
+    terminal.follow(PAGE, DELETE_ALL, {"helm uninstall db --wait &&\n": ""})
+    kinds = "pvc,secrets,configmaps,jobs,pods,roles,rolebindings,serviceaccounts"
+    assert {name for name in live_names(namespace, kinds) if "db-" in name} == set()

@@ -1,0 +1,34 @@
+"""Guards against commands of docs/how-to/rehearsal.md that fail. They start no pod.
+
+test_word_for_word.py runs the command that needs a running installation.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.copied import copy_example
+from tests.support.helm import OFFICIAL_CHART
+from tests.support.kubectl import Namespace
+from tests.support.terminal import Terminal
+
+PAGE = "docs/how-to/rehearsal.md"
+
+
+@pytest.mark.runs(PAGE, "kubectl kustomize", "couchdiscover demo", "kubectl apply", "helm template")
+def test_the_steps(namespace: Namespace, tmp_path: Path) -> None:
+    terminal = Terminal(namespace, tmp_path)
+    terminal.install_helm_and_couchdiscover()
+    copy_example("initcontainer", terminal.folder)
+    terminal.follow(PAGE, "kubectl kustomize")
+    assert "Verified: 3 nodes" in terminal.follow(PAGE, "couchdiscover demo")
+    assert "statefulset.apps/couchdb" in terminal.follow(PAGE, "kubectl apply")
+    assert namespace.get("statefulsets")["items"] == []
+
+    # Helm reads couchdb/couchdb as a folder if there is one, so it needs no repository.
+    (terminal.folder / "couchdb").mkdir()
+    (terminal.folder / "couchdb" / "couchdb").symlink_to(OFFICIAL_CHART)
+    uuid = "0123456789abcdef" * 2
+    (terminal.folder / "values.yaml").write_text(f"couchdbConfig: {{couchdb: {{uuid: {uuid}}}}}")
+    terminal.follow(PAGE, "helm template")
+    assert "kind: StatefulSet" in (terminal.folder / "couchdb.yaml").read_text()
