@@ -113,7 +113,7 @@ def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
     password = namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
     is_the_password = terminal.follow(PAGE, "kubectl get secret") == password
     assert is_the_password
-    assert "The cluster is ready." in terminal.follow(INSTALLING, "couchdiscover check")
+    assert "The cluster is ready" in terminal.follow(INSTALLING, "couchdiscover check")
 
     # The page says to repeat the second line until the pod has started.
     create, log = block_of(ROOT / INSTALLING, "job=run").splitlines()
