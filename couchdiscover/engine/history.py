@@ -14,12 +14,13 @@ from msgspec import Struct
 
 from couchdiscover.cluster.nodes import host_of
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.diagnose.coverage import not_checked
+from couchdiscover.diagnose.coverage import count_application_databases, not_checked
 from couchdiscover.diagnose.problems import FoundProblem
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Done
 from couchdiscover.kube.topology import Topology
 from couchdiscover.output.report import PlanSummary
+from couchdiscover.settings import CommandName
 
 
 class Attempts(Struct, frozen=True):
@@ -78,6 +79,18 @@ class History(Struct):
         """Phrases that say what the command has not read, although it could affect the result."""
         own = self.success.not_checked if self.success else ()
         return [*own, *(not_checked(self.observation) if self.observation else ())]
+
+    @property
+    def reports_databases(self) -> bool:
+        """Whether the result includes ``application_databases``."""
+        return self.command in (CommandName.CHECK, CommandName.ADOPT)
+
+    @property
+    def application_databases(self) -> int | None:
+        """The number of databases besides the system databases. None if unknown or not reported."""
+        if self.observation is None or not self.reports_databases:
+            return None
+        return count_application_databases(self.observation)
 
     @property
     def databases_left(self) -> set[str]:
