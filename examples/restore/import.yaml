@@ -1,10 +1,5 @@
-# This file makes the snapshots available in another namespace. Replace `copy` with the name of this
-# namespace. Replace DRIVER and HANDLE with the values from the original's VolumeSnapshotContent. Its
-# name is in `status.boundVolumeSnapshotContentName` of the VolumeSnapshot:
-#
-#   kubectl get volumesnapshotcontent NAME --output=jsonpath='{.spec.driver} {.status.snapshotHandle}'
-#
-# If you restore in the original's namespace, you do not need this file.
+# Makes the snapshots available in another namespace. Replace `copy` with the name of that namespace, and
+# fill in DRIVER and the handles. See docs/how-to/restore.md#restore-under-another-name.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotContent
 metadata:

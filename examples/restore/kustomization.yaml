@@ -1,4 +1,4 @@
-# Fill in import.yaml. Then run `kubectl apply -k .` in the namespace of the restored StatefulSet.
+# A clone from snapshots. Follow docs/how-to/restore.md#restore-under-another-name.
 # snapshots.yaml is not listed here, because it belongs in the original's namespace.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

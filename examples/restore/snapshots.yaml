@@ -1,16 +1,12 @@
-# Snapshots of the volumes. Apply this file in the ORIGINAL's namespace:
-#
-#   kubectl --namespace=ORIGINAL apply -f snapshots.yaml
-#
-# You need a CSI driver that supports snapshots, and a default VolumeSnapshotClass. Stop all writers first:
-# otherwise, deleted documents can come back.
+# Snapshots of the volumes, to be created in the ORIGINAL's namespace. Stop all writers first, because deleted
+# documents could otherwise come back. See docs/how-to/restore.md#take-snapshots.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshot
 metadata:
   name: couchdb-0
 spec:
   source:
-    persistentVolumeClaimName: data-couchdb-0
+    persistentVolumeClaimName: data-db-couchdb-0
 ---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshot
@@ -18,7 +14,7 @@ metadata:
   name: couchdb-1
 spec:
   source:
-    persistentVolumeClaimName: data-couchdb-1
+    persistentVolumeClaimName: data-db-couchdb-1
 ---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshot
@@ -26,4 +22,4 @@ metadata:
   name: couchdb-2
 spec:
   source:
-    persistentVolumeClaimName: data-couchdb-2
+    persistentVolumeClaimName: data-db-couchdb-2

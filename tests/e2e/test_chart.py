@@ -1,16 +1,13 @@
 """Guards against failures of ``charts/couchdb-cluster`` that only real Kubernetes reveals.
 
-The tests cover a release's whole life, a lost Secret, a Helm timeout, and the documented steps for
-an existing cluster.
+The tests cover a release's whole life, a lost Secret, and a Helm timeout.
 """
 
 import base64
 import json
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
-import yaml
 
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
@@ -19,7 +16,6 @@ from tests.support.examples import EXAMPLES, ROOT
 from tests.support.helm import (
     CHART,
     CLUSTER_CHART,
-    OFFICIAL_CHART,
     TIMED_OUT,
     ClusterRelease,
     assert_failed,
@@ -125,51 +121,3 @@ def test_the_advice_for_an_impatient_helm(namespace: Namespace, cluster: Cluster
     advice = block_of(ROOT / "docs/how-to/helm.md", "helm rollback")
     cluster.succeed(*advice.replace("REVISION", str(revision)).split()[1:])
     namespace.assert_data_on(FIRST, 4)
-
-
-def official_values(cluster: ClusterRelease, folder: Path) -> Path:
-    """Writes the values of a release with another name, and with its own Secret."""
-    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
-    repository, _, tag = cluster.couchdb_image.rpartition(":")
-    values["image"] = {"repository": repository, "tag": tag}
-    values["initImage"] |= values["image"]
-    values["couchdbConfig"]["couchdb"] = {"uuid": "0123456789abcdef" * 2}
-    values["resources"]["requests"]["cpu"] = "20m"
-    values |= {"fullnameOverride": "shop", "extraSecretName": "from-vault"}
-    (folder / "values.yaml").write_text(yaml.safe_dump(values))
-    return folder / "values.yaml"
-
-
-@pytest.mark.timeout(2400)
-def test_a_cluster_that_exists(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
-    """Steps 1 to 3 of docs/how-to/existing-cluster.md."""
-    first, name = "shop-couchdb-0", "--statefulset=shop-couchdb"
-    keys = ("adminUsername", "adminPassword", "cookieAuthSecret", "erlangCookie")
-    literals = [f"--from-literal={key}=own-{key}" for key in keys]
-    namespace.kubectl("create", "secret", "generic", "from-vault", *literals)
-    upgrade = ["upgrade", "--install", "db", str(OFFICIAL_CHART), "--wait", "--timeout=15m"]
-    upgrade += [f"--values={official_values(cluster, tmp_path)}"]
-    cluster.succeed(*upgrade)
-    assert namespace.couchdiscover("run", name)["exit_code"] == 0  # its owner once used curl
-
-    wrong = namespace.couchdiscover("check", "--statefulset=db-couchdb")
-    assert f"`-n {namespace.name} -s shop-couchdb`" in wrong["message"]
-    assert namespace.couchdiscover("check", name)["exit_code"] == 0
-
-    values = ["statefulset=shop-couchdb", "secret=from-vault", "clusterState=existing"]
-    values += ["cronJob.enabled=true", f"image={cluster.image}"]
-    cluster.succeed("install", "watch", str(CHART), *(f"--set={value}" for value in values))
-    namespace.kubectl("create", "job", "now", "--from=cronjob/watch-couchdiscover")
-    assert namespace.wait_for_job("now").succeeded
-
-    with writing_client(namespace, first, "shop-svc-couchdb"):
-        for size in (4, 3):
-            plan = namespace.couchdiscover("scale", name, f"--replicas={size}", "--dry-run")
-            before, _, after = code(plan["message"])
-            assert namespace.couchdiscover(*before.split()[1:], name)["exit_code"] == 0
-            cluster.succeed(*upgrade, f"--set=clusterSize={size}")
-            result = namespace.couchdiscover(*after.split()[1:], name)
-            assert result["exit_code"] == 0, result["message"]
-            namespace.assert_data_on(first, size)

@@ -6,7 +6,6 @@ real official chart if E2E_COUCHDB_CHART is set.
 
 import base64
 import json
-import os
 import secrets
 from pathlib import Path
 
@@ -14,18 +13,19 @@ import pytest
 import yaml
 
 from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
+from tests.support.guide_reader import Reader
 from tests.support.helm import OFFICIAL_CHART, ClusterRelease, assert_failed
 from tests.support.kubectl import Json, Namespace
 from tests.support.nodes import ANN, USER
-from tests.support.pages import block_of, run_block
+from tests.support.pages import block_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
 
-OFFICIAL, COMPOSE, ONE_TO_THREE = (
-    ROOT / "docs" / "how-to" / f"{name}.md"
-    for name in ("official-chart", "compose", "one-to-three")
-)
+OFFICIAL = "docs/how-to/official-chart.md"
+COMPOSE = "docs/how-to/compose.md"
+ONE_TO_THREE = "docs/how-to/one-to-three.md"
+RENAME_PVCS = "examples/restore/rename-pvcs.sh"
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 UUID = "0123456789abcdef" * 2
 NOTES = 20
@@ -59,17 +59,8 @@ esac
 
 
 @pytest.fixture
-def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The current folder, which has the charts, as the reader's clone does."""
-    (tmp_path / "charts").symlink_to(ROOT / "charts")
-    monkeypatch.chdir(tmp_path)
-    return tmp_path
-
-
-def follow(namespace: Namespace, page: Path, *starts: str, **variables: str) -> None:
-    """Runs these blocks of a page, and prints their output."""
-    for start in starts:
-        print(run_block(namespace, page, start, **variables))
+def reader(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Reader:
+    return Reader(namespace, tmp_path, monkeypatch)
 
 
 def write_notes(namespace: Namespace, pod: str) -> None:
@@ -109,14 +100,14 @@ def start_pod(namespace: Namespace, name: str, *containers: Json) -> None:
     namespace.kubectl("create", "--filename=-", text=json.dumps(pod))
 
 
-def install_official_chart(cluster: ClusterRelease, clone: Path, **values: object) -> None:
+def install_official_chart(cluster: ClusterRelease, **values: object) -> None:
     old = yaml.safe_load(OLD_VALUES.read_text())["couchdb"]
     repository, _, tag = cluster.couchdb_image.rpartition(":")
     old["image"] = {"repository": repository, "tag": tag}
     old["initImage"] |= old["image"]
     old["resources"] = {}
     old["createAdminSecret"] = True  # the default, even beside an extraSecretName
-    (clone / "old.yaml").write_text(json.dumps(old | values))  # in YAML, Helm reads n as false
+    Path("old.yaml").write_text(json.dumps(old | values))  # in YAML, Helm reads n as false
     cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
 
 
@@ -138,7 +129,7 @@ def start_client(clients: Namespace) -> None:
 def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
     """Runs the page's curl command in the client's pod, with the official chart's address."""
     url = f"http://db-svc-couchdb.{namespace.name}:5984"
-    script = f"URL={url} LOGIN={login} DATABASE=notes{CURL}{block_of(OFFICIAL, 'curl')}"
+    script = f"URL={url} LOGIN={login} DATABASE=notes{CURL}{block_of(ROOT / OFFICIAL, 'curl')}"
     answer = clients.kubectl("exec", "--stdin", "client", "--", "bash", text=script)
     assert json.loads(answer)["total_rows"] == NOTES
     return answer
@@ -149,17 +140,17 @@ def admin_login(namespace: Namespace, secret: str) -> str:
     return f"admin:{base64.b64decode(password).decode()}"
 
 
+@pytest.mark.runs(OFFICIAL, "helm get values", "helm template", "curl", "volumes=", RENAME_PVCS)
+@pytest.mark.runs(OFFICIAL, "helm install", "helm test")
 def test_three_nodes_of_the_official_chart(
-    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, clone: Path
+    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
     """With an Ingress and an ``extraSecretName``, and two attempts that skip the page's steps."""
     keys = "adminUsername", "adminPassword", "cookieAuthSecret", "erlangCookie"
     namespace.create_secret("own", *keys)
     ingress = {"enabled": True, "hosts": ["db.example.org"]}
     config = {"couchdb": {"uuid": UUID}}
-    install_official_chart(
-        cluster, clone, extraSecretName="own", ingress=ingress, couchdbConfig=config
-    )
+    install_official_chart(cluster, extraSecretName="own", ingress=ingress, couchdbConfig=config)
     assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
     write_notes(namespace, FIRST)
     start_client(other_namespace)
@@ -168,20 +159,28 @@ def test_three_nodes_of_the_official_chart(
     values = edited_example(cluster, replicas=3)
     values["ingress"]["enabled"] = True
     values["ingress"]["hosts"][0]["host"] = "db.example.org"
-    (clone / "my-values.yaml").write_text(yaml.safe_dump(values))
+    Path("my-values.yaml").write_text(yaml.safe_dump(values))
     shortcut = cluster.installation("--values=my-values.yaml")
     service = namespace.get("service", "db-couchdb")
     assert_failed(cluster.helm(*shortcut), "is not from this chart")
     assert namespace.get("service", "db-couchdb") == service
     cluster.succeed("rollback", "db", "1")
 
-    follow(namespace, OFFICIAL, "helm get values", "helm template")
+    reader.follow(OFFICIAL, "helm get values", "helm template")
     before = [read_as_client(other_namespace, namespace, login) for login in logins]
     print(before[0])
-    follow(namespace, OFFICIAL, "volumes=")
+    reader.variables["NODES"] = "3"
+    uids = namespace.uids(*PODS)
+    reader.fail(OFFICIAL, "volumes=", FAILING="create")
+    reader.fail(OFFICIAL, RENAME_PVCS)  # the old pods still run
+    assert namespace.uids(*PODS) == uids
+    reader.follow(OFFICIAL, "volumes=")
     assert_failed(cluster.helm(*shortcut), "has left PVCs of this release")
     cluster.succeed("uninstall", "db")
-    follow(namespace, OFFICIAL, "for old in", "helm install", "helm test")
+    reader.fail(OFFICIAL, RENAME_PVCS, FAILING="apply -f")
+    assert [pvc["status"]["phase"] for pvc in namespace.get("pvc")["items"]] == ["Bound"] * 3
+    reader.fail(OFFICIAL, RENAME_PVCS, FAILING="delete pvc database-storage-db-couchdb-1")
+    reader.follow(OFFICIAL, RENAME_PVCS, "helm install", "helm test")
 
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
     assert_three_copies(namespace)
@@ -191,8 +190,9 @@ def test_three_nodes_of_the_official_chart(
     assert "limits" not in couchdb["resources"]
 
 
+@pytest.mark.runs(OFFICIAL, "helm upgrade")
 def test_one_node_of_the_official_chart_becomes_three(
-    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, clone: Path
+    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
     """With the chart's own Secret, and the settings that are usual for a single node."""
     config = {
@@ -200,20 +200,20 @@ def test_one_node_of_the_official_chart_becomes_three(
         "cluster": {"n": 1},
         "chttpd": {"require_valid_user_except_for_up": True},
     }
-    install_official_chart(cluster, clone, clusterSize=1, couchdbConfig=config)
+    install_official_chart(cluster, clusterSize=1, couchdbConfig=config)
     write_notes(namespace, FIRST)
     start_client(other_namespace)
     logins = "ann:x", admin_login(namespace, "db-couchdb")
 
     values = edited_example(cluster, replicas=1)
     values["config"]["chttpd"] = config["chttpd"]
-    (clone / "my-values.yaml").write_text(yaml.safe_dump(values))
-    follow(namespace, OFFICIAL, "helm template")
+    Path("my-values.yaml").write_text(yaml.safe_dump(values))
+    reader.follow(OFFICIAL, "helm template")
     before = [read_as_client(other_namespace, namespace, login) for login in logins]
-    follow(namespace, OFFICIAL, "volumes=", "for old in", "helm install", "helm test")
+    reader.follow(OFFICIAL, "volumes=", RENAME_PVCS, "helm install", "helm test", NODES="1")
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
 
-    follow(namespace, OFFICIAL, "helm upgrade")
+    reader.follow(OFFICIAL, "helm upgrade")
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
     assert_three_copies(namespace)
 
@@ -249,7 +249,11 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         assert namespace.ask(first, f"/{database}", "PUT")["ok"]
 
 
-def test_a_cluster_from_compose(namespace: Namespace, cluster: ClusterRelease, clone: Path) -> None:
+@pytest.mark.runs(COMPOSE, "docker compose", "kubectl create", "[", "helm install")
+@pytest.mark.runs(COMPOSE, "kubectl port-forward")
+def test_a_cluster_from_compose(
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
+) -> None:
     password = secrets.token_hex(12)
     start_foreign_nodes(namespace, password)
     write_notes(namespace, "couchdb0")
@@ -259,11 +263,9 @@ def test_a_cluster_from_compose(namespace: Namespace, cluster: ClusterRelease, c
         "config": {"couchdb": {"uuid": UUID}},
         "resources": {"requests": {"cpu": "20m"}},
     }
-    (clone / "my-values.yaml").write_text(yaml.safe_dump(values))
-    (clone / "docker").write_text(DOCKER)
-    (clone / "docker").chmod(0o755)
-    variables = {
-        "PATH": f"{clone}:{os.environ['PATH']}",
+    Path("my-values.yaml").write_text(yaml.safe_dump(values))
+    reader.install("docker", DOCKER)
+    reader.variables |= {
         "NAMESPACE": namespace.name,
         "ADMIN": "owner",
         "PASSWORD": password,
@@ -273,7 +275,13 @@ def test_a_cluster_from_compose(namespace: Namespace, cluster: ClusterRelease, c
         "SIZE": "1Gi",
         "DATABASE": "notes",
     }
-    follow(namespace, ONE_TO_THREE, "kubectl create secret generic db-", **variables)
-    follow(namespace, COMPOSE, "docker compose", "kubectl create", "helm install", **variables)
-    assert run_block(namespace, COMPOSE, "kubectl port-forward", **variables) == f"{NOTES}\n"
+    reader.follow(ONE_TO_THREE, "kubectl create secret generic db-")
+    reader.follow(COMPOSE, "docker compose")
+    reader.fail(COMPOSE, "kubectl create", FAILING="cp data-1")
+    reader.follow(COMPOSE, "[")
+    assert namespace.get("pvc")["items"] == []
+    reader.follow(COMPOSE, "kubectl create", "helm install")
+    reader.fail(COMPOSE, "[")  # the StatefulSet is now the real one
+    assert namespace.get("pvc", "--selector=unfinished-copy")["items"] == []
+    assert reader.follow(COMPOSE, "kubectl port-forward") == f"{NOTES}\n"
     assert_three_copies(namespace)

@@ -11,25 +11,17 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.examples import ROOT
+from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import GET, LOG_IN, Namespace, statefulset_patch
 from tests.support.nodes import ANN, USER
-from tests.support.pages import run_block
 from tests.support.waiting import wait_until
 
-PAGE = ROOT / "docs" / "how-to" / "one-to-three.md"
+PAGE = "docs/how-to/one-to-three.md"
 IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 SESSION_SECRET = "/_node/_local/_config/chttpd_auth/secret"
-
-STEPS = (
-    "kubectl create secret generic couchdb-cluster",
-    "couchdiscover adopt",
-    "couchdiscover scale",
-    "couchdiscover rebalance",
-)
-"""The beginnings of the page's blocks."""
+NAME_THE_NODE = "kubectl create secret generic couchdb-cluster"
 
 
 def start_one_node(namespace: Namespace) -> None:
@@ -57,14 +49,19 @@ def log_in_as_user(namespace: Namespace, pod: str) -> str:
     return f"Cookie: {re.findall(r'AuthSession=[^;]+', answer)[0]}"
 
 
-def test_the_page(namespace: Namespace) -> None:
+@pytest.mark.runs(PAGE, NAME_THE_NODE, "couchdiscover adopt", "couchdiscover scale")
+@pytest.mark.runs(PAGE, "couchdiscover rebalance")
+def test_the_page(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    reader = Reader(namespace, tmp_path, monkeypatch)
     namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
     start_one_node(namespace)
     namespace.kubectl("patch", "configmap", "couchdb", "--patch", '{"data": {"own.ini": ""}}')
     session = log_in_as_user(namespace, "couchdb-0")
-    secret = namespace.ask("couchdb-0", SESSION_SECRET)
-    for step in STEPS:
-        run_block(namespace, PAGE, step, SECRET=secret)
+    reader.variables["SECRET"] = namespace.ask("couchdb-0", SESSION_SECRET)
+    reader.fail(PAGE, NAME_THE_NODE, FAILING="create secret")
+    assert namespace.get("statefulset", "couchdb")["metadata"]["generation"] == 1
+    assert "Application databases: 1." in reader.follow(PAGE, NAME_THE_NODE, "couchdiscover adopt")
+    reader.follow(PAGE, "couchdiscover scale", "couchdiscover rebalance")
     assert '"ann"' in namespace.bash("couchdb-2", GET, "5984", "/_session", session)
     assert_all_orders(namespace)
     shard_map = namespace.ask("couchdb-2", "/_node/_local/_dbs/orders")
@@ -83,6 +80,8 @@ def as_deployment(namespace: Namespace) -> str:
     return yaml.safe_dump_all([*others, claim | pvc, workload | {"kind": "Deployment"}])
 
 
+@pytest.mark.runs(PAGE, "kubectl port-forward", "kubectl create secret generic db-", "kubectl get")
+@pytest.mark.runs(PAGE, "examples/restore/rename-pvcs.sh", "helm install", "helm test")
 def test_the_way_into_our_chart(
     namespace: Namespace,
     cluster: ClusterRelease,
@@ -102,11 +101,10 @@ def test_the_way_into_our_chart(
     }.items():
         assert namespace.ask(old, path, "PUT", body)["ok"]
     uuid, session = namespace.ask(old, "/")["uuid"], log_in_as_user(namespace, old)
-    variables = {
-        "ADMIN": "owner",
-        "PASSWORD": password,
-        "SECRET": namespace.ask(old, SESSION_SECRET),
-    }
+    reader = Reader(namespace, tmp_path, monkeypatch)
+    reader.variables |= {"ADMIN": "owner", "PASSWORD": password, "DATABASE": "orders"}
+    secret = reader.variables["SECRET"] = namespace.ask(old, SESSION_SECRET)
+    assert reader.follow(PAGE, "kubectl port-forward") == f"uuid: {uuid}\n1\nsecret: {secret}\n"
 
     values = {
         "image": cluster.couchdb_image,
@@ -114,11 +112,12 @@ def test_the_way_into_our_chart(
         "config": {"couchdb": {"uuid": uuid}},
         "resources": {"requests": {"cpu": "20m"}},
     }
-    (tmp_path / "my-values.yaml").write_text(yaml.safe_dump(values))
-    (tmp_path / "charts").symlink_to(ROOT / "charts")
-    monkeypatch.chdir(tmp_path)
-    for step in ("kubectl create secret generic db-", "kubectl delete", "volume=", "helm install"):
-        run_block(namespace, PAGE, step, **variables)
+    Path("my-values.yaml").write_text(yaml.safe_dump(values))
+    reader.fail(PAGE, "kubectl get", FAILING="get deployment")
+    reader.fail(PAGE, "examples/restore/rename-pvcs.sh")  # the old pod still runs
+    assert namespace.ask(old, "/orders")["doc_count"] == 1
+    reader.follow(PAGE, "kubectl create secret generic db-", "kubectl get")
+    reader.follow(PAGE, "examples/restore/rename-pvcs.sh", "helm install")
 
     logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]
     for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):
@@ -130,7 +129,7 @@ def test_the_way_into_our_chart(
         assert {
             len(names) for names in namespace.ask(pod, "/orders/_shards")["shards"].values()
         } == {3}
-    cluster.succeed("test", "db")
+    assert reader.follow(PAGE, "helm test").endswith("\n1\n")
 
 
 @pytest.mark.parametrize(

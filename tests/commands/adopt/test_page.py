@@ -1,7 +1,7 @@
-"""Follows docs/how-to/restore.md, so that the page cannot describe a restore that does not work.
+"""Follows docs/how-to/restore.md on several nodes, whose number has changed since the backup.
 
-The commands are those of the page. For each ``kubectl`` command, the sandbox does what Kubernetes
-and a CSI driver would do.
+The commands are those of the page. For each command of ``kubectl`` and Helm, the sandbox does what
+Kubernetes and a CSI driver would do. ``tests/e2e/test_restore.py`` runs the real ones on one pod.
 """
 
 import subprocess
@@ -12,15 +12,33 @@ import yaml
 
 from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.examples import EXAMPLES, ROOT
-from tests.support.markdown import section, shell_blocks
 from tests.support.nodes import Make, ask
+from tests.support.pages import block_of
+from tests.support.processes import Result
 from tests.support.runs import run, start
 from tests.support.sandbox import Sandbox
 from tests.support.scaling import assert_data_on, with_data
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
-ONLY_PRINT = 'kubectl() { echo kubectl "$@"; }; couchdiscover() { echo couchdiscover "$@"; }\n'
+PAGE = "docs/how-to/restore.md"
+CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
+WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
+
+ONLY_RECORD = """
+STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
+kubectl() {
+  case "$*" in
+    *volumeClaimTemplates*) echo data;;
+    *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
+    *--dry-run*) ;;
+    *) echo kubectl "$@" >&2;;
+  esac
+}
+helm() { echo helm "$@" >&2; }
+couchdiscover() { echo couchdiscover "$@" >&2; }
+"""
+"""Answers the queries whose output a block uses, and writes all other commands to stderr."""
 
 
 def manifests_in(name: str) -> list[Any]:
@@ -34,31 +52,38 @@ class Operator:
         self._sandbox = sandbox
         self._snapshots = dict[str, AnyVolume]()
 
-    def follow(self, title: str) -> None:
-        """Runs all commands of a section."""
-        blocks = shell_blocks(section((ROOT / "docs/how-to/restore.md").read_text(), title))
-        printed = subprocess.check_output(["bash", "-ec", ONLY_PRINT + "".join(blocks)], text=True)
-        for program, *words in map(str.split, printed.splitlines()):
-            (self._kubectl if program == "kubectl" else self.couchdiscover)(*words)
+    def follow(self, *starts: str) -> None:
+        """Runs the blocks that begin with these words."""
+        script = ONLY_RECORD + "".join(block_of(ROOT / PAGE, words) for words in starts)
+        ended = subprocess.run(["bash", "-ec", script], text=True, capture_output=True, check=True)
+        for program, *words in map(str.split, ended.stderr.splitlines()):
+            if program == "couchdiscover":
+                self.couchdiscover(*words)
+            else:
+                self._play_kubernetes(*words)
 
-    def couchdiscover(self, *words: str) -> None:
+    def couchdiscover(self, *words: str) -> Result:
         """Runs a command that must succeed."""
         sandbox = self._sandbox
         ended = start(sandbox, *words).wait(900) if sandbox.is_real else run(sandbox, *words)
         ended.expect(0)
+        return ended
 
-    def _kubectl(self, *words: str) -> None:
+    def _play_kubernetes(self, *words: str) -> None:
         sandbox = self._sandbox
         match words:
             case ["create", "-f", "snapshots.yaml"]:
                 for snapshot in manifests_in("snapshots.yaml"):
-                    pod = snapshot["spec"]["source"]["persistentVolumeClaimName"][len("data-") :]
-                    self._snapshots[snapshot["metadata"]["name"]] = sandbox.volume(pod)
-            case ["apply", "-f", "volumes.yaml"]:
+                    pvc = snapshot["spec"]["source"]["persistentVolumeClaimName"]
+                    volume = sandbox.volume(pvc.removeprefix("data-db-"))
+                    self._snapshots[snapshot["metadata"]["name"]] = volume
+            case [*_, "create" | "apply", "-f", "volumes.yaml"]:
                 self._create_pvcs()
-            case ["scale", "statefulset", "couchdb", replicas]:
-                sandbox.scale_with_claims(int(replicas.removeprefix("--replicas=")))
-            case ["delete", "pvc", "--ignore-not-found", *pvcs]:
+            case ["delete", "statefulset", "couchdb", *_]:
+                sandbox.scale_with_claims(0)
+            case ["upgrade", "db", *options] if "replicas=3" in options:
+                sandbox.scale_with_claims(3)
+            case ["delete", "pvc", "--ignore-not-found", _, *pvcs]:
                 pods = (pvc.removeprefix("data-") for pvc in pvcs)
                 for pod in filter(sandbox.has_old_volume, pods):
                     sandbox.delete_claim(pod)
@@ -68,16 +93,15 @@ class Operator:
                 sandbox.scale(0)
                 sandbox.rename(namespace=name)
             case ["--namespace", "copy", "apply", "-k", "."]:
-                self._create_pvcs()
                 sandbox.scale(3)
             case ["--namespace", "copy", "wait", *_, "job/couchdiscover"]:
                 self._run_job()
-            case ["get", *_] | ["--namespace", "copy", "logs", "job/couchdiscover"]:
+            case ["wait" | "template" | "status", *_] | [_, "copy", "wait" | "logs", *_]:
                 pass  # these commands only read
-            case ["wait", *_, "snapshots.yaml"] | [*_, "-f", "networkpolicy.yaml"]:
+            case ["label", *_] | [_, "copy", "apply", "-f", "networkpolicy.yaml", *_]:
                 pass
             case _:
-                pytest.fail(f"This test does not know: kubectl {' '.join(words)}")
+                pytest.fail(f"This test does not know: {' '.join(words)}")
 
     def _create_pvcs(self) -> None:
         for pvc in manifests_in("volumes.yaml"):
@@ -92,21 +116,23 @@ class Operator:
             self.couchdiscover(*container["args"])
 
 
+@pytest.mark.runs(PAGE, "kubectl create -f", "pvc=", "couchdiscover adopt")
+@pytest.mark.runs(PAGE, "kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
 def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
     sandbox = with_data(newest_or_real, 3, ini={"chttpd_auth": {"iterations": "10"}})
     operator = Operator(sandbox)
     add_a_pod = "scale", "--replicas=4", "--no-rebalance", "--reuse-claims"
     operator.couchdiscover("scale", "--replicas=4")
     operator.couchdiscover("scale", "--replicas=3")
-    operator.follow("Take snapshots")
+    operator.follow("kubectl create -f")
     operator.couchdiscover(*add_a_pod)
     ask(sandbox, "couchdb-3", "/orders", "DELETE")
 
-    operator.follow("Restore in place")
+    operator.follow("pvc=", "couchdiscover adopt")
     assert_data_on(sandbox, 3)
     operator.couchdiscover(*add_a_pod)  # with its former PVC, it would repeat the deletion
     assert ask(sandbox, "couchdb-3", "/orders/d0")
 
-    operator.follow("Restore under another name")
+    operator.follow("kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
     assert_data_on(sandbox, 3)
-    operator.couchdiscover("check")
+    assert operator.couchdiscover("check").json["application_databases"] == 1

@@ -1,0 +1,65 @@
+"""Follows steps 1 to 3 of docs/how-to/existing-cluster.md with a release of the official chart."""
+
+import json
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.clients import writing_client
+from tests.support.examples import EXAMPLES
+from tests.support.guide_reader import Reader
+from tests.support.helm import OFFICIAL_CHART, ClusterRelease
+from tests.support.kubectl import Namespace
+
+PAGE = "docs/how-to/existing-cluster.md"
+FIRST = "db-couchdb-0"
+
+
+def install_official_chart(cluster: ClusterRelease) -> None:
+    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
+    repository, _, tag = cluster.couchdb_image.rpartition(":")
+    values["image"] = {"repository": repository, "tag": tag}
+    values["initImage"] |= values["image"]
+    values["couchdbConfig"]["couchdb"] = {"uuid": "0123456789abcdef" * 2}
+    values["resources"]["requests"]["cpu"] = "20m"
+    Path("old.yaml").write_text(json.dumps(values | {"createAdminSecret": True}))
+    cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
+
+
+@pytest.mark.timeout(2400)
+@pytest.mark.runs(PAGE, "couchdiscover check", "helm install", "kubectl logs", "kubectl get pvc")
+@pytest.mark.runs(PAGE, "kubectl annotate", "export", "couchdiscover scale")
+def test_the_release_keeps_its_secret_and_data(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader = Reader(namespace, tmp_path, monkeypatch)
+    reader.replacements = {
+        " -n prod": "",
+        "=prod": f"={namespace.name}",
+        "IMAGE": cluster.image,
+        "couchdb/couchdb": str(OFFICIAL_CHART),
+        " --version YOURS": "",
+    }
+    install_official_chart(cluster)
+    assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
+    reader.follow(PAGE, "couchdiscover check", "helm install", "kubectl logs", "kubectl get pvc")
+    namespace.kubectl("create", "job", "now", "--from=cronjob/db-care-couchdiscover")
+    assert namespace.wait_for_job("now").succeeded
+
+    secret = namespace.get("secret", "db-couchdb")["data"]
+    reader.fail(PAGE, "kubectl annotate", FAILING="annotate")
+    assert namespace.get("secret", "db-couchdb")["data"] == secret
+    reader.follow(PAGE, "kubectl annotate")
+
+    reader.variables["COUCHDISCOVER_STATEFULSET"] = "db-couchdb"
+    with writing_client(namespace, FIRST, "db-svc-couchdb"):
+        assert "--phase before" in reader.fail(PAGE, "export")  # a dry run exits with 3
+        for size in (4, 3):
+            reader.replacements |= {"replicas 5": f"replicas {size}", "Size=5": f"Size={size}"}
+            pods = namespace.get("statefulset", "db-couchdb")["spec"]["replicas"]
+            reader.fail(PAGE, "couchdiscover scale", COUCHDISCOVER_STATEFULSET="misspelled")
+            assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == pods
+            reader.follow(PAGE, "couchdiscover scale")
+            namespace.assert_data_on(FIRST, size)
+    assert namespace.get("secret", "db-couchdb")["data"] == secret
