@@ -26,7 +26,7 @@ for old; do
   new=data-$statefulset-$((ordinal++))
   spec=$(kubectl get pvc "$old" --ignore-not-found -o jsonpath='{.spec}')
   if [[ -z $spec ]]; then
-    echo "PVC $old does not exist, so an earlier run must have replaced it by $new."
+    echo "PVC $old does not exist. Checking whether an earlier run has replaced it by $new."
   else
     volume=$(kubectl get pvc "$old" -o jsonpath='{.spec.volumeName}')
     # Without Retain, Kubernetes could delete the volume together with the old PVC.

@@ -59,7 +59,7 @@ class Reader:
             for old, new in self.replacements.items():
                 block = block.replace(old, new)
             edited = self.clone / "edited.md"
-            edited.write_text(f"```sh\n{block}```")
+            edited.write_text(f"```sh\nexec 2>&1\n{block}```")  # a terminal also shows the log
             try:
                 output = run_block(self.namespace, edited, "", **(self.variables | variables))
             except subprocess.CalledProcessError as failure:

@@ -52,7 +52,7 @@ def test_a_member_without_a_pod_could_know_more_databases(make_sandbox: Make) ->
 
 def test_shard_maps_that_cannot_be_read_give_no_count(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
-    intercept(sandbox, fail_requests(*sandbox.pods, path="/_dbs/"))
+    intercept(sandbox, fail_requests(*sandbox.pods, path="/_node/_local/_dbs/_all_docs"))
     assert run(sandbox, "check").json["application_databases"] is None
 
 
