@@ -95,9 +95,9 @@ def restore_in_place(reader: Reader) -> None:
     reader.fail(PAGE, REPLACE_PVCS, FAILING="delete statefulset")
     assert (namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]) == before
 
-    # A driver that leaves the volume empty makes no command fail before the verification.
+    # A driver that leaves the volume empty makes no command fail. Only the numbers show it.
     reader.follow(PAGE, REPLACE_PVCS, "couchdiscover adopt", AFTER_CREATING="")
-    output = reader.fail(PAGE, VERIFY)
+    output = reader.follow(PAGE, VERIFY)
     assert "Application databases: 0." in output
     assert [text for text in NOTED if text in output] == []
 
@@ -118,7 +118,7 @@ def replicate_to_archive(reader: Reader) -> int:
 
 
 def forget_checkpoints(reader: Reader) -> None:
-    reader.fail(PAGE, FORGET_CHECKPOINTS, DATABASE="missing")
+    reader.fail(PAGE, FORGET_CHECKPOINTS, FAILING="port-forward")
     assert replicate_to_archive(reader) == 0, "the restored checkpoint must still exist"
     reader.follow(PAGE, FORGET_CHECKPOINTS)
     assert replicate_to_archive(reader) == 20
