@@ -119,7 +119,7 @@ def reconcile(namespace: Namespace, image: str) -> None:
                 "patch", "volumesnapshot", name, "--type=merge", "-p", json.dumps(patch)
             )
     for pvc in namespace.get("pvc")["items"]:
-        if (source := pvc["spec"].get("dataSource")) and pvc["status"]["phase"] == "Pending":
+        if (source := pvc["spec"].get("dataSource")) and "volumeName" not in pvc["spec"]:
             _fill(namespace, pvc["metadata"]["name"], files[source["name"]], image)
 
 
