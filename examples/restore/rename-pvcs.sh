@@ -36,7 +36,11 @@ for old; do
 {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": $spec,
  "metadata": {"name": "$new", "labels": {"couchdiscover/statefulset": "$statefulset"}}}
 END
-    kubectl patch pv "$volume" --patch '{"spec": {"claimRef": {"name": "'"$new"'", "uid": null}}}'
+    # A repeated run must not clear the UID again, because Kubernetes would then mark the bound PVC as Lost.
+    owner=$(kubectl get pv "$volume" -o jsonpath='{.spec.claimRef.name}')
+    if [[ $owner != "$new" ]]; then
+      kubectl patch pv "$volume" --patch '{"spec": {"claimRef": {"name": "'"$new"'", "uid": null}}}'
+    fi
   fi
   kubectl wait --for=jsonpath='{.status.phase}'=Bound pvc "$new" --timeout 2m
   kubectl delete pvc "$old" --ignore-not-found --timeout 2m
