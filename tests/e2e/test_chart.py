@@ -12,9 +12,8 @@ import pytest
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.clients import writing_client
-from tests.support.examples import EXAMPLES, ROOT
+from tests.support.examples import ROOT
 from tests.support.helm import (
-    CHART,
     CLUSTER_CHART,
     TIMED_OUT,
     ClusterRelease,
@@ -22,7 +21,6 @@ from tests.support.helm import (
     to_install,
 )
 from tests.support.kubectl import Json, Namespace
-from tests.support.markdown import code
 from tests.support.pages import block_of
 
 FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
