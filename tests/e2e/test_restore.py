@@ -42,8 +42,8 @@ def reader(
     clone = f"{namespace.name}-copy"
     with snapshot_api(namespace):
         cluster.succeed(*cluster.installation("replicas=1"))
-        for path in ("/orders", "/archive", "/orders/_local/own"):
-            assert namespace.ask(POD, path, "PUT", {})["ok"]
+        for path, body in (("/orders", None), ("/archive", None), ("/orders/_local/own", {})):
+            assert namespace.ask(POD, path, "PUT", body)["ok"]
         orders = [{"_id": f"order{number}"} for number in range(20)]
         namespace.ask(POD, "/orders/_bulk_docs", "POST", {"docs": orders})
         password = namespace.get("secret", "db-couchdb")["data"]["COUCHDB_PASSWORD"]
