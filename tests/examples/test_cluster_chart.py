@@ -336,7 +336,7 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("metrics.clients[0].a=b,config.prometheus.port=9", "metrics.clients sets it"),
         ("config.admins.admin=a", "into existingSecret"),
         ("config.chttpd_auth.secret=a", "into existingSecret"),
-        ("config.couchdb.single_node=true,replicas=1", "would crash"),
+        ("config.couchdb.single_node=true,replicas=1", "start would fail"),
         ("config.cluster.seedlist=couchdb@db-couchdb-0.db-couchdb.a.svc", "not a node of this"),
         ("config.admins.other=a", "use a hash"),
         ("config.couchdb.uuid=", "openssl rand"),
