@@ -37,7 +37,8 @@ def test_the_release_keeps_its_secret_and_data(
     reader.replacements = {
         " -n prod": "",
         "=prod": f"={namespace.name}",
-        "IMAGE": cluster.image,
+        # A scheduled run would push the test's own Job out of the CronJob's history.
+        "IMAGE": f"{cluster.image} --set 'cronJob.schedule=0 0 29 2 *'",
         "couchdb/couchdb": str(OFFICIAL_CHART),
         " --version YOURS": "",
     }

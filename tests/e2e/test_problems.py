@@ -103,8 +103,9 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     assert namespace.ask(FIRST, "/orders?n=2", "PUT")["ok"]
     assert namespace.ask(FIRST, "/orders/first?w=2", "PUT", {"amount": 1})["ok"]
     # Without the variable, an empty pod would take this young StatefulSet for a first installation.
-    on_delete = ("add", "/spec/updateStrategy", {"type": "OnDelete"})
-    changed = manifest(namespace, "OrderedReady", EXISTING, on_delete)
+    on_delete = {"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}}
+    namespace.kubectl("patch", "statefulset/couchdb", f"--patch={json.dumps(on_delete)}")
+    changed = manifest(namespace, "OrderedReady", EXISTING)
     namespace.kubectl("apply", "--filename=-", text=changed)
 
     node = json.loads(paste(TROUBLESHOOTING, FORWARD, SECRET="couchdb-admin"))
