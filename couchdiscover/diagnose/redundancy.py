@@ -21,6 +21,7 @@ The answer is "no" if any range is dependent, "yes" if all are safe, and otherwi
 answer covers writes that only the pod has, such as those with status 202. Sends no requests.
 """
 
+from collections.abc import Sequence
 from enum import Enum, auto
 from functools import partial
 
@@ -28,7 +29,7 @@ from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import count_copies
-from couchdiscover.diagnose.volumes import lost_volumes
+from couchdiscover.diagnose.volumes import lost_volumes, replaced_volumes
 from couchdiscover.output.listing import join_names, shorten
 from couchdiscover.output.report import UnavailableReport
 
@@ -50,7 +51,7 @@ def judge_unavailable_pods(observation: Observation) -> list[UnavailableReport]:
 def _judge_pod(observation: Observation, pod: str) -> UnavailableReport:
     names = [name for name, owner in observation.pod_by_name.items() if owner == pod]
     files = {kind: FileSet() for kind in _Range}
-    judge = partial(_judge_range, observation, _intact(observation), _trusted(observation))
+    judge = partial(_judge_range, observation, _intact(observation), _trusted(observation, names))
     own_files = FileSet().union(*map(observation.mapped_on, names))
     for same_layout in observation.maps.split_by_layout(own_files):
         for kind, alike in group_by_answers(same_layout, judge):
@@ -111,10 +112,18 @@ def _intact(observation: Observation) -> CopySet:
     return copies - observation.copies.unreadable
 
 
-def _trusted(observation: Observation) -> CopySet:
-    """Returns the copies on settled nodes that this run has verified against the other copies."""
+def _trusted(observation: Observation, absent_names: Sequence[str]) -> CopySet:
+    """Returns the copies on settled nodes that this run has verified against the other copies.
+
+    ``absent_names`` are the node names of the unavailable pod that is being judged.
+    """
     copies = CopySet()
     for node in filter(_is_settled, observation.nodes):
+        # A volume that was refilled in that pod's absence lacks the writes that only the pod and
+        # the lost volume had. Its marker lists only the members that responded at a verification.
+        has_met_pod = node.volume_marker and node.volume_marker.seen.keys() >= {*absent_names}
+        if node.name in replaced_volumes(observation) and not has_met_pod:
+            continue
         verified = observation.copies.tally.verified_copies.on(node.name)
         # Copies also agree if they lack the same documents. So we leave out those that an earlier
         # run has found behind and, below, those whose files were missing during this run.

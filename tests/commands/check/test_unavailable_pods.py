@@ -350,3 +350,21 @@ def test_no_node_responds(make_sandbox: Make) -> None:
     stop_pods(sandbox, *sandbox.pods)
     assert_unknown(sandbox, "no responding node")
     assert "ranges" not in run(sandbox, "check", "--output=text").out
+
+
+def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox: Make) -> None:
+    """A write with status 201 could have reached only the dead pod and the volume that was lost."""
+    sandbox = form_cluster(make_sandbox(3))
+    create_documents(sandbox, FIRST, "orders")
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    sandbox.lose_volume(FIRST)
+    run(sandbox, pod=FIRST).expect(0)
+    assert sandbox.node(FIRST).dbs.local["couchdiscover"]
+    assert_unknown(sandbox, "Too few copies")
+
+    sandbox.start(DEAD_POD)
+    pass_time(sandbox)
+    run(sandbox).expect(0)
+    sandbox.stop(DEAD_POD)
+    assert check(sandbox, "--all-copies")["ranges_elsewhere"] == "yes"
