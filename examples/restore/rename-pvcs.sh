@@ -31,7 +31,7 @@ for old; do
     volume=$(kubectl get pvc "$old" -o jsonpath='{.spec.volumeName}')
     # Without Retain, Kubernetes could delete the volume together with the old PVC.
     kubectl patch pv "${volume:?PVC $old has no volume}" --patch '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
-    # This fails if the new PVC exists with another volume. The label is how the chart's manual finds its PVCs.
+    # This fails if the new PVC exists with another volume.
     kubectl apply -f - <<END
 {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": $spec,
  "metadata": {"name": "$new", "labels": {"couchdiscover/statefulset": "$statefulset"}}}

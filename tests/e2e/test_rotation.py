@@ -7,6 +7,8 @@ these commands could store an empty password, or stop all pods for nothing.
 import base64
 import os
 import re
+import select
+import socket
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -96,6 +98,16 @@ def is_of_job(obj: dict[str, dict[str, dict[str, str]]]) -> bool:
 
 def basic(credentials: str) -> str:
     return f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}"
+
+
+def send_nothing_through_another_port_forward(operator: Operator) -> None:
+    """If kubectl fails because the port is taken, a request could reach another cluster."""
+    variables = {"ADMIN": ALICE, "UUID": "a" * 32, "POD": "no-such-pod"}
+    with socket.create_server(("127.0.0.1", 15984)) as other:
+        operator.paste_with_failing("kubectl", ADD_ALICE, DELETE_ALICE, COPY_UUID, **variables)
+        with pytest.raises(CalledProcessError):
+            operator.paste(SET_PASSWORD, **variables)
+        assert select.select([other], [], [], 0)[0] == []
 
 
 def change_the_password(operator: Operator) -> None:
@@ -193,6 +205,7 @@ def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path:
     assert namespace.ask(FIRST, "/shop/order", "PUT", {"items": 7})["ok"]
     operator = Operator(namespace, tmp_path)
 
+    send_nothing_through_another_port_forward(operator)
     change_the_password(operator)
     add_and_delete_an_administrator(operator)
     change_the_session_secret(operator)

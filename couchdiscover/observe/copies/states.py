@@ -36,7 +36,7 @@ class MustVerify(Enum):
     """The copy must contain the documents that its sources had when they were first read."""
     DOCUMENTS_AND_SETTINGS = auto()
     """The copy is being refilled. It also needs its settings (permissions, limits and local
-    documents), because internal replication transfers only documents."""
+    documents), which internal replication does not reliably transfer."""
     DOCUMENTS_AFTER_REFILL = auto()
     """The settings of a refilled copy are verified. Its documents are still being compared."""
 
