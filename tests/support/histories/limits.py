@@ -24,7 +24,7 @@ class Limit(Enum):
     NO_WAIT_FOR_COPIES = "A pod does not wait for its copies"
     READY_WITH_A_WARNING = "A member becomes Ready, with a warning, even if"
     SINGLE_NODE_MEMBER = "creates its own `_users`"
-    SINGLE_NODE_RENAMED = "puts a part of a new `_users` on its old name"
+    SINGLE_NODE_RENAMED = "assigns copies of a new `_users` to the node's old name"
     NEW_COOKIE = "needs a restart of all pods at once"
     PARTITION = "While members cannot reach each other"
     LAST_COPY = "Only a backup brings back"
