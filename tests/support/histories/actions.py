@@ -351,7 +351,7 @@ class Actions:
 
     def _created_after_restore(self, text: str) -> list[str]:
         """Returns the incomplete databases that a message says to delete."""
-        match = re.search(r"missing from all volumes: (.*?)\. .*created after a restore", text)
+        match = re.search(r"missing from all volumes: (.*?)\. .*newer than the restore", text)
         if not match or Limit.RENAMED_VOLUME not in self.limits or not self.cluster.ready_pods:
             return []
         return re.findall(r"[\w-]+", match[1])
