@@ -125,8 +125,8 @@ def _trusted(observation: Observation, absent_names: Sequence[str]) -> CopySet:
         if node.name in replaced_volumes(observation) and not has_met_pod:
             continue
         verified = observation.copies.tally.verified_copies.on(node.name)
-        # Copies also agree if they lack the same documents. So we leave out those that an earlier
-        # run has found behind and, below, those whose files were missing during this run.
+        # Two copies that lack the same documents still look equal. So we distrust a copy that an
+        # earlier run found behind. The last line also excludes copies whose files were missing.
         behind = map(verified.of_database, node.catch_up_record.databases)
         copies.add_files(node.name, verified.difference(*behind))
     return copies - observation.copies.not_sources
