@@ -11,9 +11,8 @@ a member. Therefore we correct the checkpoints first, and remove the member afte
 is killed in between, the next run finds the member and repeats both. Correcting them right after a
 move would be too early, because replications that are still queued write them again.
 
-Only real members need this treatment. The made-up node names that a shard move puts into a shard
-map never appear in a checkpoint, because CouchDB resolves them to the real node before it starts to
-replicate (src/mem3/src/mem3_sync.erl, ``maybe_redirect``).
+Only real members need this treatment. The made-up node names of a shard move never appear in a
+checkpoint, because CouchDB resolves them first (``commands/move/apply/pushes.py``).
 """
 
 from collections.abc import Collection, Iterable, Mapping
