@@ -29,8 +29,11 @@ from tests.support.nodes import (
     has_equal_copies,
     put,
     send_request,
+    stop_pods,
 )
+from tests.support.old_files import PAGE as SCALING
 from tests.support.old_files import OldFile
+from tests.support.pages import block_of
 from tests.support.pasting import paste
 from tests.support.remedies import Operator
 from tests.support.runs import form_cluster, run
@@ -55,7 +58,7 @@ END_MAINTENANCE = "couch POD /_node/_local/_config/couchdb/maintenance_mode"
 ENABLE_PERUSER = "couch POD /_node/_local/_config/couch_peruser"
 SET_SECURITY = "security=$(cat"
 SET_ZONE = "pod=POD zone="
-CHECK = "couchdiscover check"
+CHECK = "couchdiscover check --statefulset"
 
 FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"
 ORDERS = {("orders", part) for part in ("first", *APPLICATION)}
@@ -341,6 +344,53 @@ def test_a_restored_database_was_created_again_on_an_empty_pod(
 
     succeed(sandbox, "run", "check")
     assert_readable(sandbox, ORDERS | {("orders", "late")})
+
+
+def test_a_restored_database_was_deleted_and_created_again(
+    real_sandbox: Make, tmp_path: Path
+) -> None:
+    """The deletion leaves the files, because their shard map lists only the old node names."""
+    sandbox = make_cluster(real_sandbox, 2)
+    operator = Operator(sandbox, tmp_path)
+    sandbox.rename(namespace="restored")
+    send_request(sandbox, SECOND, "/orders", "DELETE")
+    send_request(sandbox, SECOND, "/orders?n=3", "PUT")
+    assert send_request(sandbox, SECOND, "/orders/late", "PUT", {}).ok
+    advised(sandbox, "adopt", 6, "problems.md#two_clusters")
+
+    files = delete_newest_revision(operator, SECOND, "orders")
+    succeed(sandbox, "adopt")
+    put(sandbox, FIRST, "/rescued")
+    for file in files:
+        save_and_delete_file(sandbox, SECOND, file, "rescued")
+
+    succeed(sandbox, "adopt --undelete=orders", "check")
+    assert_readable(sandbox, ORDERS | {("rescued", "late")})
+
+
+@pytest.mark.moves
+def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
+    real_sandbox: Make, tmp_path: Path
+) -> None:
+    """Follows docs/how-to/moving-data.md#a-pod-that-would-be-removed-does-not-answer."""
+    sandbox, dead = make_cluster(real_sandbox, 4), "couchdb-3"
+    put(sandbox, FIRST, "/single?n=1&q=4")
+    ask(sandbox, FIRST, "/single/_bulk_docs", "POST", {"docs": [{}] * 40})
+    files = {pod: path for pod, path in paths_by_pod(sandbox, "single") if pod != dead}
+    surviving = sum(ask(sandbox, pod, path)["doc_count"] for pod, path in files.items())
+    stop_pods(sandbox, dead)
+    remove = block_of(SCALING, "couchdiscover scale --statefulset couchdb --replicas 3 --remove")
+    paste(sandbox, remove).runs[0].expect(3, "single")
+
+    delete_newest_revision(Operator(sandbox, tmp_path), FIRST, "single")
+    paste(sandbox, remove).runs[-1].expect(0)
+    put(sandbox, FIRST, "/single")
+    for pod, path in files.items():
+        save_and_delete_file(sandbox, pod, unquote(path).removeprefix("/_node/_local/"), "single")
+
+    succeed(sandbox, "check --wait")
+    assert ask(sandbox, THIRD, "/single")["doc_count"] == surviving > 0
+    assert_readable(sandbox, ORDERS)
 
 
 @pytest.mark.moves

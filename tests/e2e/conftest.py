@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.examples import OUR_IMAGE
+from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease, Release, example_chart, example_values
 from tests.support.kubectl import IMAGES, Namespace
 
@@ -64,6 +65,12 @@ def release(namespace: Namespace, tmp_path: Path) -> Release:
 def cluster(release: Release) -> ClusterRelease:
     """``charts/couchdb-cluster`` in the namespace. It is not installed yet."""
     return ClusterRelease(release.namespace, release.image, release.couchdb_image)
+
+
+@pytest.fixture
+def reader(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Reader:
+    """A shell in which a test pastes the blocks of a page."""
+    return Reader(namespace, tmp_path, monkeypatch)
 
 
 @pytest.fixture

@@ -13,8 +13,10 @@ import pytest
 
 from tests.e2e.cluster.argocd import running_argo_cd
 from tests.support.clients import writing_client
+from tests.support.examples import ROOT
 from tests.support.gitops import Application, read_application
 from tests.support.kubectl import Namespace
+from tests.support.pages import block_of, filled_in, run_commands
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(3600)]
@@ -29,7 +31,7 @@ HOOK_LOG = "argocd app logs"
 SYNC = "argocd app sync"
 END_SYNC = "argocd app terminate-op db    #"
 REPLACE_SYNC = "argocd app terminate-op db\nargocd"
-RUN_CRON_JOB = "kubectl -n couchdb create job"
+RUN_CRON_JOB = "kubectl -n couchdb delete job"
 FIND_POD = "kubectl -n couchdb get pods"
 
 
@@ -129,6 +131,7 @@ def scale_up_after_a_failed_cronjob(app: Application) -> None:
 
     message = app.sync_to("Failed", replicas=4)
     assert "CronJob has not completed its last execution successfully" in message
+    app.assert_no_sync_after(RUN_CRON_JOB, "kubectl -n couchdb wait")
     app.follow(RUN_CRON_JOB)
     namespace.assert_data_on(FIRST, 4)
 
@@ -150,6 +153,7 @@ def take_back_a_failed_scale_down(app: Application) -> None:
     namespace.ask(LAST, MAINTENANCE, "PUT", "false")
 
     app.apply(replicas=4, couchdiscover=hooks)
+    app.assert_no_sync_after(REPLACE_SYNC, "argocd app wait")
     app.follow(SYNC)
     assert (replicas(namespace), is_cordoned(namespace, LAST)) == (4, False)
 
@@ -169,5 +173,6 @@ def delete_and_create(app: Application) -> None:
     app.namespace.wait_for_no_pods()
     assert "exit code 6" in app.sync_to("Failed")
     assert f"data-{LAST}" in app.follow(HOOK_LOG)
-    app.namespace.kubectl("delete", "pvc", f"data-{LAST}")
+    set_aside = block_of(ROOT / "docs/reference/problems.md", "claim=")
+    run_commands(app.namespace, filled_in(set_aside, {"POD": LAST}))
     app.follow(SYNC)

@@ -13,6 +13,7 @@ from tests.support.helm import OFFICIAL_CHART, ClusterRelease
 from tests.support.kubectl import Namespace
 
 PAGE = "docs/how-to/existing-cluster.md"
+SCALING = "docs/how-to/moving-data.md"
 FIRST = "db-couchdb-0"
 
 
@@ -29,11 +30,10 @@ def install_official_chart(cluster: ClusterRelease) -> None:
 
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(PAGE, "couchdiscover check", "helm install", "kubectl logs", "kubectl get pvc")
-@pytest.mark.runs(PAGE, "kubectl annotate", "export", "couchdiscover scale")
+@pytest.mark.runs(PAGE, "kubectl annotate", "export", "couchdiscover scale", "helm uninstall")
 def test_the_release_keeps_its_secret_and_data(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
-    reader = Reader(namespace, tmp_path, monkeypatch)
     reader.replacements = {
         " -n prod": "",
         "=prod": f"={namespace.name}",
@@ -41,6 +41,7 @@ def test_the_release_keeps_its_secret_and_data(
         "IMAGE": f"{cluster.image} --set 'cronJob.schedule=0 0 29 2 *'",
         "couchdb/couchdb": str(OFFICIAL_CHART),
         " --version YOURS": "",
+        "data-couchdb-3": "database-storage-db-couchdb-3",
     }
     install_official_chart(cluster)
     assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
@@ -61,6 +62,12 @@ def test_the_release_keeps_its_secret_and_data(
             pods = namespace.get("statefulset", "db-couchdb")["spec"]["replicas"]
             reader.fail(PAGE, "couchdiscover scale", COUCHDISCOVER_STATEFULSET="misspelled")
             assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == pods
+            reader.fail(SCALING, "pvc=")  # no scale-down has named the PVC yet
             reader.follow(PAGE, "couchdiscover scale")
             namespace.assert_data_on(FIRST, size)
+        reader.follow(SCALING, "pvc=")
+        reader.follow(PAGE, "helm uninstall")
+    assert [item["kind"] for item in namespace.get("pvc,cronjobs")["items"]] == [
+        "PersistentVolumeClaim"
+    ] * 3
     assert namespace.get("secret", "db-couchdb")["data"] == secret

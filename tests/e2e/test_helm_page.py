@@ -33,7 +33,9 @@ ENLARGE = "kubectl patch"
 STOP = "kubectl scale statefulset/db-couchdb --replicas=0"
 START = "kubectl scale statefulset/db-couchdb --replicas=3"
 ROLL_BACK = "helm rollback"
-DELETE_ALL = "helm uninstall"
+UNINSTALL = "helm uninstall db\n"
+DELETE_ALL = "helm uninstall db --wait"
+REMOVE_UNREAD = "unread="
 
 
 @pytest.fixture
@@ -90,8 +92,26 @@ def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
     assert_data(namespace)
 
 
+@pytest.mark.runs(PAGE, REMOVE_UNREAD)
+def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
+    namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
+) -> None:
+    install(terminal, namespace, *cluster.values, "replicas=4")
+    assert namespace.ask(FIRST, "/single?n=1&q=4", "PUT")["ok"]
+    namespace.break_volume("db-couchdb-3")
+    assert "single" in terminal.fail(PAGE, REMOVE_UNREAD)
+    assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 4
+
+    namespace.ask(FIRST, "/single", "DELETE")
+    terminal.follow(PAGE, REMOVE_UNREAD)
+    assert "db-couchdb-3" not in cluster.succeed("get", "values", "db")
+    assert "data-db-couchdb-3" in live_names(namespace, "pvc")
+    namespace.assert_data_on(FIRST, 3)
+    assert [namespace.count_own_documents(f"db-couchdb-{n}", "orders") for n in range(3)] == [1] * 3
+
+
 @pytest.mark.runs(PAGE, INSTALL, "kubectl get pods", "helm test", "kubectl get secret")
-@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK, DELETE_ALL)
+@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK, UNINSTALL, DELETE_ALL)
 @pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
 def test_the_life_of_one_node(
     namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
@@ -99,6 +119,7 @@ def test_the_life_of_one_node(
     """One history, because each installation is expensive."""
     install(terminal, namespace, *cluster.values, "replicas=1")
     look_at_the_cluster(terminal, namespace)
+    uninstall_and_come_back(terminal, namespace, cluster)
     stop_and_start(terminal, namespace)  # first, to show that the later upgrades have no conflict
     set_and_remove_a_setting(terminal, namespace)
     resolve_a_conflict(terminal, namespace, cluster)
@@ -121,6 +142,15 @@ def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
     assert "The cluster is ready" in terminal.paste(repeated).stdout
     (job,) = (name for name in live_names(namespace, "jobs") if name.startswith("run-"))
     namespace.wait_for_job(job).expect(0)
+
+
+def uninstall_and_come_back(
+    terminal: Terminal, namespace: Namespace, cluster: ClusterRelease
+) -> None:
+    terminal.follow(PAGE, UNINSTALL)
+    namespace.wait_for_no_pods()
+    cluster.succeed(*cluster.installation("replicas=1"))
+    assert_data(namespace)
 
 
 def stop_and_start(terminal: Terminal, namespace: Namespace) -> None:

@@ -3,9 +3,12 @@
 The tests follow docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes.
 """
 
+import json
 import os
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -37,9 +40,25 @@ def workers(namespace: Namespace, cluster: ClusterRelease, strict: str) -> Itera
     namespace.kubectl("uncordon", *names)
 
 
+@contextmanager
+def dead_machine(namespace: Namespace, pod: str) -> Iterator[None]:
+    """Cuts the power of a pod's Kubernetes node, and waits until Kubernetes has noticed."""
+    power, worker = os.environ["E2E_POWER"], namespace.get("pod", pod)["spec"]["nodeName"]
+    subprocess.run([power, "off", worker], check=True)
+    try:
+        namespace.kubectl("wait", "--for=condition=Ready=false", f"pod/{pod}", "--timeout=5m")
+        yield
+    finally:
+        subprocess.run([power, "on", worker], check=True)
+        namespace.kubectl("wait", "--for=create", f"node/{worker}", "--timeout=5m")
+
+
 @pytest.mark.runs(GUIDE, DRAIN, "kubectl uncordon")
 def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> None:
     uids = namespace.uids(*PODS)
+    with pytest.raises(subprocess.CalledProcessError):  # `check` fails
+        run_block(namespace, PAGE, DRAIN, NODE=workers[0], COUCHDISCOVER_TIMEOUT="invalid")
+    assert "unschedulable" not in namespace.get("node", workers[0])["spec"]
     with writing_client(namespace, FIRST, "db-couchdb") as statuses:
         for worker in workers:
             run_block(namespace, PAGE, DRAIN, NODE=worker)
@@ -52,7 +71,6 @@ def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> Non
 def test_a_worker_dies_with_its_volume(
     namespace: Namespace, cluster: ClusterRelease, workers: list[str]
 ) -> None:
-    power = os.environ["E2E_POWER"]
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
 
     def assert_stops(start: str, pod: str, kept: str) -> None:
@@ -64,19 +82,51 @@ def test_a_worker_dies_with_its_volume(
         (report,) = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
         return bool(report["ranges_elsewhere"] == "yes")
 
-    with writing_client(namespace, FIRST, "db-couchdb"):
-        subprocess.run([power, "off", workers[0]], check=True)
-        try:
-            namespace.kubectl("wait", "--for=condition=Ready=false", f"pod/{FIRST}", "--timeout=5m")
-            assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
-            assert_stops(GIVE_UP, FIRST, f"pvc/data-{FIRST}")
-            assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
-            wait_until(has_all_ranges, 300)
-            assert_stops("NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
-            for start in ("NODE=", GIVE_UP, "kubectl rollout"):
-                run_block(namespace, PAGE, start, POD=FIRST)
-        finally:
-            subprocess.run([power, "on", workers[0]], check=True)
-            namespace.kubectl("wait", "--for=create", f"node/{workers[0]}", "--timeout=5m")
+    with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
+        assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
+        assert_stops(GIVE_UP, FIRST, f"pvc/data-{FIRST}")
+        assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
+        wait_until(has_all_ranges, 300)
+        assert_stops("NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
+        for start in ("NODE=", GIVE_UP, "kubectl rollout"):
+            run_block(namespace, PAGE, start, POD=FIRST)
     namespace.assert_sessions_work(*PODS)
     cluster.succeed("test", "db")
+
+
+@pytest.fixture
+def network_volume(namespace: Namespace, tmp_path: Path) -> Iterator[str]:
+    """Reserves a volume for the first pod that every Kubernetes node can mount."""
+    if os.getenv("E2E_CONTROL_PLANE") != "node":
+        pytest.skip("needs the cluster from packages, whose Kubernetes nodes share their folders")
+    name, folder = f"network-{namespace.name}", tmp_path / "volume"
+    folder.mkdir()
+    anywhere = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+    spec = {
+        "storageClassName": "local",
+        "capacity": {"storage": "100Gi"},
+        "accessModes": ["ReadWriteOnce"],
+        "local": {"path": str(folder)},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}},
+        "claimRef": {"namespace": namespace.name, "name": f"data-{FIRST}"},
+    }
+    volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}}
+    namespace.kubectl("create", "--filename=-", text=json.dumps(volume | {"spec": spec}))
+    yield name
+    namespace.kubectl("delete", "pv", name, "--wait=false")
+
+
+@pytest.mark.runs(GUIDE, "NODE=", "kubectl rollout")
+def test_a_volume_on_network_storage_follows_its_pod(
+    namespace: Namespace, network_volume: str, workers: list[str]
+) -> None:
+    """A database with one copy shows that the pod has its own data back, and not a refill."""
+    documents = 30
+    assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
+    namespace.ask(FIRST, "/single/_bulk_docs", "POST", {"docs": [{}] * documents})
+    with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
+        for start in ("NODE=", "kubectl rollout"):
+            run_block(namespace, PAGE, start, POD=FIRST)
+    assert namespace.get("pod", FIRST)["spec"]["nodeName"] != workers[0]
+    assert namespace.get("pvc", f"data-{FIRST}")["spec"]["volumeName"] == network_volume
+    assert namespace.ask(SECOND, "/single")["doc_count"] == documents

@@ -4,14 +4,12 @@ A volume breaks while its Kubernetes node keeps running, so unlike ``test_kubern
 this test also works on a cluster that others use.
 """
 
-import re
-import shlex
 import subprocess
-from contextlib import suppress
 
 import pytest
 
 from tests.support.examples import ROOT
+from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import Namespace
 from tests.support.pages import block_of, run_block
@@ -25,16 +23,9 @@ BROKEN, HEALTHY = "db-couchdb-0", "db-couchdb-1"
 DOCUMENTS = 100
 
 
-def count_own_orders(namespace: Namespace) -> int:
-    """Returns the number of documents in the files of the pod whose volume was replaced."""
-    files = [path for path in namespace.ask(BROKEN, "/_node/_local/_all_dbs") if "/orders." in path]
-    copies = [namespace.ask(BROKEN, f"/_node/_local/{path.replace('/', '%2F')}") for path in files]
-    return sum(copy["doc_count"] for copy in copies)
-
-
 @pytest.mark.runs(GUIDE, "POD=", CHECK, GIVE_UP, "kubectl rollout")
 def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
-    namespace: Namespace, cluster: ClusterRelease
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
     cluster.succeed(*cluster.installation())
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
@@ -57,8 +48,7 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
         return "".join(pod["ranges_elsewhere"] for pod in pods)
 
     def break_volume() -> None:
-        with suppress(AssertionError):  # the script ends with the container
-            namespace.bash(BROKEN, "chmod 0 /opt/couchdb/data/*.couch; kill 1")
+        namespace.break_volume(BROKEN)
         wait_until(lambda: report() == "no", 120)
 
     break_volume()
@@ -72,12 +62,13 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     print(run_block(namespace, PAGE, GIVE_UP, POD=BROKEN))
     run_block(namespace, PAGE, "kubectl rollout")
     assert namespace.get("pvc", f"data-{BROKEN}")["metadata"]["uid"] != pvc["uid"]
-    assert count_own_orders(namespace) == DOCUMENTS
+    assert namespace.count_own_documents(BROKEN, "orders") == DOCUMENTS
 
-    # "The check never says yes": the operator runs only the lines that delete.
+    # "The check never says yes": the operator sets the volume aside.
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     break_volume()
-    for words in re.findall(r"kubectl (delete [^&\n]+)", block_of(PAGE, GIVE_UP)):
-        namespace.kubectl(*shlex.split(words.replace("$POD", BROKEN)))
+    reader.filling_in(POD=BROKEN).follow(
+        "docs/reference/problems.md", "claim=", "kubectl delete pod"
+    )
     assert "shards_lost" in fail("kubectl rollout")
-    assert count_own_orders(namespace) == DOCUMENTS
+    assert namespace.count_own_documents(BROKEN, "orders") == DOCUMENTS

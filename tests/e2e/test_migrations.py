@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.examples import EXAMPLES, OUR_IMAGE, ROOT
+from tests.support.examples import EXAMPLES, ROOT
 from tests.support.guide_reader import Reader
 from tests.support.helm import OFFICIAL_CHART, ClusterRelease, assert_failed
 from tests.support.kubectl import Json, Namespace
@@ -26,6 +26,7 @@ OFFICIAL = "docs/how-to/official-chart.md"
 COMPOSE = "docs/how-to/compose.md"
 ONE_TO_THREE = "docs/how-to/one-to-three.md"
 RENAME_PVCS = "examples/restore/rename-pvcs.sh"
+START_OVER = "kubectl get pvc"
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 UUID = "0123456789abcdef" * 2
 NOTES = 20
@@ -33,16 +34,6 @@ SECURITY = {"members": {"names": ["ann"]}}
 
 OLD_VALUES = EXAMPLES / "helm" / "values.yaml"
 """Its section ``couchdb`` has values with which the official chart runs in a test's namespace."""
-
-CURL = """
-curl() { /opt/couchdiscover/bin/python3 -c '
-import sys, requests
-*_, login, url = sys.argv
-answer = requests.get(url, auth=tuple(login.split(":")), timeout=10)
-answer.raise_for_status()
-print(answer.text, end="")' "$@"; }
-"""
-"""Stands in for curl, which no image of the tests has."""
 
 DOCKER = """#!/bin/bash
 set -e
@@ -56,11 +47,6 @@ cp) kubectl -n $NAMESPACE cp -c files "$3" "$4";;
 esac
 """  # noqa: E501
 """Stands in for ``docker compose``, with the pods of ``start_foreign_nodes`` as its services."""
-
-
-@pytest.fixture
-def reader(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Reader:
-    return Reader(namespace, tmp_path, monkeypatch)
 
 
 def write_notes(namespace: Namespace, pod: str) -> None:
@@ -77,9 +63,7 @@ def assert_three_copies(namespace: Namespace) -> None:
         assert namespace.ask(pod, "/")["uuid"] == UUID
         assert namespace.ask(pod, "/notes/_security") == SECURITY
         assert namespace.ask(pod, ANN)["name"] == "ann"
-        files = [name for name in namespace.ask(pod, "/_node/_local/_all_dbs") if "/notes." in name]
-        infos = [namespace.ask(pod, f"/_node/_local/{name.replace('/', '%2F')}") for name in files]
-        assert sum(info["doc_count"] for info in infos) == NOTES, pod
+        assert namespace.count_own_documents(pod, "notes") == NOTES, pod
 
 
 def start_pod(namespace: Namespace, name: str, *containers: Json) -> None:
@@ -121,7 +105,8 @@ def edited_example(cluster: ClusterRelease, replicas: int) -> Json:
 
 
 def start_client(clients: Namespace) -> None:
-    client = {"name": "client", "image": clients.images[OUR_IMAGE], "command": ["sleep", "3600"]}
+    with_curl = clients.images["docker.io/library/couchdb"]
+    client = {"name": "client", "image": with_curl, "command": ["sleep", "3600"]}
     start_pod(clients, "client", client)
     clients.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
 
@@ -129,7 +114,7 @@ def start_client(clients: Namespace) -> None:
 def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
     """Runs the page's curl command in the client's pod, with the official chart's address."""
     url = f"http://db-svc-couchdb.{namespace.name}:5984"
-    script = f"URL={url} LOGIN={login} DATABASE=notes{CURL}{block_of(ROOT / OFFICIAL, 'curl')}"
+    script = f"URL={url} LOGIN={login} DATABASE=notes\n{block_of(ROOT / OFFICIAL, 'curl')}"
     answer = clients.kubectl("exec", "--stdin", "client", "--", "bash", text=script)
     assert json.loads(answer)["total_rows"] == NOTES
     return answer
@@ -190,7 +175,7 @@ def test_three_nodes_of_the_official_chart(
     assert "limits" not in couchdb["resources"]
 
 
-@pytest.mark.runs(OFFICIAL, "helm upgrade")
+@pytest.mark.runs(OFFICIAL, "helm upgrade", START_OVER)
 def test_one_node_of_the_official_chart_becomes_three(
     namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -210,7 +195,15 @@ def test_one_node_of_the_official_chart_becomes_three(
     Path("my-values.yaml").write_text(yaml.safe_dump(values))
     reader.follow(OFFICIAL, "helm template")
     before = [read_as_client(other_namespace, namespace, login) for login in logins]
-    reader.follow(OFFICIAL, "volumes=", RENAME_PVCS, "helm install", "helm test", NODES="1")
+    reader.fail(OFFICIAL, START_OVER)  # the release is still the old one
+    assert read_as_client(other_namespace, namespace, logins[0]) == before[0]
+    reader.follow(OFFICIAL, "volumes=", RENAME_PVCS, NODES="1")
+
+    Path("my-values.yaml").write_text(yaml.safe_dump(values | {"storage": {"subPath": "wrong"}}))
+    reader.fail(OFFICIAL, "helm install", COUCHDISCOVER_TIMEOUT="20s")
+    assert "storage.subPath" in namespace.kubectl("logs", FIRST, "--container=copy-config")
+    Path("my-values.yaml").write_text(yaml.safe_dump(values))
+    reader.follow(OFFICIAL, START_OVER, "helm install", "helm test")
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
 
     reader.follow(OFFICIAL, "helm upgrade")
@@ -249,8 +242,7 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         assert namespace.ask(first, f"/{database}", "PUT")["ok"]
 
 
-@pytest.mark.runs(COMPOSE, "docker compose", "kubectl create", "[", "helm install")
-@pytest.mark.runs(COMPOSE, "kubectl port-forward")
+@pytest.mark.runs(COMPOSE, "docker compose", "kubectl create", "[")
 def test_a_cluster_from_compose(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -280,8 +272,9 @@ def test_a_cluster_from_compose(
     reader.fail(COMPOSE, "kubectl create", FAILING="cp data-1")
     reader.follow(COMPOSE, "[")
     assert namespace.get("pvc")["items"] == []
-    reader.follow(COMPOSE, "kubectl create", "helm install")
+    reader.follow(COMPOSE, "kubectl create")
+    reader.follow(ONE_TO_THREE, "helm install")
     reader.fail(COMPOSE, "[")  # the StatefulSet is now the real one
     assert namespace.get("pvc", "--selector=unfinished-copy")["items"] == []
-    assert reader.follow(COMPOSE, "kubectl port-forward") == f"{NOTES}\n"
+    assert reader.follow(ONE_TO_THREE, "helm test").endswith(f"\n{NOTES}\n")
     assert_three_copies(namespace)

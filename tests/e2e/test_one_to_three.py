@@ -4,6 +4,7 @@ The tests run only the commands that the page on this subject and our messages r
 """
 
 import base64
+import json
 import re
 import secrets
 from pathlib import Path
@@ -11,10 +12,12 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.examples import ROOT
 from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import GET, LOG_IN, Namespace, statefulset_patch
 from tests.support.nodes import ANN, USER
+from tests.support.pages import block_of, filled_in
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/one-to-three.md"
@@ -22,6 +25,10 @@ IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 SESSION_SECRET = "/_node/_local/_config/chttpd_auth/secret"
 NAME_THE_NODE = "kubectl create secret generic couchdb-cluster"
+REPLACE_SERVICE = '[ "$(kubectl create'
+
+PROBLEMS = "docs/reference/problems.md"
+SCALE_WITHOUT_DATA = "kubectl get statefulset STATEFULSET"
 
 
 def start_one_node(namespace: Namespace) -> None:
@@ -49,21 +56,67 @@ def log_in_as_user(namespace: Namespace, pod: str) -> str:
     return f"Cookie: {re.findall(r'AuthSession=[^;]+', answer)[0]}"
 
 
+def go_back_to_one_node(reader: Reader) -> None:
+    """The operator has raised the replicas first, and a client has written to the new pod."""
+    namespace, new_pod = reader.namespace, "couchdb-1"
+    namespace.scale(2)
+    assert namespace.ask(new_pod, "/stray", "PUT")["ok"]
+    assert namespace.ask(new_pod, "/stray/first", "PUT", {})["ok"]
+    assert namespace.couchdiscover("check")["exit_code"] == 6
+
+    login = "http://$COUCHDB_USER:$COUCHDB_PASSWORD"
+    source = namespace.get("pod", new_pod)["status"]["podIP"]
+    copy = "".join(block_of(ROOT / PROBLEMS, start) for start in ("database=", "curl"))
+    addresses = f"FROM={login}@{source}:5984 TO={login}@localhost:5984\n"
+    namespace.bash("couchdb-0", addresses + filled_in(copy, {"DATABASE": "stray"}))
+
+    def set_retention(policy: str) -> None:
+        spec = {"persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}}
+        namespace.kubectl("patch", "statefulset/couchdb", "--patch", json.dumps({"spec": spec}))
+
+    reader = reader.filling_in(STATEFULSET="couchdb", NUMBER="1", POD=new_pod)
+    set_retention("Delete")
+    reader.fail(PROBLEMS, SCALE_WITHOUT_DATA)
+    assert namespace.get("statefulset", "couchdb")["spec"]["replicas"] == 2
+    set_retention("Retain")
+    reader.follow(PROBLEMS, SCALE_WITHOUT_DATA)
+    namespace.kubectl("wait", "--for=delete", f"pod/{new_pod}", "--timeout=2m")
+    reader.follow(PROBLEMS, "claim=")
+
+
+def make_the_service_headless(reader: Reader) -> None:
+    namespace = reader.namespace
+    manifests = Path(__file__).with_name("one-node.yaml").read_text()
+    headless = manifests.partition("---")[0]
+    with_address = headless.replace("clusterIP: None", "")
+    namespace.kubectl("replace", "--force", "--filename=-", text=with_address)
+    before = namespace.get("service", "couchdb")
+    for mistake in (with_address, manifests):
+        Path("service.yaml").write_text(mistake)
+        reader.fail(PAGE, REPLACE_SERVICE)
+    assert namespace.get("service", "couchdb") == before
+    Path("service.yaml").write_text(headless)
+    reader.follow(PAGE, REPLACE_SERVICE)
+
+
 @pytest.mark.runs(PAGE, NAME_THE_NODE, "couchdiscover adopt", "couchdiscover scale")
-@pytest.mark.runs(PAGE, "couchdiscover rebalance")
-def test_the_page(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    reader = Reader(namespace, tmp_path, monkeypatch)
+@pytest.mark.runs(PAGE, "couchdiscover rebalance", REPLACE_SERVICE)
+@pytest.mark.runs(PROBLEMS, SCALE_WITHOUT_DATA)
+def test_the_page(namespace: Namespace, reader: Reader) -> None:
     namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
     start_one_node(namespace)
+    go_back_to_one_node(reader)
+    make_the_service_headless(reader)
     namespace.kubectl("patch", "configmap", "couchdb", "--patch", '{"data": {"own.ini": ""}}')
     session = log_in_as_user(namespace, "couchdb-0")
     reader.variables["SECRET"] = namespace.ask("couchdb-0", SESSION_SECRET)
     reader.fail(PAGE, NAME_THE_NODE, FAILING="create secret")
-    assert namespace.get("statefulset", "couchdb")["metadata"]["generation"] == 1
-    assert "Application databases: 1." in reader.follow(PAGE, NAME_THE_NODE, "couchdiscover adopt")
+    assert "NODENAME" not in str(namespace.get("statefulset", "couchdb"))
+    assert "Application databases: 2." in reader.follow(PAGE, NAME_THE_NODE, "couchdiscover adopt")
     reader.follow(PAGE, "couchdiscover scale", "couchdiscover rebalance")
     assert '"ann"' in namespace.bash("couchdb-2", GET, "5984", "/_session", session)
     assert_all_orders(namespace)
+    assert namespace.count_own_documents("couchdb-1", "stray") == 1
     shard_map = namespace.ask("couchdb-2", "/_node/_local/_dbs/orders")
     assert {len(names) for names in shard_map["by_range"].values()} == {3}
 
@@ -83,10 +136,7 @@ def as_deployment(namespace: Namespace) -> str:
 @pytest.mark.runs(PAGE, "kubectl port-forward", "kubectl create secret generic db-", "kubectl get")
 @pytest.mark.runs(PAGE, "examples/restore/rename-pvcs.sh", "helm install", "helm test")
 def test_the_way_into_our_chart(
-    namespace: Namespace,
-    cluster: ClusterRelease,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
     password = secrets.token_hex(12)
     literals = "--from-literal=COUCHDB_USER=owner", f"--from-literal=COUCHDB_PASSWORD={password}"
@@ -101,7 +151,6 @@ def test_the_way_into_our_chart(
     }.items():
         assert namespace.ask(old, path, "PUT", body)["ok"]
     uuid, session = namespace.ask(old, "/")["uuid"], log_in_as_user(namespace, old)
-    reader = Reader(namespace, tmp_path, monkeypatch)
     reader.variables |= {"ADMIN": "owner", "PASSWORD": password, "DATABASE": "orders"}
     secret = reader.variables["SECRET"] = namespace.ask(old, SESSION_SECRET)
     assert reader.follow(PAGE, "kubectl port-forward") == f"uuid: {uuid}\n1\nsecret: {secret}\n"
@@ -117,7 +166,7 @@ def test_the_way_into_our_chart(
     reader.fail(PAGE, "examples/restore/rename-pvcs.sh")  # the old pod still runs
     assert namespace.ask(old, "/orders")["doc_count"] == 1
     reader.follow(PAGE, "kubectl create secret generic db-", "kubectl get")
-    reader.follow(PAGE, "examples/restore/rename-pvcs.sh", "helm install")
+    reader.follow(PAGE, "examples/restore/rename-pvcs.sh", "helm install", NODES="1")
 
     logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]
     for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):

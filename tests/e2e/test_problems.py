@@ -1,31 +1,28 @@
 """Guards against remedies that need Kubernetes, and that fail or lose data when they are pasted.
 
-One small cluster goes through troubleshooting.md, "Setting a volume aside" in problems.md, and the
-way out of ``OrderedReady`` in pod-start.md. tests/diagnose/test_remedies.py has the other remedies.
+tests/diagnose/test_remedies.py has the remedies that need only CouchDB.
 """
 
 import json
-import os
 import re
-import shutil
 import socket
-import subprocess
-import sys
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tests.support.examples import ROOT
+from tests.support.examples import OUR_IMAGE
+from tests.support.guide_reader import Reader
 from tests.support.kubectl import Namespace, overlay, statefulset_patch
-from tests.support.pages import block_of, shell
-from tests.support.remedies import filled_in
 from tests.support.waiting import wait_until
 
 PROBLEMS = "docs/reference/problems.md"
 TROUBLESHOOTING = "docs/how-to/troubleshooting.md"
 POD_START = "docs/reference/pod-start.md"
+RESTORE = "docs/how-to/restore.md"
 
+RESTART = "pods=("
+WAIT_AND_READ = "couchdiscover check --wait"
+ADOPT_IN_A_JOB = "kubectl replace"
 KEEP_VOLUME = "claim="
 DELETE_POD = "kubectl delete pod"
 LIST_PODS = "kubectl get pods"
@@ -34,10 +31,12 @@ CHECK = "couchdiscover check --statefulset couchdb\n"
 WAIT = "couchdiscover check --statefulset couchdb --wait"
 DEFINE_COUCH = "couch() {"
 CALL_COUCH = "couch couchdb-0"
-FORWARD = "password="
+FORWARD = "couch() ("
 REPLACE_STATEFULSET = "kubectl create --dry-run"
 
 FIRST, SECOND = "couchdb-0", "couchdb-1"
+BOTH = f"{FIRST} {SECOND}"
+RIGHT_HOST = "$(POD_NAME).couchdb.$(POD_NAMESPACE).svc.cluster.local"
 EXISTING = (
     "add",
     "/spec/template/spec/initContainers/1/env/-",
@@ -51,48 +50,13 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
     return namespace.kubectl("kustomize", str(folder))
 
 
-def supply_curl(namespace: Namespace, pod: str) -> None:
-    """Copies this machine's curl into a pod, because our stand-in for CouchDB's image has none."""
-    if namespace.bash(pod, "command -v curl || true"):
-        return
-    curl = shutil.which("curl") or "curl"
-    libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", curl], text=True))
-    (loader,) = (Path(path).name for path in libraries if "/ld-" in path)
-    files = " ".join([curl, *libraries])
-    unpack = f"kubectl -n {namespace.name} exec -i {pod} -c couchdb -- tar -x -C /tmp"
-    pack = f"tar -chP --transform='s|.*/|libraries/|' {files}"
-    subprocess.run(["bash", "-o", "pipefail", "-c", f"{pack} | {unpack}"], check=True)
-    script = f'#!/bin/sh\ncd /tmp/libraries && exec ./{loader} --library-path . ./curl "$@"'
-    namespace.bash(pod, 'echo "$1" >/tmp/curl && chmod +x /tmp/curl', script)
-
-
-def log_of_run(namespace: Namespace, pod: str) -> str:
-    with suppress(AssertionError):  # the container has not started yet
-        return namespace.kubectl("logs", pod, "--container=couchdiscover")
-    return ""
-
-
 @pytest.mark.runs(PROBLEMS, KEEP_VOLUME, DELETE_POD)
 @pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT)
 @pytest.mark.runs(TROUBLESHOOTING, DEFINE_COUCH, CALL_COUCH, FORWARD)
 @pytest.mark.runs(POD_START, REPLACE_STATEFULSET)
 def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
-    namespace: Namespace, tmp_path: Path
+    namespace: Namespace, reader: Reader
 ) -> None:
-    # Aliases, because `kill $!` would not reach the child of a function.
-    prelude = f"""
-        set +o pipefail; cd {tmp_path}; shopt -s expand_aliases
-        alias kubectl='kubectl --namespace={namespace.name}'
-        alias couchdiscover='{sys.executable} -P -m couchdiscover'
-    """
-    variables = {"COUCHDISCOVER_NAMESPACE": namespace.name, "COUCHDISCOVER_VIA": "port-forward"}
-    couch = block_of(ROOT / TROUBLESHOOTING, DEFINE_COUCH)
-    couch = couch.replace("-- sh -c", "-- env PATH=/usr/bin:/tmp sh -c")  # see supply_curl
-
-    def paste(page: str, start: str, before: str = "", **values: str) -> str:
-        block = filled_in(block_of(ROOT / page, start), values)
-        return shell(f"{prelude}\n{couch}{before}\n{block}", os.environ | variables)
-
     def claim() -> dict[str, str]:
         pvc = namespace.get("pvc", f"data-{FIRST}")
         return {"volume": pvc["spec"]["volumeName"], **pvc["metadata"]}
@@ -108,41 +72,114 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     changed = manifest(namespace, "OrderedReady", EXISTING)
     namespace.kubectl("apply", "--filename=-", text=changed)
 
-    node = json.loads(paste(TROUBLESHOOTING, FORWARD, SECRET="couchdb-admin"))
-    assert node["name"].startswith(f"couchdb@{FIRST}.")
-    wait_until(lambda: socket.socket().connect_ex(("127.0.0.1", 5984)) != 0, 30)
+    reader = reader.filling_in(POD=FIRST)
+    login = namespace.bash(FIRST, 'printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD"')
+    assert "cluster_nodes" in reader.follow(TROUBLESHOOTING, FORWARD, CALL_COUCH, ADMIN=login)
+    assert socket.socket().connect_ex(("127.0.0.1", 15984)) != 0, "the port is still forwarded"
+    node = namespace.ask(FIRST, "/_node/_local")
 
     # A user who may not change volumes must not delete the PVC.
     volume = claim()["volume"]
-    forbidden = 'function kubectl { [ "$2" != patch ] && command kubectl "$@"; }'
-    with pytest.raises(subprocess.CalledProcessError):
-        paste(PROBLEMS, KEEP_VOLUME, forbidden, POD=FIRST)
+    delete = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
+    namespace.kubectl("patch", "pv", volume, f"--patch={delete}")
+    reader.fail(PROBLEMS, KEEP_VOLUME, FAILING="patch")
     assert "deletionTimestamp" not in claim()
     try:
-        paste(PROBLEMS, KEEP_VOLUME, POD=FIRST)
-        paste(PROBLEMS, DELETE_POD, POD=f"{FIRST} {SECOND}")
-        wait_until(lambda: "could have a cluster" in log_of_run(namespace, FIRST), 180)
+        reader.follow(PROBLEMS, KEEP_VOLUME)
+        reader.filling_in(POD=BOTH).follow(PROBLEMS, DELETE_POD)
+        wait_until(lambda: "could have a cluster" in namespace.log_of_run(FIRST), 180)
         assert claim()["volume"] != volume
         assert namespace.get("pv", volume)["status"]["phase"] == "Released"
     finally:
-        delete = {"spec": {"persistentVolumeReclaimPolicy": "Delete"}}
-        namespace.kubectl("patch", "pv", volume, f"--patch={json.dumps(delete)}")
+        namespace.kubectl("patch", "pv", volume, f"--patch={delete}")
 
-    assert "Init:1/2" in paste(TROUBLESHOOTING, LIST_PODS)
-    assert "could have a cluster" in paste(TROUBLESHOOTING, READ_LOG)
+    assert "Init:1/2" in reader.follow(TROUBLESHOOTING, LIST_PODS)
+    assert "could have a cluster" in reader.follow(TROUBLESHOOTING, READ_LOG)
     with pytest.raises(AssertionError, match="Pending"):
         namespace.kubectl("port-forward", FIRST, ":5984")
-    supply_curl(namespace, FIRST)
-    assert json.loads(paste(TROUBLESHOOTING, CALL_COUCH))["all_nodes"] == [node["name"]]
+    membership = json.loads(reader.follow(TROUBLESHOOTING, DEFINE_COUCH, CALL_COUCH))
+    assert membership["all_nodes"] == [node["name"]]
 
-    (tmp_path / "couchdb.yaml").write_text("a mistake")
-    with pytest.raises(subprocess.CalledProcessError):
-        paste(POD_START, REPLACE_STATEFULSET)
+    Path("couchdb.yaml").write_text("a mistake")
+    reader.fail(POD_START, REPLACE_STATEFULSET)
     assert namespace.get("statefulset", "couchdb")["spec"]["podManagementPolicy"] == "OrderedReady"
-    (tmp_path / "couchdb.yaml").write_text(manifest(namespace, "Parallel", EXISTING))
-    paste(POD_START, REPLACE_STATEFULSET)
+    Path("couchdb.yaml").write_text(manifest(namespace, "Parallel", EXISTING))
+    reader.follow(POD_START, REPLACE_STATEFULSET)
 
-    paste(TROUBLESHOOTING, WAIT)
-    paste(TROUBLESHOOTING, CHECK)
+    reader.follow(TROUBLESHOOTING, WAIT, CHECK)
     assert namespace.count_copies(FIRST) == namespace.count_copies(SECOND)
     assert namespace.ask(FIRST, "/orders/first")["amount"] == 1
+
+
+def apply_with_node_name(namespace: Namespace, host: str) -> None:
+    text = manifest(namespace, "Parallel")
+    assert RIGHT_HOST in text
+    namespace.kubectl("apply", "--filename=-", text=text.replace(RIGHT_HOST, host))
+
+
+def wait_for_problem(namespace: Namespace, pod: str, words: str) -> None:
+    wait_until(lambda: words in namespace.log_of_run(pod), 240, pause=2)
+
+
+def correct_unreachable_names(reader: Reader) -> None:
+    """The first pod has a database under its wrong name, and the second is empty."""
+    namespace = reader.namespace
+    apply_with_node_name(namespace, "127.0.0.1")
+    wait_for_problem(namespace, FIRST, "#node_name_")
+    assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
+    assert namespace.ask(FIRST, "/orders/first", "PUT", {"amount": 1})["ok"]
+
+    uids = namespace.uids(FIRST, SECOND)
+    reader.filling_in(POD=f"{BOTH} without-pvc").fail(PROBLEMS, RESTART)
+    assert namespace.uids(FIRST, SECOND) == uids
+    apply_with_node_name(namespace, RIGHT_HOST)
+    reader.filling_in(POD=BOTH).follow(PROBLEMS, RESTART)
+    wait_for_problem(namespace, SECOND, "adopt")
+
+    job = Path("examples/restore/couchdiscover.yaml").read_text().replace("=hold", "=start")
+    job = re.sub(rf"{OUR_IMAGE}:\S+", namespace.images[OUR_IMAGE], job)
+    Path("couchdiscover.yaml").write_text(job)
+    reader.follow(RESTORE, ADOPT_IN_A_JOB)
+    result = namespace.couchdiscover("rebalance")
+    assert result["exit_code"] == 0, result["message"]
+
+
+def undo_a_changed_name(reader: Reader) -> None:
+    namespace = reader.namespace
+    uids = namespace.uids(FIRST)
+    apply_with_node_name(namespace, RIGHT_HOST.removesuffix(".cluster.local"))
+    wait_for_problem(namespace, SECOND, "#node_name_changed")
+    reader = reader.filling_in(NAME=f"{SECOND}.couchdb.{namespace.name}.svc")
+    apply_with_node_name(namespace, RIGHT_HOST)
+    reader.filling_in(POD=SECOND).follow(PROBLEMS, RESTART)
+    reader.filling_in(POD=FIRST).follow(PROBLEMS, "pod=POD member=")
+    assert namespace.uids(FIRST) == uids
+
+
+def remove_the_setting_for_one_copy(reader: Reader) -> None:
+    namespace = reader.namespace
+    right = namespace.get("configmap", "couchdb-uuid")["data"]["uuid.ini"]
+
+    def restart_with(ini: str) -> None:
+        data = json.dumps({"data": {"uuid.ini": ini}})
+        namespace.kubectl("patch", "configmap/couchdb-uuid", f"--patch={data}")
+        reader.filling_in(POD=BOTH).follow(PROBLEMS, RESTART)
+
+    restart_with(f"{right}\n[cluster]\nn = 1\n")
+    wait_for_problem(namespace, FIRST, "configured to run alone")
+    restart_with(right)
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.runs(PROBLEMS, RESTART, WAIT_AND_READ)
+@pytest.mark.runs(RESTORE, ADOPT_IN_A_JOB)
+def test_remedies_that_restart_pods_keep_the_data(namespace: Namespace, reader: Reader) -> None:
+    reader.variables["COUCHDISCOVER_STATEFULSET"] = "couchdb"
+    reader.follow(TROUBLESHOOTING, DEFINE_COUCH)
+    namespace.create_credentials()
+    for remedy in (correct_unreachable_names, undo_a_changed_name, remove_the_setting_for_one_copy):
+        remedy(reader)
+        output = reader.filling_in(POD=SECOND, DATABASE="orders").follow(PROBLEMS, WAIT_AND_READ)
+        assert '"doc_count":1,' in output
+        assert [namespace.count_own_documents(pod, "orders") for pod in (FIRST, SECOND)] == [1, 1]
+        namespace.assert_ready(2)

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/restore.md with a release of one pod: backup, restore, clone and rename.
+"""Follows docs/how-to/restore.md with one or two pods: backup, restore, clone and rename.
 
 Only the snapshots themselves come from a stand-in (``tests/support/snapshots.py``).
 ``tests/commands/adopt/test_page.py`` restores several nodes.
@@ -17,36 +17,46 @@ import yaml
 from tests.support.examples import OUR_IMAGE, ROOT
 from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease
-from tests.support.kubectl import Namespace
+from tests.support.kubectl import Namespace, statefulset_patch
 from tests.support.snapshots import snapshot_api
+from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/restore.md"
 VERIFY = "couchdiscover check"
-REPLACE_PVCS = "pvc="
+PREPARE = "pvc=$("
+WITHOUT_HELM = "kubectl get statefulset"
+WITH_INDEXES = "pvc=data-"
+REPLACE_PVCS = "read_volumes"
+ADOPT = "couchdiscover adopt --statefulset"
+ADOPT_NAMES = "couchdiscover adopt --replications"
+NEW_COOKIE = "cookie="
 FORGET_CHECKPOINTS = "kubectl port-forward"
 CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
 WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
-DELETE_CLONE = 'kubectl --namespace "${CLONE:?}" get'
+DELETE_CLONE = "kubectl get namespace"
 PRINT_PASSWORD = 'kubectl --namespace "${NAMESPACE:?}" get'
+
+PROBLEMS = "docs/reference/problems.md"
+RESTART = "pods=("
+SCALE_WITH_HELM = "kubectl get statefulset db-couchdb"
+SCALE_WITH_KUBECTL = "kubectl get statefulset STATEFULSET"
+
+pytestmark = pytest.mark.timeout(2400)
+
 POD, PVC = "db-couchdb-0", "data-db-couchdb-0"
 NOTED = "Application databases: 2.", "Documents: 20"
 
 
 @pytest.fixture
 def reader(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    reader: Reader, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Reader]:
-    """The owner of a cluster with two databases, who has filled in the page's variables."""
-    reader = Reader(namespace, tmp_path, monkeypatch)
+    """A reader with a stand-in for snapshots, who has filled in the page's variables."""
+    namespace = reader.namespace
     monkeypatch.chdir("examples/restore")
     clone = f"{namespace.name}-copy"
+    reader.follow("docs/how-to/troubleshooting.md", "couch() {")
     with snapshot_api(namespace):
-        cluster.succeed(*cluster.installation("replicas=1"))
-        for path, body in (("/orders", None), ("/archive", None), ("/orders/_local/own", {})):
-            assert namespace.ask(POD, path, "PUT", body)["ok"]
-        orders = [{"_id": f"order{number}"} for number in range(20)]
-        namespace.ask(POD, "/orders/_bulk_docs", "POST", {"docs": orders})
-        password = namespace.get("secret", "db-couchdb")["data"]["COUCHDB_PASSWORD"]
         driver = f"env PYTHONPATH={ROOT} {sys.executable} -m tests.support.snapshots {tmp_path}"
         reader.variables |= {
             "NAMESPACE": namespace.name,
@@ -54,7 +64,6 @@ def reader(
             "PODS": "1",
             "COUCHDB_IMAGE": cluster.couchdb_image,
             "DATABASE": "orders",
-            "LOGIN": f"admin:{base64.b64decode(password).decode()}",
             "CLONE": clone,
             "AFTER_CREATING": f"env -u AFTER_CREATING {driver} {cluster.couchdb_image} "
             f"{namespace.name} {clone}",
@@ -66,10 +75,26 @@ def reader(
             namespace.kubectl("delete", "namespace", clone, "--ignore-not-found", "--wait=false")
 
 
-def fill_in(name: str, replacements: dict[str, str]) -> None:
-    """Writes a file of the example with these replacements, and with entries for only one pod."""
+def write_orders(reader: Reader, pod: str = POD, secret: str = "db-couchdb") -> None:
+    """Creates the databases and documents of ``NOTED``, and gives the reader the password."""
+    namespace = reader.namespace
+    for path, body in (("/orders", None), ("/archive", None), ("/orders/_local/own", {})):
+        assert namespace.ask(pod, path, "PUT", body)["ok"]
+    orders = [{"_id": f"order{number}"} for number in range(20)]
+    namespace.ask(pod, "/orders/_bulk_docs", "POST", {"docs": orders})
+    password = namespace.get("secret", secret)["data"]["COUCHDB_PASSWORD"]
+    reader.variables["LOGIN"] = f"admin:{base64.b64decode(password).decode()}"
+
+
+def take_snapshot(reader: Reader, pvc: str = PVC) -> None:
+    fill_in("snapshots.yaml", {PVC: pvc})
+    reader.follow(PAGE, "kubectl create -f")
+
+
+def fill_in(name: str, replacements: dict[str, str], pods: int = 1) -> None:
+    """Writes a file of the example with these replacements, and with entries for so many pods."""
     entries = (ROOT / "examples/restore" / name).read_text().split("---\n")
-    text = "---\n".join(entries[: len(entries) // 3])
+    text = "---\n".join(entries[: len(entries) // 3 * pods])
     for old, new in replacements.items():
         assert old in text
         text = text.replace(old, new)
@@ -87,21 +112,27 @@ def restore_in_place(reader: Reader) -> None:
     before = namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]
 
     # Nothing is deleted if volumes.yaml names other PVCs or snapshots, or if the pods cannot stop.
+    reader.follow(PAGE, PREPARE)
     right = {"data-couchdb": "data-db-couchdb"}
     for mistake in ({}, right | {"    name: couchdb-0": "    name: no-snapshot"}):
         fill_in("volumes.yaml", mistake)
         reader.fail(PAGE, REPLACE_PVCS)
     fill_in("volumes.yaml", right)
+    reader.fail(PAGE, REPLACE_PVCS, COUCHDB_IMAGE="")
     reader.fail(PAGE, REPLACE_PVCS, FAILING="delete statefulset")
     assert (namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]) == before
 
+    # Without the restored PVCs, no pod may start. The same block can then be pasted again.
+    reader.fail(PAGE, REPLACE_PVCS, FAILING="create -f volumes.yaml")
+    assert namespace.get("statefulsets,pvc")["items"] == []
+
     # A driver that leaves the volume empty makes no command fail. Only the numbers show it.
-    reader.follow(PAGE, REPLACE_PVCS, "couchdiscover adopt", AFTER_CREATING="")
+    reader.follow(PAGE, REPLACE_PVCS, ADOPT, AFTER_CREATING="")
     output = reader.follow(PAGE, VERIFY)
     assert "Application databases: 0." in output
     assert [text for text in NOTED if text in output] == []
 
-    reader.follow(PAGE, REPLACE_PVCS, "couchdiscover adopt")
+    reader.follow(PAGE, REPLACE_PVCS, ADOPT)
     assert_noted_numbers(reader)
     assert namespace.get("pvc", "--selector=couchdiscover/statefulset=db-couchdb")["items"]
     fields = namespace.get("statefulset/db-couchdb", "--show-managed-fields")["metadata"]
@@ -139,14 +170,19 @@ def name_images(reader: Reader) -> None:
     path.write_text(yaml.safe_dump_all([*others, statefulset]))
 
 
-def clone_and_rename_its_node(reader: Reader) -> None:
-    original = reader.namespace
-    clone = replace(original, name=reader.variables["CLONE"])
+def prepare_clone(reader: Reader) -> Namespace:
+    """Takes the steps before the clone is created, and returns its namespace."""
+    clone = replace(reader.namespace, name=reader.variables["CLONE"])
     reader.follow(PAGE, "kubectl create namespace", "ini=")
     *_, driver, handle = reader.follow(PAGE, "kubectl get volumesnapshotcontent").split()
     fill_in("import.yaml", {"copy": clone.name, "DRIVER": driver, "HANDLE-OF-COUCHDB-0": handle})
     fill_in("volumes.yaml", {})
     name_images(reader)
+    return clone
+
+
+def clone_and_rename_its_node(reader: Reader) -> None:
+    original, clone = reader.namespace, prepare_clone(reader)
     reader.fail(PAGE, CREATE_CLONE, FAILING="volumes.yaml")
     assert clone.get("statefulsets")["items"] == []
     assert NOTED[0] in reader.follow(PAGE, CREATE_CLONE, WAIT_FOR_JOB)
@@ -162,10 +198,9 @@ def clone_and_rename_its_node(reader: Reader) -> None:
     strategy = {"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}}
     clone.kubectl("patch", "statefulset/couchdb", "--patch", json.dumps(strategy))
     clone.kubectl("set", "env", "statefulset/couchdb", f"NODENAME={host}")
-    reader.namespace, uids = clone, clone.uids("couchdb-0")
-    reader.fail(PAGE, "kubectl get pvc", FAILING="get pvc", **names)
-    assert clone.uids("couchdb-0") == uids
-    reader.follow(PAGE, "kubectl get pvc", **names)
+    reader.namespace = clone
+    reader.filling_in(POD="couchdb-0").follow(PROBLEMS, RESTART)
+    reader.follow(PAGE, ADOPT_NAMES, **names)
     reader.namespace = original
     assert clone.ask("couchdb-0", "/_node/_local")["name"] == f"couchdb@{host}"
     assert clone.ask("couchdb-0", "/orders")["doc_count"] == 20
@@ -195,18 +230,132 @@ def rename_the_release(reader: Reader) -> None:
     assert namespace.ask("orders-couchdb-0", "/")["uuid"] == uuid
 
 
-@pytest.mark.timeout(2400)
-@pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", REPLACE_PVCS, "couchdiscover adopt")
+@pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", PREPARE, REPLACE_PVCS, ADOPT)
 @pytest.mark.runs(PAGE, FORGET_CHECKPOINTS, "kubectl create namespace", "ini=", CREATE_CLONE)
 @pytest.mark.runs(PAGE, "kubectl get volumesnapshotcontent", WAIT_FOR_JOB, PRINT_PASSWORD)
-@pytest.mark.runs(PAGE, "kubectl get pvc", DELETE_CLONE, "helm get values", "./rename-pvcs.sh")
-def test_a_backup_is_restored_cloned_and_renamed(reader: Reader) -> None:
+@pytest.mark.runs(PAGE, ADOPT_NAMES, DELETE_CLONE, "helm get values", "./rename-pvcs.sh")
+def test_a_backup_is_restored_cloned_and_renamed(reader: Reader, cluster: ClusterRelease) -> None:
+    cluster.succeed(*cluster.installation("replicas=1"))
+    write_orders(reader)
     assert replicate_to_archive(reader) == 20
     assert_noted_numbers(reader)
-    fill_in("snapshots.yaml", {})
-    reader.follow(PAGE, "kubectl create -f")
+    take_snapshot(reader)
 
     restore_in_place(reader)
     forget_checkpoints(reader)
     clone_and_rename_its_node(reader)
     rename_the_release(reader)
+
+
+def install_with_index_pvc(namespace: Namespace) -> None:
+    """Applies an example with one pod, whose first PVC is for the view indexes."""
+    namespace.create_credentials()
+    ini = namespace.get("configmap", "couchdb-uuid")["data"]["uuid.ini"]
+    data = {"uuid.ini": f"{ini}\n[couchdb]\nview_index_dir = /views\n"}
+    namespace.kubectl("patch", "configmap/couchdb-uuid", "--patch", json.dumps({"data": data}))
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = "add", "/spec/volumeClaimTemplates/0", {"metadata": {"name": "views"}, "spec": spec}
+    mounts = "/spec/template/spec/initContainers/0/volumeMounts/-"
+    mount = "add", mounts, {"name": "views", "mountPath": "/views"}
+    namespace.apply("initcontainer", statefulset_patch("Parallel", 1, claim, mount))
+    namespace.wait_for_rollout()
+
+
+@pytest.mark.runs(PAGE, WITHOUT_HELM, WITH_INDEXES)
+def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> None:
+    namespace, pod = reader.namespace, "couchdb-0"
+    reader.variables["STATEFULSET"] = "couchdb"
+    install_with_index_pvc(namespace)
+    write_orders(reader, pod, "couchdb-admin")
+    index = {"index": {"fields": ["day"]}, "ddoc": "days", "name": "all"}
+    namespace.ask(pod, "/archive/_index", "POST", index)
+
+    def archive_and_query(day: str) -> list[str]:
+        namespace.ask(pod, "/archive/_bulk_docs", "POST", {"docs": [{"day": day}] * 10})
+        rows = namespace.ask(pod, "/archive/_design/days/_view/all?reduce=false")["rows"]
+        return [row["key"][0] for row in rows]
+
+    take_snapshot(reader, f"data-{pod}")
+    assert archive_and_query("undone") == ["undone"] * 10
+    assert namespace.ask(pod, "/orders", "DELETE")["ok"]
+    uids, indexes = namespace.uids(pod), namespace.get("pvc", f"views-{pod}")["metadata"]["uid"]
+
+    fill_in("volumes.yaml", {})
+    reader.follow(PAGE, PREPARE, WITH_INDEXES)
+    reader.fail(PAGE, REPLACE_PVCS)  # there is no Helm release
+    reader.follow(PAGE, WITHOUT_HELM)
+    reader.fail(PAGE, REPLACE_PVCS, COUCHDB_IMAGE="not-in-the-file")
+    reader.follow(PAGE, WITH_INDEXES, FAILING="get pvc")
+    reader.fail(PAGE, REPLACE_PVCS)
+    assert namespace.uids(pod) == uids
+
+    reader.follow(PAGE, WITH_INDEXES, REPLACE_PVCS, ADOPT)
+    assert_noted_numbers(reader)
+    assert namespace.get("pvc", f"views-{pod}")["metadata"]["uid"] != indexes
+    assert archive_and_query("new") == ["new"] * 10
+
+
+@pytest.mark.runs(PAGE, NEW_COOKIE)
+@pytest.mark.runs(PROBLEMS, SCALE_WITH_KUBECTL)
+def test_a_clone_is_separated_from_its_original(reader: Reader, cluster: ClusterRelease) -> None:
+    original = reader.namespace
+    cluster.succeed(*cluster.installation("replicas=1", "networkPolicy.enabled=false"))
+    write_orders(reader)
+    take_snapshot(reader)
+
+    # The clone gets the original's cookie, and a policy without any effect.
+    policy = Path("networkpolicy.yaml")
+    policy.write_text(policy.read_text().replace("io/name: couchdb", "io/name: nothing"))
+    clone = prepare_clone(reader)
+    secret = original.get("secret", "db-couchdb") | {"metadata": {"name": "couchdb-admin"}}
+    clone.kubectl("create", "--filename=-", text=json.dumps(secret))
+    reader.follow(PAGE, CREATE_CLONE)
+    clone.wait_for_job("couchdiscover").expect(6)
+    wait_until(lambda: len(original.ask(POD, "/_membership")["cluster_nodes"]) == 2, 120)
+    assert original.ask(POD, "/meanwhile?n=2", "PUT")["ok"]
+    assert original.ask(POD, "/meanwhile/first", "PUT", {})["ok"]
+
+    host = f"couchdb-0.couchdb.{clone.name}.svc.cluster.local"
+    in_clone = reader.filling_in(STATEFULSET="couchdb", NUMBER="0")
+    in_clone.namespace = clone
+    reader.filling_in(POD=POD, NAME=host).fail(PROBLEMS, "pod=POD member=")  # the clone still runs
+    in_clone.follow(PROBLEMS, SCALE_WITH_KUBECTL)
+    clone.wait_for_no_pods()
+    reader.filling_in(POD=POD, NAME=host).follow(PROBLEMS, "pod=POD member=")
+    assert NOTED[1] in reader.follow(PAGE, VERIFY)
+
+    reader.fail(PAGE, NEW_COOKIE, FAILING="patch secret")
+    assert clone.get("statefulset", "couchdb")["spec"]["replicas"] == 0
+    reader.follow(PAGE, NEW_COOKIE)
+    for side, pod in ((clone, "couchdb-0"), (original, POD)):
+        assert len(side.ask(pod, "/_membership")["cluster_nodes"]) == 1
+        assert side.ask(pod, "/orders")["doc_count"] == 20
+        assert side.ask(pod, "/meanwhile")["doc_count"] == 1
+        assert side.ask(pod, "/orders", "DELETE")["ok"]  # must not reach the other side
+
+
+@pytest.mark.runs(PROBLEMS, SCALE_WITH_HELM)
+def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: ClusterRelease) -> None:
+    """Follows ``volume_duplicated`` in problems.md, which must leave Helm 4 without a conflict."""
+    namespace, second = reader.namespace, "db-couchdb-1"
+    cluster.succeed(*cluster.installation("replicas=2"))
+    write_orders(reader)
+    take_snapshot(reader)
+    mistake = {"data-couchdb": "data-db-couchdb", "name: couchdb-1": "name: couchdb-0"}
+    fill_in("volumes.yaml", mistake, pods=2)
+    reader.follow(PAGE, PREPARE, REPLACE_PVCS, PODS="2")
+    wait_until(lambda: "volume_duplicated" in namespace.log_of_run(second), 180, pause=2)
+
+    reader = reader.filling_in(POD=second, DATABASE="orders")
+    reader.replacements["db charts/"] = "db ../../charts/"
+    reader.variables["COUCHDISCOVER_STATEFULSET"] = "db-couchdb"
+    reader.filling_in(NUMBER="1").fail(PROBLEMS, SCALE_WITH_HELM, FAILING="get statefulset")
+    assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 2
+    reader.filling_in(NUMBER="1").follow(PROBLEMS, SCALE_WITH_HELM)
+    namespace.kubectl("wait", "--for=delete", f"pod/{second}", "--timeout=2m")
+    reader.follow(PAGE, ADOPT_NAMES)
+    reader.follow(PROBLEMS, "claim=")
+    reader.filling_in(NUMBER="2").follow(PROBLEMS, SCALE_WITH_HELM, "couchdiscover run &&")
+
+    assert [namespace.count_own_documents(pod, "orders") for pod in (POD, second)] == [20, 20]
+    cluster.upgrade()

@@ -27,14 +27,14 @@ VERIFY = "couchdiscover run"
 NEW_PASSWORD = "password="
 RESTART = "kubectl rollout restart"
 SET_PASSWORD = "stored="
-ADD_ALICE = "url=localhost:15984/_node/_local/_config/admins"
+ADD_ALICE = "entry="
 KEEP_ALICE = "helm upgrade db charts/couchdb-cluster --reuse-values"
-DELETE_ALICE = "nodes="
+DELETE_ALICE = "for node"
 FORGET_ALICE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 NEW_SECRET = "secret="
 NEW_COOKIE = "cookie="
 STORE_UUID = "UUID="
-COPY_UUID = "url=localhost:15984/_node/_local/_config/couchdb"
+COPY_UUID = "couch db-couchdb-0"
 RECOVER_SECRET = "values="
 REPLACE_SECRET = "new_password="
 
@@ -54,7 +54,8 @@ class Operator:
 
     def paste(self, *starts: str, **variables: str) -> str:
         """Runs blocks in one shell, so that they share their variables."""
-        commands = "".join(block_of(ROOT / PAGE, start) for start in starts)
+        commands = block_of(ROOT / "docs/how-to/troubleshooting.md", "couch() (")
+        commands += "".join(block_of(ROOT / PAGE, start) for start in starts)
         output = run_commands(self.namespace, commands, **variables)
         print(output)
         return output

@@ -17,6 +17,7 @@ from tests.support.terminal import Terminal
 
 PAGE = "docs/how-to/manifests.md"
 INSTALL = "kubectl delete job couchdiscover"
+CREATE_SECRET = "! kubectl get secret"
 AGAIN = "kubectl replace"
 UNINSTALL = "kubectl delete -k"
 
@@ -56,17 +57,17 @@ def test_the_job_also_after_a_scale_up(namespace: Namespace, tmp_path: Path) -> 
     assert namespace.ask("couchdb-3", "/orders/first")["items"] == 7
 
 
-@pytest.mark.runs(PAGE, "kubectl create secret")
+@pytest.mark.runs(PAGE, CREATE_SECRET)
 def test_own_credentials_are_not_replaced(namespace: Namespace, tmp_path: Path) -> None:
     def versions() -> list[str]:
         objects = namespace.get("secret/couchdb-admin", "configmap/couchdb-uuid")["items"]
         return [obj["metadata"]["resourceVersion"] for obj in objects]
 
     terminal = Terminal(namespace, tmp_path)
-    terminal.follow(PAGE, "kubectl create secret")
+    terminal.follow(PAGE, CREATE_SECRET)
     before = versions()
     namespace.create_credentials()
-    terminal.fail(PAGE, "kubectl create secret")
+    terminal.fail(PAGE, CREATE_SECRET)
     assert versions() == before
 
 

@@ -26,12 +26,12 @@ from tests.support.waiting import wait_until
 MISSING = "localhost/missing:3.5"
 
 MANIFESTS = "docs/how-to/manifests.md"
-CREATE_SECRET = "kubectl get secret/couchdb-admin"
+CREATE_SECRET = "! kubectl get secret"
 APPLY = "kubectl delete job couchdb-credentials"
-DELETE_PODS = "kubectl delete pods"
 
 CHART = "docs/how-to/helm.md"
 UPGRADE = "helm upgrade --install db charts/couchdb-cluster --reuse-values"
+DELETE_PODS = "kubectl get statefulset"
 
 
 def wait_for_the_error(namespace: Namespace) -> None:
@@ -43,19 +43,16 @@ def write_order(namespace: Namespace, pod: str) -> None:
     assert namespace.ask(pod, "/orders/first", "PUT", {"items": 7})["ok"]
 
 
-@pytest.mark.runs(MANIFESTS, CREATE_SECRET, APPLY, DELETE_PODS)
+@pytest.mark.runs(MANIFESTS, CREATE_SECRET, APPLY)
 def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
     terminal, image = Terminal(namespace, tmp_path), namespace.images[OUR_IMAGE]
     copy_example("initcontainer", terminal.folder)
 
-    def apply() -> None:
-        terminal.follow(MANIFESTS, CREATE_SECRET)
-        terminal.follow(MANIFESTS, APPLY, {"examples/job": "examples/initcontainer"})
+    own_example = {"examples/job": "examples/initcontainer"}
 
     def change_to(image: str) -> None:
         terminal.name_images("examples", image)
-        apply()
-        terminal.follow(MANIFESTS, DELETE_PODS)
+        terminal.follow(MANIFESTS, APPLY, own_example)
         namespace.assert_ready(3)
         for pod in namespace.pods():
             assert namespace.get("pod", pod)["spec"]["initContainers"][-1]["image"] == image
@@ -67,13 +64,17 @@ def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
     time.sleep(SAME_INSTALLATION.total_seconds())
     terminal.name_images("examples", image)
     assert not terminal.run("kubectl apply -k examples/initcontainer")  # "field is immutable"
+    pending = namespace.uids("couchdb-0")
+    terminal.fail(MANIFESTS, APPLY, {"examples/job": "examples/mistyped"})
+    assert namespace.uids("couchdb-0") == pending
+    terminal.follow(MANIFESTS, CREATE_SECRET)
     change_to(image)
 
     write_order(namespace, "couchdb-0")
     secret = namespace.get("secret", "couchdb-admin")["data"]
     uuid, uids = namespace.ask("couchdb-0", "/")["uuid"], namespace.uids("couchdb-0", "couchdb-1")
     terminal.name_images("examples", MISSING)
-    apply()
+    terminal.fail(MANIFESTS, APPLY, own_example | {"10m": "1s"})
     wait_until(lambda: "Init:ImagePullBackOff" in namespace.kubectl("get", "pods"), 240, pause=2)
     change_to(image)
     assert namespace.uids("couchdb-0", "couchdb-1") == uids
@@ -84,7 +85,7 @@ def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
     assert namespace.ask("couchdb-2", "/orders/first")["items"] == 7
 
     namespace.kubectl("delete", "secret", "couchdb-admin")
-    terminal.follow(MANIFESTS, CREATE_SECRET)
+    terminal.fail(MANIFESTS, CREATE_SECRET)
     assert "couchdb-admin" not in namespace.kubectl("get", "secrets"), "a lost Secret is replaced"
 
 
@@ -104,16 +105,21 @@ def test_the_chart(
         return re.sub(r"couchdiscover\.image=\S+", f"{key}={image}", upgrade)
 
     def has_right_template() -> bool:
-        return MISSING not in str(namespace.get("statefulsets")["items"])
+        statefulsets = namespace.get("statefulsets")["items"]
+        return bool(statefulsets) and MISSING not in str(statefulsets)
 
     def take_way_out_of(mistake: str) -> None:
         helm = terminal.start(f"exec {mistake}")
         wait_for_the_error(namespace)
         helm.send_signal(signal.SIGINT)
         assert helm.wait(60) != 0
+        if not has_right_template():  # a hook with the wrong image leaves the StatefulSet alone
+            uids = namespace.uids(*namespace.pods())
+            terminal.fail(CHART, DELETE_PODS, {"IMAGE": right})
+            assert namespace.uids(*namespace.pods()) == uids
         helm = terminal.start(upgrade_to(right))
         wait_until(has_right_template, 240, pause=2)  # the page's minute
-        terminal.follow(CHART, DELETE_PODS)
+        terminal.follow(CHART, DELETE_PODS, {"IMAGE": right})
         assert helm.wait(600) == 0
 
     take_way_out_of(shlex.join(["helm", *cluster.installation(f"{key}={MISSING}")]))

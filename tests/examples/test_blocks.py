@@ -119,6 +119,20 @@ def edits_of_helms_objects(page: str) -> list[str]:
     ]
 
 
+DESTRUCTIVE = re.compile(
+    r"kubectl (?:.* )?(?:delete|replace|drain|patch) \S|helm (?:uninstall|rollback) \S"
+    r"|-X (?:DELETE|PUT)|\b(?:rm|mv) \S"
+)
+"""A whole command that deletes or overwrites something. Its mere name has no argument."""
+
+
+def destructive_spans(page: str) -> list[str]:
+    """Returns the destructive commands inside sentences, where no test can declare them."""
+    spans = [span for token in MarkdownIt().parse(page) for span in token.children or ()]
+    code = [span.content for span in spans if span.type == "code_inline"]
+    return [*filter(DESTRUCTIVE.search, code)]
+
+
 FENCES_FOR_DATA = {"ini", "json", "mermaid", "python", "text", "toml", "yaml"}
 COMMAND = re.compile(r"(?:\A\s*|^\$ )(?:kubectl|helm|curl) ", re.MULTILINE)
 """A command at the start of a block, or after a prompt. Elsewhere, it can be a part of some output.
@@ -148,6 +162,17 @@ def test_kubectl_edits_no_object_of_helm(page: str) -> None:
 @pytest.mark.parametrize("page", GUIDES)
 def test_commands_are_in_sh_fences(page: str) -> None:
     assert hidden_commands((ROOT / page).read_text()) == []
+
+
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_no_sentence_has_a_destructive_command(page: str) -> None:
+    assert destructive_spans((ROOT / page).read_text()) == []
+
+
+def test_a_sentence_may_name_a_destructive_command_but_not_give_it() -> None:
+    assert destructive_spans("Run `kubectl -n prod delete pvc data-couchdb-3`.")
+    assert destructive_spans("* Then `helm uninstall db`.")
+    assert not destructive_spans("`helm uninstall` keeps the PVCs.\n```sh\nhelm uninstall db\n```")
 
 
 FORWARD = "```sh\nkubectl port-forward couchdb-0 5984 >/dev/null 2>&1 &\n```\n"

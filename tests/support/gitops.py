@@ -107,6 +107,13 @@ class Application:
         """Runs the page's block that begins with these words, and returns its output."""
         return self.shell(LIKE_A_TERMINAL.format(block_of(PAGE, start)))
 
+    def assert_no_sync_after(self, start: str, failing: str) -> None:
+        """Asserts that a block starts no sync if the command that begins with ``failing`` fails."""
+        block, last_sync = block_of(PAGE, start), self.operation["startedAt"]
+        assert failing in block
+        self.shell(f"! ({block.replace(failing, 'false')})")
+        assert self.operation["startedAt"] == last_sync
+
     def sync_to(self, phase: str, **values: object) -> str:
         """Changes values, waits for the automated sync, and asserts that it ends in this phase.
 

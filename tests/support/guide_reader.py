@@ -1,5 +1,6 @@
 """Plays the reader of a guide, who pastes its blocks into a shell in a clone of the repository."""
 
+import copy
 import os
 import shutil
 import subprocess
@@ -9,7 +10,7 @@ import pytest
 
 from tests.support.examples import EXAMPLES, ROOT
 from tests.support.kubectl import Namespace
-from tests.support.pages import block_of, run_block
+from tests.support.pages import block_of, filled_in, run_commands, same_shell
 
 KUBECTL = """#!/bin/bash
 if [[ -n $FAILING && "$*" == *"$FAILING"* ]]; then echo "Planted failure: $*" >&2; exit 1; fi
@@ -44,7 +45,15 @@ class Reader:
         """The variables that the reader has set."""
         self.replacements = dict[str, str]()
         """The words that the page tells the reader to replace in its commands."""
+        self.capitals = dict[str, str]()
+        """The values of placeholders such as POD. Use ``filling_in`` to set them."""
         self.install("kubectl", KUBECTL.format(real=shutil.which("kubectl")))
+
+    def filling_in(self, **capitals: str) -> "Reader":
+        """Returns the same shell, in which the reader replaces these words in capitals."""
+        reader = copy.copy(self)
+        reader.capitals = self.capitals | capitals
+        return reader
 
     def install(self, name: str, script: str) -> None:
         """Puts a script into PATH."""
@@ -55,13 +64,12 @@ class Reader:
         """Runs these blocks, and returns the last one's output. Raises CalledProcessError."""
         output = ""
         for start in starts:
-            block = block_of(ROOT / page, start)
+            block = filled_in(block_of(ROOT / page, start), self.capitals)
             for old, new in self.replacements.items():
                 block = block.replace(old, new)
-            edited = self.clone / "edited.md"
-            edited.write_text(f"```sh\nexec 2>&1\n{block}```")  # a terminal also shows the log
+            block = f"{same_shell(self.clone)}exec 2>&1\n{block}"  # a terminal also shows the log
             try:
-                output = run_block(self.namespace, edited, "", **(self.variables | variables))
+                output = run_commands(self.namespace, block, **(self.variables | variables))
             except subprocess.CalledProcessError as failure:
                 print(f"$ {start} (failed)\n{failure.output}")  # noqa: T201
                 raise

@@ -40,7 +40,7 @@ cat <&3
 """
 """A bash script that sends an HTTP request as the administrator. Takes a path, a method and a body.
 
-It uses ``/dev/tcp`` because our stand-in for CouchDB's image has no curl. It reads the password
+It uses ``/dev/tcp`` so that it also works in an image without curl. It reads the password
 from the container's environment, so that no command line contains it.
 """
 
@@ -295,6 +295,12 @@ class Namespace:
         answer = self.bash(pod, REQUEST, path, method, "" if body is None else json.dumps(body))
         return json.loads(answer.replace("\r\n", "\n").partition("\n\n")[2])
 
+    def log_of_run(self, pod: str) -> str:
+        """Returns the log of a pod's container ``couchdiscover``, "" if it has not started yet."""
+        with suppress(AssertionError):
+            return self.kubectl("logs", pod, "--container=couchdiscover")
+        return ""
+
     def create_secret(self, name: str, *keys: str) -> None:
         """Creates a Secret whose first key holds the administrator's name. Other values are
         random."""
@@ -343,6 +349,19 @@ class Namespace:
         """Returns the number of shard files on a node."""
         files = self.ask(pod, "/_node/_local/_all_dbs")
         return sum(name.startswith("shards/") for name in files)
+
+    def count_own_documents(self, pod: str, database: str) -> int:
+        """Returns the number of documents in a node's own files of a database."""
+        files = [
+            path for path in self.ask(pod, "/_node/_local/_all_dbs") if f"/{database}." in path
+        ]
+        infos = [self.ask(pod, f"/_node/_local/{path.replace('/', '%2F')}") for path in files]
+        return sum(info["doc_count"] for info in infos)
+
+    def break_volume(self, pod: str) -> None:
+        """Makes a pod's files unreadable, and ends its CouchDB, which then cannot start again."""
+        with suppress(AssertionError):  # the script ends with the container
+            self.bash(pod, "chmod 0 /opt/couchdb/data/*.couch; kill 1")
 
     def remove_member(self, pod: str) -> None:
         """Removes a pod's node from the members after a scale-down."""

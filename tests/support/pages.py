@@ -9,6 +9,7 @@ tests/examples/test_blocks.py fails for a block of a guide that no test declares
 """
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -35,6 +36,20 @@ def block_of(page: Path, start: str) -> str:
     assert len(blocks) == 1, f"{len(blocks)} blocks of {page.name} begin with {start!r}"
     fetched.add((page, blocks[0]))
     return blocks[0]
+
+
+def filled_in(block: str, values: dict[str, str]) -> str:
+    """Replaces a block's words in capitals, such as POD, as the reader does."""
+    return re.sub(r"(?<![${])\b[A-Z]+\b", lambda word: values.get(word[0], word[0]), block)
+
+
+def same_shell(folder: Path) -> str:
+    """Returns commands that pass a page's variables and functions from one shell to the next."""
+    names = 'compgen -v | grep -E "^([a-z]|FROM$|TO$)" | grep -v has_failed'
+    return f"""
+        shell_state='{folder}/shell-state'; touch "$shell_state"; . "$shell_state"
+        trap '{{ declare -p $({names}); declare -f; }} >"$shell_state"' EXIT
+    """
 
 
 def blocks_left_out(item: pytest.Item) -> Iterator[str]:

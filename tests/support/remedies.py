@@ -6,7 +6,6 @@ kubectl is only recorded. tests/e2e/test_problems.py uses the real kubectl.
 """
 
 import json
-import re
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,17 +13,11 @@ from typing import Any
 
 from couchdiscover_sandbox.real import RealNode
 from tests.support.examples import ROOT
-from tests.support.pages import block_of, shell
+from tests.support.pages import block_of, filled_in, same_shell, shell
 from tests.support.sandbox import Sandbox
 
 PROBLEMS = ROOT / "docs/reference/problems.md"
 TROUBLESHOOTING = ROOT / "docs/how-to/troubleshooting.md"
-
-KEEP_VARIABLES = """
-touch variables && . ./variables
-trap 'declare -p $(compgen -v | grep -E "^([a-z]|FROM$|TO$)" | grep -v has_failed) >variables' EXIT
-"""
-"""Passes the variables that the page uses from one shell to the next."""
 
 STAND_INS = f"""
 set +o pipefail # as in a terminal
@@ -33,11 +26,6 @@ kubectl() {{
   if [ "$1" = exec ]; then CURL_HOME=$PWD/$2 "${{@:6}}"; else echo "$*" >>kubectl.log; fi
 }}
 """
-
-
-def filled_in(block: str, values: dict[str, str]) -> str:
-    """Replaces a block's words in capitals, such as POD, as the reader does."""
-    return re.sub(r"(?<!\$)\b[A-Z]+\b", lambda word: values.get(word[0], word[0]), block)
 
 
 def json_values(output: str) -> list[Any]:
@@ -71,7 +59,7 @@ class Operator:
             host, port = self.sandbox.address(pod)
             (self.folder / pod).mkdir(exist_ok=True)
             (self.folder / pod / ".curlrc").write_text(f"connect-to localhost:5984:{host}:{port}\n")
-        prelude = f"cd '{self.folder}'\n{KEEP_VARIABLES}{STAND_INS}"
+        prelude = f"cd '{self.folder}'\n{same_shell(self.folder)}{STAND_INS}"
         login = self.sandbox.deployment
         variables = {"COUCHDB_USER": login.user, "COUCHDB_PASSWORD": login.password}
         variables |= self.sandbox.environment() | {"no_proxy": "*"}

@@ -29,7 +29,7 @@ ONLY_RECORD = """
 STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 kubectl() {
   case "$*" in
-    *volumeClaimTemplates*) echo data;;
+    *volumeClaimTemplates*) echo data-couchdb;;
     *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
     *--dry-run*) ;;
     *) echo kubectl "$@" >&2;;
@@ -81,6 +81,8 @@ class Operator:
                 self._create_pvcs()
             case ["delete", "statefulset", "couchdb", *_]:
                 sandbox.scale_with_claims(0)
+            case ["upgrade", *_, "--dry-run=client"]:
+                pass
             case ["upgrade", "db", *options] if "replicas=3" in options:
                 sandbox.scale_with_claims(3)
             case ["delete", "pvc", "--ignore-not-found", _, *pvcs]:
@@ -96,7 +98,7 @@ class Operator:
                 sandbox.scale(3)
             case ["--namespace", "copy", "wait", *_, "job/couchdiscover"]:
                 self._run_job()
-            case ["wait" | "template" | "status", *_] | [_, "copy", "wait" | "logs", *_]:
+            case ["wait", *_] | [_, "copy", "wait" | "logs", *_]:
                 pass  # these commands only read
             case ["label", *_] | [_, "copy", "apply", "-f", "networkpolicy.yaml", *_]:
                 pass
@@ -116,7 +118,9 @@ class Operator:
             self.couchdiscover(*container["args"])
 
 
-@pytest.mark.runs(PAGE, "kubectl create -f", "pvc=", "couchdiscover adopt")
+@pytest.mark.runs(
+    PAGE, "kubectl create -f", "pvc=$(", "read_volumes", "couchdiscover adopt --statefulset"
+)
 @pytest.mark.runs(PAGE, "kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
 def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
     sandbox = with_data(newest_or_real, 3, ini={"chttpd_auth": {"iterations": "10"}})
@@ -128,7 +132,7 @@ def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -
     operator.couchdiscover(*add_a_pod)
     ask(sandbox, "couchdb-3", "/orders", "DELETE")
 
-    operator.follow("pvc=", "couchdiscover adopt")
+    operator.follow("pvc=$(", "read_volumes", "couchdiscover adopt --statefulset")
     assert_data_on(sandbox, 3)
     operator.couchdiscover(*add_a_pod)  # with its former PVC, it would repeat the deletion
     assert ask(sandbox, "couchdb-3", "/orders/d0")

@@ -39,6 +39,8 @@ VERIFY = "couchdiscover check --statefulset couchdb\n"
 RESTART = "couchdiscover check --statefulset couchdb --wait && kubectl"
 WITHOUT_FEED = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_global"
 SPLIT = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_reshard"
+READ = 'send "$url'
+CREATE_COPY = "send -X PUT"
 FEWER = "couchdiscover scale --statefulset couchdb --replicas 2"
 RENUMBER = "couchdiscover scale --statefulset couchdb --replicas 4 --no-rebalance"
 
@@ -80,7 +82,7 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, PLAN_UP, UP, RESTART, "couchdiscover rebalance", WITHOUT_FEED)
-@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "grep -o", VERIFY)
+@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
 def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
     sandbox = with_orders(newest_or_real, 3)
     put(sandbox, FIRST, "/_global_changes")
@@ -106,7 +108,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
     assert send_request(sandbox, FIRST, "/_global_changes").ok
 
     follow(sandbox, PLAN_DOWN, code=3)
-    down = block_of(ROOT / GUIDE, DOWN) + block_of(ROOT / GUIDE, "grep -o")
+    down = block_of(ROOT / GUIDE, DOWN) + block_of(ROOT / GUIDE, "pvc=")
     down = down.replace("scale-down.txt", str(tmp_path / "scale-down.txt"))
     # The stand-in for kubectl would raise an error for the PVC of a pod that still exists.
     assert paste(sandbox, down.replace("--replicas 3", "--replicas 2")).runs[0].code == 6
@@ -166,7 +168,7 @@ def test_ranges_are_split(real_sandbox: Make) -> None:
     assert_has_orders(sandbox)
 
 
-@pytest.mark.runs(GUIDE, "admin=", "file=", "user=", "left=", "send ")
+@pytest.mark.runs(GUIDE, "admin=", "file=", "user=", "left=", READ, CREATE_COPY)
 def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make) -> None:
     """The file is on another pod than the one that receives the requests."""
     sandbox = form_cluster(real_sandbox(2))
@@ -203,11 +205,16 @@ def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make)
     wait_until(lambda: not path.endswith(f".{int(sandbox.network.wall())}"))
     assert create_shop() == revisions
     assert not is_deleted_by(steps.save("nobody:wrong")), "saving has failed"
+
+    copy = OldFile(sandbox, SECOND, path, "orders-copy")
+    keep_a_copy = steps.begin + block_of(ROOT / GUIDE, CREATE_COPY) + copy.begin + copy.save()
+    assert paste(sandbox, keep_a_copy).code == 0
     assert is_deleted_by("missing | grep ^unwanted >line; mv line unwanted.txt", steps.save())
 
-    read = paste(sandbox, steps.begin + block_of(ROOT / GUIDE, "send ")).out.splitlines()[-1]
+    read = paste(sandbox, steps.begin + block_of(ROOT / GUIDE, READ)).out.splitlines()[-1]
     assert json.loads(read)["doc_count"] == 3
     assert {row["id"] for row in send("_all_docs")["rows"]} == {"edited", "a b/ü&?", "_design/app"}
     assert send_request(sandbox, FIRST, f"/{shop}/{odd_id}/note").text == "hello"
+    assert send_request(sandbox, FIRST, "/orders-copy/unwanted").ok
     edited = send("edited?conflicts=true")
     assert (edited["state"], edited.get("_conflicts")) == (2, None)

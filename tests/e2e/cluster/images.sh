@@ -38,8 +38,9 @@ couchdb_image() { # has the paths, the user and the ports of the official image
     local home=$root/opt/couchdb
     cp -a "$RELEASE/." "$home"
     find "$RELEASE/.." -maxdepth 1 -name '*.so*' -exec cp -a -t "$root/opt" {} + # conda's programs look for them there
-    # A release that was built from source needs libraries of this machine, such as libicu for views.
-    { find "$RELEASE" -type f \( -name '*.so' -o -perm -u+x \) -exec ldd {} + 2>/dev/null || true; } |
+    install /usr/bin/curl "$root/usr/bin/" # the official image has it, and our pages rely on that
+    # curl and a release that was built from source need libraries of this machine, such as libicu for views.
+    { find "$RELEASE" /usr/bin/curl -type f \( -name '*.so' -o -perm -u+x \) -exec ldd {} + 2>/dev/null || true; } |
         awk '$2 == "=>" && $3 ~ "^(/usr)?/lib" { print $3 }' | sort -u | while read -r library; do
         [[ -e $root$library ]] || install -D "$library" "$root$library"
     done
