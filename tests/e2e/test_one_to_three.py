@@ -12,12 +12,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.examples import ROOT
 from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import GET, LOG_IN, Namespace, statefulset_patch
 from tests.support.nodes import ANN, USER
-from tests.support.pages import block_of, filled_in
+from tests.support.remedies import copy_database
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/one-to-three.md"
@@ -64,11 +63,7 @@ def go_back_to_one_node(reader: Reader) -> None:
     assert namespace.ask(new_pod, "/stray/first", "PUT", {})["ok"]
     assert namespace.couchdiscover("check")["exit_code"] == 6
 
-    login = "http://$COUCHDB_USER:$COUCHDB_PASSWORD"
-    source = namespace.get("pod", new_pod)["status"]["podIP"]
-    copy = "".join(block_of(ROOT / PROBLEMS, start) for start in ("database=", "curl"))
-    addresses = f"FROM={login}@{source}:5984 TO={login}@localhost:5984\n"
-    namespace.bash("couchdb-0", addresses + filled_in(copy, {"DATABASE": "stray"}))
+    copy_database("stray", (namespace, new_pod), (namespace, "couchdb-0"))
 
     def set_retention(policy: str) -> None:
         spec = {"persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}}

@@ -18,6 +18,7 @@ from tests.support.examples import OUR_IMAGE, ROOT
 from tests.support.guide_reader import Reader
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import Namespace, statefulset_patch
+from tests.support.remedies import copy_database
 from tests.support.snapshots import snapshot_api
 from tests.support.waiting import wait_until
 
@@ -297,9 +298,12 @@ def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> No
 
 @pytest.mark.runs(PAGE, NEW_COOKIE)
 @pytest.mark.runs(PROBLEMS, SCALE_WITH_KUBECTL)
-def test_a_clone_is_separated_from_its_original(reader: Reader, cluster: ClusterRelease) -> None:
-    original = reader.namespace
-    cluster.succeed(*cluster.installation("replicas=1", "networkPolicy.enabled=false"))
+def test_a_clone_is_separated_from_its_original(
+    reader: Reader, cluster: ClusterRelease, other_namespace: Namespace
+) -> None:
+    original, third = reader.namespace, other_namespace
+    for release in (cluster, replace(cluster, namespace=third.name)):
+        release.succeed(*release.installation("replicas=1", "networkPolicy.enabled=false"))
     write_orders(reader)
     take_snapshot(reader)
 
@@ -312,8 +316,14 @@ def test_a_clone_is_separated_from_its_original(reader: Reader, cluster: Cluster
     reader.follow(PAGE, CREATE_CLONE)
     clone.wait_for_job("couchdiscover").expect(6)
     wait_until(lambda: len(original.ask(POD, "/_membership")["cluster_nodes"]) == 2, 120)
-    assert original.ask(POD, "/meanwhile?n=2", "PUT")["ok"]
-    assert original.ask(POD, "/meanwhile/first", "PUT", {})["ok"]
+    assert original.ask(POD, "/meanwhile?n=1&q=2", "PUT")["ok"]
+    original.ask(POD, "/meanwhile/_bulk_docs", "POST", {"docs": [{}] * 30})
+    assert original.count_own_documents(POD, "meanwhile") < 30
+
+    copy_database("meanwhile", (original, POD), (third, POD))
+    listed = reader.filling_in(POD=POD, DATABASE="meanwhile").follow(PROBLEMS, "pod=POD map=")
+    reader.filling_in(REVISION=json.loads(listed)["_rev"]).follow(PROBLEMS, "revision=")
+    wait_until(lambda: "meanwhile" not in clone.ask("couchdb-0", "/_all_dbs"), 60)
 
     host = f"couchdb-0.couchdb.{clone.name}.svc.cluster.local"
     in_clone = reader.filling_in(STATEFULSET="couchdb", NUMBER="0")
@@ -322,7 +332,8 @@ def test_a_clone_is_separated_from_its_original(reader: Reader, cluster: Cluster
     in_clone.follow(PROBLEMS, SCALE_WITH_KUBECTL)
     clone.wait_for_no_pods()
     reader.filling_in(POD=POD, NAME=host).follow(PROBLEMS, "pod=POD member=")
-    assert NOTED[1] in reader.follow(PAGE, VERIFY)
+    copy_database("meanwhile", (third, POD), (original, POD))
+    assert "Documents: 30" in reader.follow(PAGE, VERIFY, DATABASE="meanwhile")
 
     reader.fail(PAGE, NEW_COOKIE, FAILING="patch secret")
     assert clone.get("statefulset", "couchdb")["spec"]["replicas"] == 0
@@ -330,7 +341,6 @@ def test_a_clone_is_separated_from_its_original(reader: Reader, cluster: Cluster
     for side, pod in ((clone, "couchdb-0"), (original, POD)):
         assert len(side.ask(pod, "/_membership")["cluster_nodes"]) == 1
         assert side.ask(pod, "/orders")["doc_count"] == 20
-        assert side.ask(pod, "/meanwhile")["doc_count"] == 1
         assert side.ask(pod, "/orders", "DELETE")["ok"]  # must not reach the other side
 
 

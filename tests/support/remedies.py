@@ -2,7 +2,8 @@
 
 A sandbox has no containers, so kubectl is a stand-in: ``kubectl exec`` runs its command on this
 machine, where curl's configuration redirects localhost:5984 to the pod's node. Any other call of
-kubectl is only recorded. tests/e2e/test_problems.py uses the real kubectl.
+kubectl is only recorded. tests/e2e/test_problems.py uses the real kubectl, as does
+``copy_database``.
 """
 
 import json
@@ -13,6 +14,7 @@ from typing import Any
 
 from couchdiscover_sandbox.real import RealNode
 from tests.support.examples import ROOT
+from tests.support.kubectl import Namespace
 from tests.support.pages import block_of, filled_in, same_shell, shell
 from tests.support.sandbox import Sandbox
 
@@ -71,3 +73,18 @@ class Operator:
         """The arguments of each call of kubectl, except ``kubectl exec``."""
         log = self.folder / "kubectl.log"
         return log.read_text().splitlines() if log.exists() else []
+
+
+def copy_database(name: str, source: tuple[Namespace, str], target: tuple[Namespace, str]) -> None:
+    """Follows "Copying a database" in a shell inside the target pod. Raises AssertionError."""
+
+    def address(namespace: Namespace, pod: str) -> str:
+        login = namespace.bash(pod, 'printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD"')
+        return f"http://{login}@{namespace.get('pod', pod)['status']['podIP']}:5984"
+
+    blocks = "".join(block_of(PROBLEMS, start) for start in ("database=", "curl"))
+    script = (
+        f"FROM={address(*source)} TO={address(*target)}\n{filled_in(blocks, {'DATABASE': name})}"
+    )
+    namespace, pod = target
+    namespace.kubectl("exec", "--stdin", pod, "--container=couchdb", "--", "bash", text=script)
