@@ -173,6 +173,7 @@ def delete_and_create(app: Application) -> None:
     app.namespace.wait_for_no_pods()
     assert "exit code 6" in app.sync_to("Failed")
     assert f"data-{LAST}" in app.follow(HOOK_LOG)
-    set_aside = block_of(ROOT / "docs/reference/problems.md", "claim=")
+    problems = ROOT / "docs/reference/problems.md"
+    set_aside = block_of(problems, "set_aside()") + block_of(problems, "removed=")
     run_commands(app.namespace, filled_in(set_aside, {"POD": LAST}))
     app.follow(SYNC)

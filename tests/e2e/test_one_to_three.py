@@ -69,14 +69,18 @@ def go_back_to_one_node(reader: Reader) -> None:
         spec = {"persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}}
         namespace.kubectl("patch", "statefulset/couchdb", "--patch", json.dumps({"spec": spec}))
 
-    reader = reader.filling_in(STATEFULSET="couchdb", NUMBER="1", POD=new_pod)
+    reader = reader.filling_in(
+        STATEFULSET="couchdb", NAMESPACE=namespace.name, NUMBER="1", POD=new_pod
+    )
     set_retention("Delete")
     reader.fail(PROBLEMS, SCALE_WITHOUT_DATA)
     assert namespace.get("statefulset", "couchdb")["spec"]["replicas"] == 2
     set_retention("Retain")
     reader.follow(PROBLEMS, SCALE_WITHOUT_DATA)
     namespace.kubectl("wait", "--for=delete", f"pod/{new_pod}", "--timeout=2m")
-    reader.follow(PROBLEMS, "claim=")
+    reader.follow(PROBLEMS, "set_aside()", "removed=")
+    reader.filling_in(POD="couchdb-0").fail(PROBLEMS, "removed=")
+    assert "deletionTimestamp" not in namespace.get("pvc", "data-couchdb-0")["metadata"]
 
 
 def make_the_service_headless(reader: Reader) -> None:
@@ -96,7 +100,7 @@ def make_the_service_headless(reader: Reader) -> None:
 
 @pytest.mark.runs(PAGE, NAME_THE_NODE, "couchdiscover adopt", "couchdiscover scale")
 @pytest.mark.runs(PAGE, "couchdiscover rebalance", REPLACE_SERVICE)
-@pytest.mark.runs(PROBLEMS, SCALE_WITHOUT_DATA)
+@pytest.mark.runs(PROBLEMS, SCALE_WITHOUT_DATA, "removed=")
 def test_the_page(namespace: Namespace, reader: Reader) -> None:
     namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
     start_one_node(namespace)

@@ -23,8 +23,8 @@ RESTORE = "docs/how-to/restore.md"
 RESTART = "pods=("
 WAIT_AND_READ = "couchdiscover check --wait"
 ADOPT_IN_A_JOB = "kubectl replace"
-KEEP_VOLUME = "claim="
-DELETE_POD = "kubectl delete pod"
+DEFINE_SET_ASIDE = "set_aside()"
+SET_ASIDE = "emptied="
 LIST_PODS = "kubectl get pods"
 READ_LOG = "kubectl logs"
 CHECK = "couchdiscover check --statefulset couchdb\n"
@@ -50,7 +50,7 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
     return namespace.kubectl("kustomize", str(folder))
 
 
-@pytest.mark.runs(PROBLEMS, KEEP_VOLUME, DELETE_POD)
+@pytest.mark.runs(PROBLEMS, DEFINE_SET_ASIDE, SET_ASIDE)
 @pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT)
 @pytest.mark.runs(TROUBLESHOOTING, DEFINE_COUCH, CALL_COUCH, FORWARD)
 @pytest.mark.runs(POD_START, REPLACE_STATEFULSET)
@@ -82,11 +82,16 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     volume = claim()["volume"]
     delete = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
     namespace.kubectl("patch", "pv", volume, f"--patch={delete}")
-    reader.fail(PROBLEMS, KEEP_VOLUME, FAILING="patch")
+    uids = namespace.uids(FIRST)
+    reader.follow(PROBLEMS, DEFINE_SET_ASIDE)
+    reader.fail(PROBLEMS, SET_ASIDE, FAILING="patch")
+    reader.filling_in(POD=f"{FIRST} mistyped").fail(PROBLEMS, SET_ASIDE)
     assert "deletionTimestamp" not in claim()
+    assert namespace.uids(FIRST) == uids
     try:
-        reader.follow(PROBLEMS, KEEP_VOLUME)
-        reader.filling_in(POD=BOTH).follow(PROBLEMS, DELETE_POD)
+        # The second pod stops at the same moment, so that the first waits for it in vain.
+        reader.replacements["kubectl delete pod"] = f"kubectl delete pod {SECOND}"
+        reader.follow(PROBLEMS, SET_ASIDE)
         wait_until(lambda: "could have a cluster" in namespace.log_of_run(FIRST), 180)
         assert claim()["volume"] != volume
         assert namespace.get("pv", volume)["status"]["phase"] == "Released"
@@ -139,7 +144,9 @@ def correct_unreachable_names(reader: Reader) -> None:
     job = Path("examples/restore/couchdiscover.yaml").read_text().replace("=hold", "=start")
     job = re.sub(rf"{OUR_IMAGE}:\S+", namespace.images[OUR_IMAGE], job)
     Path("couchdiscover.yaml").write_text(job)
-    reader.follow(RESTORE, ADOPT_IN_A_JOB)
+    reader.fail(RESTORE, ADOPT_IN_A_JOB, NAMESPACE="")
+    for words in ("Made databases readable", "nothing to adopt"):
+        assert words in reader.follow(RESTORE, ADOPT_IN_A_JOB, NAMESPACE=namespace.name)
     result = namespace.couchdiscover("rebalance")
     assert result["exit_code"] == 0, result["message"]
 

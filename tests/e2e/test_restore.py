@@ -174,7 +174,7 @@ def name_images(reader: Reader) -> None:
 def prepare_clone(reader: Reader) -> Namespace:
     """Takes the steps before the clone is created, and returns its namespace."""
     clone = replace(reader.namespace, name=reader.variables["CLONE"])
-    reader.follow(PAGE, "kubectl create namespace", "ini=")
+    reader.follow(PAGE, "kubectl create namespace")
     *_, driver, handle = reader.follow(PAGE, "kubectl get volumesnapshotcontent").split()
     fill_in("import.yaml", {"copy": clone.name, "DRIVER": driver, "HANDLE-OF-COUCHDB-0": handle})
     fill_in("volumes.yaml", {})
@@ -184,6 +184,7 @@ def prepare_clone(reader: Reader) -> Namespace:
 
 def clone_and_rename_its_node(reader: Reader) -> None:
     original, clone = reader.namespace, prepare_clone(reader)
+    reader.follow(PAGE, "ini=")
     reader.fail(PAGE, CREATE_CLONE, FAILING="volumes.yaml")
     assert clone.get("statefulsets")["items"] == []
     assert NOTED[0] in reader.follow(PAGE, CREATE_CLONE, WAIT_FOR_JOB)
@@ -207,6 +208,8 @@ def clone_and_rename_its_node(reader: Reader) -> None:
     assert clone.ask("couchdb-0", "/orders")["doc_count"] == 20
 
     reader.fail(PAGE, DELETE_CLONE, CLONE=original.name)
+    reader.fail(PAGE, DELETE_CLONE)  # with the UUID, it has become the original's replacement
+    original.kubectl("label", "namespace", clone.name, "couchdiscover/clone=true")
     reader.follow(PAGE, DELETE_CLONE)
     assert len(original.get("volumesnapshotcontents")["items"]) == 1
     assert original.get("volumesnapshot", "couchdb-0")["status"]["readyToUse"]
@@ -326,8 +329,7 @@ def test_a_clone_is_separated_from_its_original(
     wait_until(lambda: "meanwhile" not in clone.ask("couchdb-0", "/_all_dbs"), 60)
 
     host = f"couchdb-0.couchdb.{clone.name}.svc.cluster.local"
-    in_clone = reader.filling_in(STATEFULSET="couchdb", NUMBER="0")
-    in_clone.namespace = clone
+    in_clone = reader.filling_in(STATEFULSET="couchdb", NAMESPACE=clone.name, NUMBER="0")
     reader.filling_in(POD=POD, NAME=host).fail(PROBLEMS, "pod=POD member=")  # the clone still runs
     in_clone.follow(PROBLEMS, SCALE_WITH_KUBECTL)
     clone.wait_for_no_pods()
@@ -342,6 +344,7 @@ def test_a_clone_is_separated_from_its_original(
         assert len(side.ask(pod, "/_membership")["cluster_nodes"]) == 1
         assert side.ask(pod, "/orders")["doc_count"] == 20
         assert side.ask(pod, "/orders", "DELETE")["ok"]  # must not reach the other side
+    reader.follow(PAGE, DELETE_CLONE)
 
 
 @pytest.mark.runs(PROBLEMS, SCALE_WITH_HELM)
@@ -350,10 +353,16 @@ def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: Cluster
     namespace, second = reader.namespace, "db-couchdb-1"
     cluster.succeed(*cluster.installation("replicas=2"))
     write_orders(reader)
-    take_snapshot(reader)
-    mistake = {"data-couchdb": "data-db-couchdb", "name: couchdb-1": "name: couchdb-0"}
-    fill_in("volumes.yaml", mistake, pods=2)
-    reader.follow(PAGE, PREPARE, REPLACE_PVCS, PODS="2")
+    fill_in("snapshots.yaml", {f"data-{second}": PVC}, pods=2)
+    reader.follow(PAGE, "kubectl create -f", PREPARE)
+
+    # The restore notices one snapshot for two pods, but not two snapshots of one volume.
+    names, uids = {"data-couchdb": "data-db-couchdb"}, namespace.uids(POD)
+    fill_in("volumes.yaml", names | {"name: couchdb-1": "name: couchdb-0"}, pods=2)
+    reader.fail(PAGE, REPLACE_PVCS, PODS="2")
+    assert namespace.uids(POD) == uids
+    fill_in("volumes.yaml", names, pods=2)
+    reader.follow(PAGE, REPLACE_PVCS, PODS="2")
     wait_until(lambda: "volume_duplicated" in namespace.log_of_run(second), 180, pause=2)
 
     reader = reader.filling_in(POD=second, DATABASE="orders")
@@ -363,8 +372,8 @@ def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: Cluster
     assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 2
     reader.filling_in(NUMBER="1").follow(PROBLEMS, SCALE_WITH_HELM)
     namespace.kubectl("wait", "--for=delete", f"pod/{second}", "--timeout=2m")
-    reader.follow(PAGE, ADOPT_NAMES)
-    reader.follow(PROBLEMS, "claim=")
+    assert namespace.couchdiscover("adopt", "--statefulset=db-couchdb")["exit_code"] == 0
+    reader.follow(PROBLEMS, "set_aside()", "removed=")
     reader.filling_in(NUMBER="2").follow(PROBLEMS, SCALE_WITH_HELM, "couchdiscover run &&")
 
     assert [namespace.count_own_documents(pod, "orders") for pod in (POD, second)] == [20, 20]

@@ -2,7 +2,7 @@
 
 ``couchdiscover`` and ``kubectl`` are shell functions that hand their arguments to the test's own
 process, and wait for an exit code. So the command skips its waits on simulated nodes, as with
-``run``, and a stand-in for kubectl can restart nodes. Neither prints anything to the shell.
+``run``, and a stand-in for kubectl can change the sandbox. Neither prints anything to the shell.
 """
 
 import json
@@ -80,8 +80,6 @@ def paste(sandbox: Sandbox, commands: str) -> Pasted:
 
 def _kubectl(sandbox: Sandbox, words: list[str]) -> None:
     match words:
-        case ["delete", "pod", pod]:
-            sandbox.replace(pod)
         case ["delete", "pvc", pvc]:
             sandbox.delete_claim(pvc.removeprefix("data-"))
         case ["patch", "statefulset", "couchdb", "--patch", patch]:

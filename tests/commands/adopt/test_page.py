@@ -30,6 +30,7 @@ STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 kubectl() {
   case "$*" in
     *volumeClaimTemplates*) echo data-couchdb;;
+    *release-name*) echo db;;
     *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
     *--dry-run*) ;;
     *) echo kubectl "$@" >&2;;

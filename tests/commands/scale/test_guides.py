@@ -36,7 +36,6 @@ PLAN_DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --dry-run"
 DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --termination-log"
 UNREAD = "couchdiscover scale --statefulset couchdb --replicas 3 --remove-unread"
 VERIFY = "couchdiscover check --statefulset couchdb\n"
-RESTART = "couchdiscover check --statefulset couchdb --wait && kubectl"
 WITHOUT_FEED = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_global"
 SPLIT = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_reshard"
 READ = 'send "$url'
@@ -81,7 +80,7 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 
 @pytest.mark.moves
-@pytest.mark.runs(GUIDE, PLAN_UP, UP, RESTART, "couchdiscover rebalance", WITHOUT_FEED)
+@pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance", WITHOUT_FEED)
 @pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
 def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
     sandbox = with_orders(newest_or_real, 3)
@@ -93,11 +92,9 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
     def count_files() -> int:
         return sum(len(files_on(sandbox, pod, "orders")) for pod in sandbox.pods)
 
-    uid = sandbox.existing[FIRST].uid
-    assert_stops(sandbox, RESTART)
-    assert sandbox.existing[FIRST].uid == uid
     for pod in sandbox.pods[:3]:
-        assert paste(sandbox, block_of(ROOT / GUIDE, RESTART).replace(FIRST, pod)).code == 0
+        sandbox.replace(pod)  # stands for "Restarting pods", which needs Kubernetes
+        run(sandbox, "check", "--wait").expect(0)
     follow(sandbox, "couchdiscover rebalance")
     feed_files = files_on(sandbox, FIRST, "_global_changes")
     assert_stops(sandbox, WITHOUT_FEED)
@@ -124,7 +121,8 @@ def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
     sandbox = with_orders(newest_or_real, 4)
     put(sandbox, FIRST, "/single?n=1&q=4")
     stop_pods(sandbox, "couchdb-3")
-    assert len(follow(sandbox, UNREAD, code=3).runs) == 1
+    (refused,) = follow(sandbox, UNREAD, code=3).runs
+    assert "Start the missing pods" in refused.last_line
     assert sandbox.replicas == 4
     ask(sandbox, FIRST, "/single", "DELETE")
     follow(sandbox, UNREAD)
