@@ -16,6 +16,7 @@ import requests
 
 from couchdiscover_sandbox.real import RealNode
 from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod
+from tests.support.examples import ROOT
 from tests.support.following import APPLICATION, advised, assert_readable, succeed
 from tests.support.nodes import (
     ANN,
@@ -31,7 +32,6 @@ from tests.support.nodes import (
     send_request,
     stop_pods,
 )
-from tests.support.old_files import PAGE as SCALING
 from tests.support.old_files import OldFile
 from tests.support.pages import block_of
 from tests.support.pasting import paste
@@ -44,6 +44,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 PAGE = "docs/reference/problems.md"
+SCALING = ROOT / "docs/how-to/moving-data.md"
 CREATE_DATABASE = "database=DATABASE"
 REPLICATE = 'curl -fsS "$TO/_replicate"'
 JOIN_EMPTY_PODS = "couchdiscover run --cluster-state existing"
@@ -96,7 +97,7 @@ def delete_newest_revision(operator: Operator, pod: str, database: str) -> list[
 
 
 def save_and_delete_file(sandbox: Sandbox, pod: str, path: str, database: str) -> None:
-    """Follows docs/how-to/moving-data.md#old-files."""
+    """Follows docs/how-to/shard-files.md."""
     file = OldFile(sandbox, pod, path, database)
     pasted = paste(sandbox, file.begin + file.save() + file.delete)
     assert pasted.code == 0, pasted.out
@@ -373,8 +374,8 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
     real_sandbox: Make, tmp_path: Path
 ) -> None:
     """Follows docs/how-to/moving-data.md#a-pod-that-would-be-removed-does-not-answer."""
-    sandbox, dead = make_cluster(real_sandbox, 4), "couchdb-3"
-    put(sandbox, FIRST, "/single?n=1&q=4")
+    sandbox, dead = make_cluster(real_sandbox, 5), "couchdb-3"
+    put(sandbox, FIRST, "/single?n=1&q=5")
     ask(sandbox, FIRST, "/single/_bulk_docs", "POST", {"docs": [{}] * 40})
     files = {pod: path for pod, path in paths_by_pod(sandbox, "single") if pod != dead}
     surviving = sum(ask(sandbox, pod, path)["doc_count"] for pod, path in files.items())
@@ -383,10 +384,10 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
     paste(sandbox, remove).runs[0].expect(3, "single")
 
     delete_newest_revision(Operator(sandbox, tmp_path), FIRST, "single")
-    paste(sandbox, remove).runs[-1].expect(0)
     put(sandbox, FIRST, "/single")
     for pod, path in files.items():
         save_and_delete_file(sandbox, pod, unquote(path).removeprefix("/_node/_local/"), "single")
+    paste(sandbox, remove).runs[-1].expect(0)
 
     succeed(sandbox, "check --wait")
     assert ask(sandbox, THIRD, "/single")["doc_count"] == surviving > 0

@@ -67,6 +67,8 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     # "The check never says yes": the operator sets the volume aside.
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     break_volume()
-    reader.filling_in(POD=BROKEN).follow("docs/reference/problems.md", "set_aside()", "emptied=")
+    reader.filling_in(POD=BROKEN).follow(
+        "docs/reference/problems.md", "set_aside()", "set_aside data"
+    )
     assert "shards_lost" in fail("kubectl rollout")
     assert namespace.count_own_documents(BROKEN, "orders") == DOCUMENTS

@@ -242,7 +242,7 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         assert namespace.ask(first, f"/{database}", "PUT")["ok"]
 
 
-@pytest.mark.runs(COMPOSE, "docker compose", "kubectl create", "[")
+@pytest.mark.runs(COMPOSE, "docker compose", "kubectl create", "[", "helm install")
 def test_a_cluster_from_compose(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -272,8 +272,7 @@ def test_a_cluster_from_compose(
     reader.fail(COMPOSE, "kubectl create", FAILING="cp data-1")
     reader.follow(COMPOSE, "[")
     assert namespace.get("pvc")["items"] == []
-    reader.follow(COMPOSE, "kubectl create")
-    reader.follow(ONE_TO_THREE, "helm install")
+    reader.follow(COMPOSE, "kubectl create", "helm install")
     reader.fail(COMPOSE, "[")  # the StatefulSet is now the real one
     assert namespace.get("pvc", "--selector=unfinished-copy")["items"] == []
     assert reader.follow(ONE_TO_THREE, "helm test").endswith(f"\n{NOTES}\n")

@@ -24,7 +24,7 @@ IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 SESSION_SECRET = "/_node/_local/_config/chttpd_auth/secret"
 NAME_THE_NODE = "kubectl create secret generic couchdb-cluster"
-REPLACE_SERVICE = '[ "$(kubectl create'
+REPLACE_SERVICE = "kubectl create --dry-run"
 
 PROBLEMS = "docs/reference/problems.md"
 SCALE_WITHOUT_DATA = "kubectl get statefulset STATEFULSET"
@@ -165,7 +165,7 @@ def test_the_way_into_our_chart(
     reader.fail(PAGE, "examples/restore/rename-pvcs.sh")  # the old pod still runs
     assert namespace.ask(old, "/orders")["doc_count"] == 1
     reader.follow(PAGE, "kubectl create secret generic db-", "kubectl get")
-    reader.follow(PAGE, "examples/restore/rename-pvcs.sh", "helm install", NODES="1")
+    reader.follow(PAGE, "examples/restore/rename-pvcs.sh", "helm install")
 
     logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]
     for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):

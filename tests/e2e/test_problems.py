@@ -5,7 +5,6 @@ tests/diagnose/test_remedies.py has the remedies that need only CouchDB.
 
 import json
 import re
-import socket
 from pathlib import Path
 
 import pytest
@@ -20,22 +19,21 @@ TROUBLESHOOTING = "docs/how-to/troubleshooting.md"
 POD_START = "docs/reference/pod-start.md"
 RESTORE = "docs/how-to/restore.md"
 
-RESTART = "pods=("
+RESTART = "kubectl get pvc"
 WAIT_AND_READ = "couchdiscover check --wait"
 ADOPT_IN_A_JOB = "kubectl replace"
 DEFINE_SET_ASIDE = "set_aside()"
-SET_ASIDE = "emptied="
+SET_ASIDE = "set_aside data"
 LIST_PODS = "kubectl get pods"
 READ_LOG = "kubectl logs"
 CHECK = "couchdiscover check --statefulset couchdb\n"
 WAIT = "couchdiscover check --statefulset couchdb --wait"
 DEFINE_COUCH = "couch() {"
 CALL_COUCH = "couch couchdb-0"
-FORWARD = "couch() ("
 REPLACE_STATEFULSET = "kubectl create --dry-run"
 
 FIRST, SECOND = "couchdb-0", "couchdb-1"
-BOTH = f"{FIRST} {SECOND}"
+BOTH = "couchdb-{0,1}"
 RIGHT_HOST = "$(POD_NAME).couchdb.$(POD_NAMESPACE).svc.cluster.local"
 EXISTING = (
     "add",
@@ -52,7 +50,7 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
 
 @pytest.mark.runs(PROBLEMS, DEFINE_SET_ASIDE, SET_ASIDE)
 @pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT)
-@pytest.mark.runs(TROUBLESHOOTING, DEFINE_COUCH, CALL_COUCH, FORWARD)
+@pytest.mark.runs(PROBLEMS, DEFINE_COUCH, CALL_COUCH)
 @pytest.mark.runs(POD_START, REPLACE_STATEFULSET)
 def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     namespace: Namespace, reader: Reader
@@ -73,9 +71,6 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     namespace.kubectl("apply", "--filename=-", text=changed)
 
     reader = reader.filling_in(POD=FIRST)
-    login = namespace.bash(FIRST, 'printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD"')
-    assert "cluster_nodes" in reader.follow(TROUBLESHOOTING, FORWARD, CALL_COUCH, ADMIN=login)
-    assert socket.socket().connect_ex(("127.0.0.1", 15984)) != 0, "the port is still forwarded"
     node = namespace.ask(FIRST, "/_node/_local")
 
     # A user who may not change volumes must not delete the PVC.
@@ -85,7 +80,7 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     uids = namespace.uids(FIRST)
     reader.follow(PROBLEMS, DEFINE_SET_ASIDE)
     reader.fail(PROBLEMS, SET_ASIDE, FAILING="patch")
-    reader.filling_in(POD=f"{FIRST} mistyped").fail(PROBLEMS, SET_ASIDE)
+    reader.filling_in(POD="couchdb-{0,mistyped}").fail(PROBLEMS, SET_ASIDE)
     assert "deletionTimestamp" not in claim()
     assert namespace.uids(FIRST) == uids
     try:
@@ -102,7 +97,7 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     assert "could have a cluster" in reader.follow(TROUBLESHOOTING, READ_LOG)
     with pytest.raises(AssertionError, match="Pending"):
         namespace.kubectl("port-forward", FIRST, ":5984")
-    membership = json.loads(reader.follow(TROUBLESHOOTING, DEFINE_COUCH, CALL_COUCH))
+    membership = json.loads(reader.follow(PROBLEMS, DEFINE_COUCH, CALL_COUCH))
     assert membership["all_nodes"] == [node["name"]]
 
     Path("couchdb.yaml").write_text("a mistake")
@@ -135,7 +130,7 @@ def correct_unreachable_names(reader: Reader) -> None:
     assert namespace.ask(FIRST, "/orders/first", "PUT", {"amount": 1})["ok"]
 
     uids = namespace.uids(FIRST, SECOND)
-    reader.filling_in(POD=f"{BOTH} without-pvc").fail(PROBLEMS, RESTART)
+    reader.filling_in(POD="couchdb-{0,1,without-pvc}").fail(PROBLEMS, RESTART)
     assert namespace.uids(FIRST, SECOND) == uids
     apply_with_node_name(namespace, RIGHT_HOST)
     reader.filling_in(POD=BOTH).follow(PROBLEMS, RESTART)
@@ -182,7 +177,7 @@ def remove_the_setting_for_one_copy(reader: Reader) -> None:
 @pytest.mark.runs(RESTORE, ADOPT_IN_A_JOB)
 def test_remedies_that_restart_pods_keep_the_data(namespace: Namespace, reader: Reader) -> None:
     reader.variables["COUCHDISCOVER_STATEFULSET"] = "couchdb"
-    reader.follow(TROUBLESHOOTING, DEFINE_COUCH)
+    reader.follow(PROBLEMS, DEFINE_COUCH)
     namespace.create_credentials()
     for remedy in (correct_unreachable_names, undo_a_changed_name, remove_the_setting_for_one_copy):
         remedy(reader)

@@ -24,10 +24,8 @@ from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/restore.md"
 VERIFY = "couchdiscover check"
-PREPARE = "pvc=$("
-WITHOUT_HELM = "kubectl get statefulset"
-WITH_INDEXES = "pvc=data-"
-REPLACE_PVCS = "read_volumes"
+REPLACE_PVCS = "release="
+WITHOUT_HELM = "./replace-pvcs.sh"
 ADOPT = "couchdiscover adopt --statefulset"
 ADOPT_NAMES = "couchdiscover adopt --replications"
 NEW_COOKIE = "cookie="
@@ -38,7 +36,7 @@ DELETE_CLONE = "kubectl get namespace"
 PRINT_PASSWORD = 'kubectl --namespace "${NAMESPACE:?}" get'
 
 PROBLEMS = "docs/reference/problems.md"
-RESTART = "pods=("
+RESTART = "kubectl get pvc"
 SCALE_WITH_HELM = "kubectl get statefulset db-couchdb"
 SCALE_WITH_KUBECTL = "kubectl get statefulset STATEFULSET"
 
@@ -56,7 +54,7 @@ def reader(
     namespace = reader.namespace
     monkeypatch.chdir("examples/restore")
     clone = f"{namespace.name}-copy"
-    reader.follow("docs/how-to/troubleshooting.md", "couch() {")
+    reader.follow(PROBLEMS, "couch() {")
     with snapshot_api(namespace):
         driver = f"env PYTHONPATH={ROOT} {sys.executable} -m tests.support.snapshots {tmp_path}"
         reader.variables |= {
@@ -113,19 +111,18 @@ def restore_in_place(reader: Reader) -> None:
     before = namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]
 
     # Nothing is deleted if volumes.yaml names other PVCs or snapshots, or if the pods cannot stop.
-    reader.follow(PAGE, PREPARE)
     right = {"data-couchdb": "data-db-couchdb"}
     for mistake in ({}, right | {"    name: couchdb-0": "    name: no-snapshot"}):
         fill_in("volumes.yaml", mistake)
         reader.fail(PAGE, REPLACE_PVCS)
     fill_in("volumes.yaml", right)
-    reader.fail(PAGE, REPLACE_PVCS, COUCHDB_IMAGE="")
-    reader.fail(PAGE, REPLACE_PVCS, FAILING="delete statefulset")
+    reader.fail(PAGE, REPLACE_PVCS, PODS="2")
+    reader.fail(PAGE, REPLACE_PVCS, FAILING="scale statefulset")
     assert (namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]) == before
 
     # Without the restored PVCs, no pod may start. The same block can then be pasted again.
     reader.fail(PAGE, REPLACE_PVCS, FAILING="create -f volumes.yaml")
-    assert namespace.get("statefulsets,pvc")["items"] == []
+    assert (namespace.pods(), namespace.get("pvc")["items"]) == ([], [])
 
     # A driver that leaves the volume empty makes no command fail. Only the numbers show it.
     reader.follow(PAGE, REPLACE_PVCS, ADOPT, AFTER_CREATING="")
@@ -133,7 +130,9 @@ def restore_in_place(reader: Reader) -> None:
     assert "Application databases: 0." in output
     assert [text for text in NOTED if text in output] == []
 
-    reader.follow(PAGE, REPLACE_PVCS, ADOPT)
+    other_image = namespace.images[f"{OUR_IMAGE}/couchdb"]  # contains the same CouchDB
+    reader.follow(PAGE, REPLACE_PVCS, ADOPT, COUCHDB_IMAGE=other_image)
+    assert namespace.get("pod", POD)["spec"]["containers"][0]["image"] == other_image
     assert_noted_numbers(reader)
     assert namespace.get("pvc", "--selector=couchdiscover/statefulset=db-couchdb")["items"]
     fields = namespace.get("statefulset/db-couchdb", "--show-managed-fields")["metadata"]
@@ -209,7 +208,7 @@ def clone_and_rename_its_node(reader: Reader) -> None:
 
     reader.fail(PAGE, DELETE_CLONE, CLONE=original.name)
     reader.fail(PAGE, DELETE_CLONE)  # with the UUID, it has become the original's replacement
-    original.kubectl("label", "namespace", clone.name, "couchdiscover/clone=true")
+    original.kubectl("label", "namespace", clone.name, "couchdiscover-clone=true")
     reader.follow(PAGE, DELETE_CLONE)
     assert len(original.get("volumesnapshotcontents")["items"]) == 1
     assert original.get("volumesnapshot", "couchdb-0")["status"]["readyToUse"]
@@ -234,7 +233,7 @@ def rename_the_release(reader: Reader) -> None:
     assert namespace.ask("orders-couchdb-0", "/")["uuid"] == uuid
 
 
-@pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", PREPARE, REPLACE_PVCS, ADOPT)
+@pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", REPLACE_PVCS, ADOPT)
 @pytest.mark.runs(PAGE, FORGET_CHECKPOINTS, "kubectl create namespace", "ini=", CREATE_CLONE)
 @pytest.mark.runs(PAGE, "kubectl get volumesnapshotcontent", WAIT_FOR_JOB, PRINT_PASSWORD)
 @pytest.mark.runs(PAGE, ADOPT_NAMES, DELETE_CLONE, "helm get values", "./rename-pvcs.sh")
@@ -265,7 +264,7 @@ def install_with_index_pvc(namespace: Namespace) -> None:
     namespace.wait_for_rollout()
 
 
-@pytest.mark.runs(PAGE, WITHOUT_HELM, WITH_INDEXES)
+@pytest.mark.runs(PAGE, WITHOUT_HELM)
 def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> None:
     namespace, pod = reader.namespace, "couchdb-0"
     reader.variables["STATEFULSET"] = "couchdb"
@@ -285,15 +284,18 @@ def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> No
     uids, indexes = namespace.uids(pod), namespace.get("pvc", f"views-{pod}")["metadata"]["uid"]
 
     fill_in("volumes.yaml", {})
-    reader.follow(PAGE, PREPARE, WITH_INDEXES)
-    reader.fail(PAGE, REPLACE_PVCS)  # there is no Helm release
-    reader.follow(PAGE, WITHOUT_HELM)
-    reader.fail(PAGE, REPLACE_PVCS, COUCHDB_IMAGE="not-in-the-file")
-    reader.follow(PAGE, WITH_INDEXES, FAILING="get pvc")
-    reader.fail(PAGE, REPLACE_PVCS)
+    for mistake in ("", "mistyped", "data"):
+        reader.replacements['"$PODS" &&'] = f'"$PODS" {mistake} &&'
+        assert "several volumeClaimTemplates" in reader.fail(PAGE, WITHOUT_HELM)
     assert namespace.uids(pod) == uids
 
-    reader.follow(PAGE, WITH_INDEXES, REPLACE_PVCS, ADOPT)
+    reader.replacements['"$PODS" &&'] = '"$PODS" none &&'
+    reader.fail(PAGE, WITHOUT_HELM, FAILING="set image")
+    assert namespace.pods() == []
+    assert namespace.get("pvc", f"views-{pod}")["metadata"]["uid"] == indexes
+
+    reader.replacements['"$PODS" &&'] = '"$PODS" views &&'
+    reader.follow(PAGE, WITHOUT_HELM, ADOPT)
     assert_noted_numbers(reader)
     assert namespace.get("pvc", f"views-{pod}")["metadata"]["uid"] != indexes
     assert archive_and_query("new") == ["new"] * 10
@@ -354,7 +356,7 @@ def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: Cluster
     cluster.succeed(*cluster.installation("replicas=2"))
     write_orders(reader)
     fill_in("snapshots.yaml", {f"data-{second}": PVC}, pods=2)
-    reader.follow(PAGE, "kubectl create -f", PREPARE)
+    reader.follow(PAGE, "kubectl create -f")
 
     # The restore notices one snapshot for two pods, but not two snapshots of one volume.
     names, uids = {"data-couchdb": "data-db-couchdb"}, namespace.uids(POD)

@@ -19,22 +19,22 @@ import pytest
 from tests.support.examples import ROOT
 from tests.support.helm import ClusterRelease
 from tests.support.kubectl import GET, LOG_IN, Namespace
-from tests.support.pages import block_of, run_commands
+from tests.support.pages import block_of, run_block, run_commands
 
 PAGE = "docs/how-to/rotation.md"
-SET_ADMIN = "ADMIN="
+DEFINE_COUCH = "couch() ("
+READ_PASSWORD = "kubectl get secret"
 VERIFY = "couchdiscover run"
 NEW_PASSWORD = "password="
 RESTART = "kubectl rollout restart"
 SET_PASSWORD = "stored="
-ADD_ALICE = "entry="
-KEEP_ALICE = "helm upgrade db charts/couchdb-cluster --reuse-values"
+ADD_ALICE = "couch db-couchdb-0"
+KEEP_ALICE = "hash="
 DELETE_ALICE = "for node"
 FORGET_ALICE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 NEW_SECRET = "secret="
 NEW_COOKIE = "cookie="
-STORE_UUID = "UUID="
-COPY_UUID = "couch db-couchdb-0"
+NEW_UUID = "uuid="
 RECOVER_SECRET = "values="
 REPLACE_SECRET = "new_password="
 
@@ -54,8 +54,7 @@ class Operator:
 
     def paste(self, *starts: str, **variables: str) -> str:
         """Runs blocks in one shell, so that they share their variables."""
-        commands = block_of(ROOT / "docs/how-to/troubleshooting.md", "couch() (")
-        commands += "".join(block_of(ROOT / PAGE, start) for start in starts)
+        commands = "".join(block_of(ROOT / PAGE, start) for start in (DEFINE_COUCH, *starts))
         output = run_commands(self.namespace, commands, **variables)
         print(output)
         return output
@@ -89,7 +88,7 @@ class Operator:
         return [pod for pod in PODS if '"items":7' in ask(pod, GET, "5984", "/shop/order", header)]
 
     def verify(self) -> None:
-        assert '"shop"' in self.paste(SET_ADMIN, VERIFY)
+        assert "Application databases: 1." in self.paste(VERIFY)
         assert self.accepting(basic(f"admin:{self.secret('COUCHDB_PASSWORD')}")) == [*PODS]
 
 
@@ -103,9 +102,9 @@ def basic(credentials: str) -> str:
 
 def send_nothing_through_another_port_forward(operator: Operator) -> None:
     """If kubectl fails because the port is taken, a request could reach another cluster."""
-    variables = {"ADMIN": ALICE, "UUID": "a" * 32, "POD": "no-such-pod"}
+    variables = {"ADMIN": "alice", "PREVIOUS": "her-password", "POD": "no-such-pod"}
     with socket.create_server(("127.0.0.1", 15984)) as other:
-        operator.paste_with_failing("kubectl", ADD_ALICE, DELETE_ALICE, COPY_UUID, **variables)
+        operator.paste_with_failing("kubectl", ADD_ALICE, DELETE_ALICE, NEW_UUID, **variables)
         with pytest.raises(CalledProcessError):
             operator.paste(SET_PASSWORD, **variables)
         assert select.select([other], [], [], 0)[0] == []
@@ -116,19 +115,23 @@ def change_the_password(operator: Operator) -> None:
     operator.paste_with_failing("openssl", NEW_PASSWORD)
     operator.paste(NEW_PASSWORD, RESTART)
     operator.verify()
+    is_the_password = run_block(operator.namespace, ROOT / PAGE, READ_PASSWORD) == operator.secret(
+        "COUCHDB_PASSWORD"
+    )
+    assert is_the_password
     assert operator.secret("COUCHDB_FORMER_PASSWORD") == previous
     assert operator.accepting(basic(f"admin:{previous}")) == []
 
 
 def add_and_delete_an_administrator(operator: Operator) -> None:
     """Helm also shows here that it accepts the StatefulSet after `kubectl rollout restart`."""
-    operator.paste_with_failing("curl", SET_ADMIN, ADD_ALICE, KEEP_ALICE)
-    operator.paste(SET_ADMIN, ADD_ALICE, KEEP_ALICE)
+    operator.paste_with_failing("curl", ADD_ALICE, KEEP_ALICE)
+    operator.paste(ADD_ALICE, KEEP_ALICE)
     assert operator.accepting(basic(ALICE)) == [*PODS]
     operator.paste(FORGET_ALICE)
-    operator.paste_with_failing("jq", SET_ADMIN, DELETE_ALICE)
-    operator.paste(SET_ADMIN, DELETE_ALICE)
-    assert operator.paste(SET_ADMIN, DELETE_ALICE).count("not_found") == len(PODS)
+    operator.paste_with_failing("jq", DELETE_ALICE)
+    operator.paste(DELETE_ALICE)
+    assert operator.paste(DELETE_ALICE).count("not_found") == len(PODS)
     assert operator.accepting(basic(ALICE)) == []
 
 
@@ -150,8 +153,8 @@ def change_the_session_secret(operator: Operator) -> None:
 def change_the_uuid(operator: Operator) -> str:
     """Returns the new UUID."""
     previous = operator.namespace.ask(FIRST, "/")["uuid"]
-    operator.paste_with_failing("openssl", SET_ADMIN, STORE_UUID, COPY_UUID)
-    operator.paste(SET_ADMIN, STORE_UUID, COPY_UUID)
+    operator.paste_with_failing("openssl", NEW_UUID)
+    operator.paste(NEW_UUID)
     (uuid,) = {operator.namespace.ask(pod, "/")["uuid"] for pod in PODS}
     assert uuid != previous
     return str(uuid)
@@ -159,11 +162,11 @@ def change_the_uuid(operator: Operator) -> str:
 
 def set_the_password_on_each_node(operator: Operator) -> None:
     """Leaving out the restart has the same effect as a ``local.d`` that survives it."""
-    previous = f"admin:{operator.secret('COUCHDB_PASSWORD')}"
+    previous = operator.secret("COUCHDB_PASSWORD")
     operator.paste(NEW_PASSWORD)
-    operator.paste_with_failing("jq", SET_PASSWORD, ADMIN=previous, POD=FIRST)
+    operator.paste_with_failing("jq", SET_PASSWORD, ADMIN="admin", PREVIOUS=previous, POD=FIRST)
     for pod in PODS:
-        operator.paste(SET_PASSWORD, ADMIN=previous, POD=pod)
+        operator.paste(SET_PASSWORD, ADMIN="admin", PREVIOUS=previous, POD=pod)
     operator.verify()
 
 
@@ -197,9 +200,11 @@ def lose_the_secret(operator: Operator) -> None:
 
 
 @pytest.mark.timeout(2400)
-@pytest.mark.runs(PAGE, SET_ADMIN, VERIFY, NEW_PASSWORD, RESTART, NEW_SECRET, NEW_COOKIE)
+@pytest.mark.runs(
+    PAGE, DEFINE_COUCH, READ_PASSWORD, VERIFY, NEW_PASSWORD, RESTART, NEW_SECRET, NEW_COOKIE
+)
 @pytest.mark.runs(PAGE, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
-@pytest.mark.runs(PAGE, STORE_UUID, COPY_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
+@pytest.mark.runs(PAGE, NEW_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]

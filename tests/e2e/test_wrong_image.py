@@ -115,11 +115,11 @@ def test_the_chart(
         assert helm.wait(60) != 0
         if not has_right_template():  # a hook with the wrong image leaves the StatefulSet alone
             uids = namespace.uids(*namespace.pods())
-            terminal.fail(CHART, DELETE_PODS, {"IMAGE": right})
+            terminal.fail(CHART, DELETE_PODS, {"CORRECTED": right})
             assert namespace.uids(*namespace.pods()) == uids
         helm = terminal.start(upgrade_to(right))
         wait_until(has_right_template, 240, pause=2)  # the page's minute
-        terminal.follow(CHART, DELETE_PODS, {"IMAGE": right})
+        terminal.follow(CHART, DELETE_PODS, {"CORRECTED": right})
         assert helm.wait(600) == 0
 
     take_way_out_of(shlex.join(["helm", *cluster.installation(f"{key}={MISSING}")]))

@@ -1,4 +1,4 @@
-"""Fills a test's values into the recipe of docs/how-to/moving-data.md#old-files."""
+"""Fills a test's values into the recipe of docs/how-to/shard-files.md."""
 
 from dataclasses import dataclass
 
@@ -6,7 +6,7 @@ from tests.support.examples import ROOT
 from tests.support.pages import block_of
 from tests.support.sandbox import Sandbox
 
-PAGE = ROOT / "docs" / "how-to" / "moving-data.md"
+PAGE = ROOT / "docs" / "how-to" / "shard-files.md"
 
 
 @dataclass

@@ -32,7 +32,7 @@ couch() {
   curl -fsS --user "$LOGIN" -H 'Content-Type: application/json' "$ADDRESS$2" "${@:3}"
 }
 """
-"""``couch`` stands in for that of docs/how-to/troubleshooting.md, and uses the first pod."""
+"""``couch`` stands in for that of docs/reference/problems.md, and uses the first pod."""
 
 
 @dataclass

@@ -19,7 +19,6 @@ from tests.support.pages import block_of, filled_in, same_shell, shell
 from tests.support.sandbox import Sandbox
 
 PROBLEMS = ROOT / "docs/reference/problems.md"
-TROUBLESHOOTING = ROOT / "docs/how-to/troubleshooting.md"
 
 STAND_INS = f"""
 set +o pipefail # as in a terminal
@@ -65,7 +64,7 @@ class Operator:
         login = self.sandbox.deployment
         variables = {"COUCHDB_USER": login.user, "COUCHDB_PASSWORD": login.password}
         variables |= self.sandbox.environment() | {"no_proxy": "*"}
-        couch = block_of(TROUBLESHOOTING, "couch() {")
+        couch = block_of(PROBLEMS, "couch() {")
         return shell(prelude + couch + commands, variables)
 
     @property

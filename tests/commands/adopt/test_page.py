@@ -1,7 +1,7 @@
 """Follows docs/how-to/restore.md on several nodes, whose number has changed since the backup.
 
-The commands are those of the page. For each command of ``kubectl`` and Helm, the sandbox does what
-Kubernetes and a CSI driver would do. ``tests/e2e/test_restore.py`` runs the real ones on one pod.
+The commands are those of the page. For each command of ``kubectl``, the sandbox does what
+Kubernetes and a CSI driver would do. ``tests/e2e/test_restore.py`` runs the real kubectl.
 """
 
 import subprocess
@@ -29,14 +29,13 @@ ONLY_RECORD = """
 STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 kubectl() {
   case "$*" in
-    *volumeClaimTemplates*) echo data-couchdb;;
-    *release-name*) echo db;;
+    *volumeClaimTemplates*) echo data;;
     *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
-    *--dry-run*) ;;
+    *--dry-run*) seq -f couchdb-%g 0 2;;
     *) echo kubectl "$@" >&2;;
   esac
 }
-helm() { echo helm "$@" >&2; }
+export -f kubectl
 couchdiscover() { echo couchdiscover "$@" >&2; }
 """
 """Answers the queries whose output a block uses, and writes all other commands to stderr."""
@@ -56,7 +55,13 @@ class Operator:
     def follow(self, *starts: str) -> None:
         """Runs the blocks that begin with these words."""
         script = ONLY_RECORD + "".join(block_of(ROOT / PAGE, words) for words in starts)
-        ended = subprocess.run(["bash", "-ec", script], text=True, capture_output=True, check=True)
+        ended = subprocess.run(
+            ["bash", "-ec", script],
+            cwd=EXAMPLES / "restore",
+            text=True,
+            capture_output=True,
+            check=True,
+        )
         for program, *words in map(str.split, ended.stderr.splitlines()):
             if program == "couchdiscover":
                 self.couchdiscover(*words)
@@ -80,12 +85,8 @@ class Operator:
                     self._snapshots[snapshot["metadata"]["name"]] = volume
             case [*_, "create" | "apply", "-f", "volumes.yaml"]:
                 self._create_pvcs()
-            case ["delete", "statefulset", "couchdb", *_]:
-                sandbox.scale_with_claims(0)
-            case ["upgrade", *_, "--dry-run=client"]:
-                pass
-            case ["upgrade", "db", *options] if "replicas=3" in options:
-                sandbox.scale_with_claims(3)
+            case ["scale", "statefulset", "couchdb", replicas]:
+                sandbox.scale_with_claims(int(replicas.removeprefix("--replicas=")))
             case ["delete", "pvc", "--ignore-not-found", _, *pvcs]:
                 pods = (pvc.removeprefix("data-") for pvc in pvcs)
                 for pod in filter(sandbox.has_old_volume, pods):
@@ -101,7 +102,7 @@ class Operator:
                 self._run_job()
             case ["wait", *_] | [_, "copy", "wait" | "logs", *_]:
                 pass  # these commands only read
-            case ["label", *_] | [_, "copy", "apply", "-f", "networkpolicy.yaml", *_]:
+            case ["label" | "set", *_] | [_, "copy", "apply", "-f", "networkpolicy.yaml", *_]:
                 pass
             case _:
                 pytest.fail(f"This test does not know: {' '.join(words)}")
@@ -120,7 +121,7 @@ class Operator:
 
 
 @pytest.mark.runs(
-    PAGE, "kubectl create -f", "pvc=$(", "read_volumes", "couchdiscover adopt --statefulset"
+    PAGE, "kubectl create -f", "./replace-pvcs.sh", "couchdiscover adopt --statefulset"
 )
 @pytest.mark.runs(PAGE, "kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
 def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
@@ -133,7 +134,7 @@ def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -
     operator.couchdiscover(*add_a_pod)
     ask(sandbox, "couchdb-3", "/orders", "DELETE")
 
-    operator.follow("pvc=$(", "read_volumes", "couchdiscover adopt --statefulset")
+    operator.follow("./replace-pvcs.sh", "couchdiscover adopt --statefulset")
     assert_data_on(sandbox, 3)
     operator.couchdiscover(*add_a_pod)  # with its former PVC, it would repeat the deletion
     assert ask(sandbox, "couchdb-3", "/orders/d0")

@@ -26,6 +26,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 GUIDE = "docs/how-to/moving-data.md"
+SHARD_FILES = "docs/how-to/shard-files.md"
 REFERENCE = "docs/reference/scaling-reference.md"
 FIRST, SECOND = "couchdb-0", "couchdb-1"
 DOCUMENTS = 40
@@ -166,7 +167,7 @@ def test_ranges_are_split(real_sandbox: Make) -> None:
     assert_has_orders(sandbox)
 
 
-@pytest.mark.runs(GUIDE, "admin=", "file=", "user=", "left=", READ, CREATE_COPY)
+@pytest.mark.runs(SHARD_FILES, "admin=", "file=", "user=", "left=", READ, CREATE_COPY)
 def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make) -> None:
     """The file is on another pod than the one that receives the requests."""
     sandbox = form_cluster(real_sandbox(2))
@@ -205,11 +206,11 @@ def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make)
     assert not is_deleted_by(steps.save("nobody:wrong")), "saving has failed"
 
     copy = OldFile(sandbox, SECOND, path, "orders-copy")
-    keep_a_copy = steps.begin + block_of(ROOT / GUIDE, CREATE_COPY) + copy.begin + copy.save()
+    keep_a_copy = steps.begin + block_of(ROOT / SHARD_FILES, CREATE_COPY) + copy.begin + copy.save()
     assert paste(sandbox, keep_a_copy).code == 0
     assert is_deleted_by("missing | grep ^unwanted >line; mv line unwanted.txt", steps.save())
 
-    read = paste(sandbox, steps.begin + block_of(ROOT / GUIDE, READ)).out.splitlines()[-1]
+    read = paste(sandbox, steps.begin + block_of(ROOT / SHARD_FILES, READ)).out.splitlines()[-1]
     assert json.loads(read)["doc_count"] == 3
     assert {row["id"] for row in send("_all_docs")["rows"]} == {"edited", "a b/ü&?", "_design/app"}
     assert send_request(sandbox, FIRST, f"/{shop}/{odd_id}/note").text == "hello"
