@@ -22,6 +22,10 @@ data_template=${pvcs%%-"$statefulset"-0*}
 [[ " $templates " == *" $data_template "* && $pvcs == "$(seq -f "$data_template-$statefulset-%g" 0 $((pods - 1)))" ]] ||
   refuse "volumes.yaml must list $pods PVCs in order, named like ${templates%% *}-$statefulset-0, but lists: ${pvcs//$'\n'/, }."
 
+# Only the server notices a size such as 100GB. Its other objections are expected while the old PVCs exist.
+objections=$(kubectl create --dry-run=server -f volumes.yaml 2>&1 || true)
+! grep -E 'BadRequest|is invalid' <<<"$objections" >&2 || refuse "Kubernetes rejects volumes.yaml."
+
 (($(sort -u <<<"$snapshots" | wc -w) == pods)) || refuse "Each PVC in volumes.yaml needs a snapshot of its own."
 kubectl wait --for=jsonpath='{.status.readyToUse}'=true --timeout=10s volumesnapshot $snapshots ||
   refuse "The snapshots in volumes.yaml are missing or not ready."
@@ -31,14 +35,15 @@ obsolete_templates=$data_template
 if [[ $templates != "$data_template" && $index_template != none ]]; then
   [[ $index_template != "$data_template" && " $templates " == *" $index_template "* ]] ||
     refuse "The StatefulSet has several volumeClaimTemplates: $templates. Add the one for view indexes, or 'none', as the third argument."
-  obsolete_templates+=" $index_template"
+  obsolete_templates+="|$index_template"
 fi
 
 kubectl scale statefulset "$statefulset" --replicas=0
 kubectl wait statefulset "$statefulset" --for=jsonpath='{.status.replicas}'=0 --timeout=10m
-for template in $obsolete_templates; do
-  # This includes the PVCs of pods that were added after the backup, which could repeat newer deletions.
-  kubectl delete pvc --ignore-not-found --timeout=10m $(seq -f "$template-$statefulset-%g" 0 99)
-done
+# This includes the PVCs of pods that were added after the backup, which could repeat newer deletions.
+present=$(kubectl get pvc -o name)
+if obsolete=$(grep -E "/($obsolete_templates)-$statefulset-[0-9]+$" <<<"$present"); then
+  kubectl delete --timeout=10m $obsolete
+fi
 kubectl create -f volumes.yaml
 kubectl label -f volumes.yaml "couchdiscover/statefulset=$statefulset" # as on the chart's own PVCs

@@ -384,6 +384,7 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
     paste(sandbox, remove).runs[0].expect(3, "single")
 
     delete_newest_revision(Operator(sandbox, tmp_path), FIRST, "single")
+    wait_until(lambda: all("single" not in ask(sandbox, pod, "/_all_dbs") for pod in files), 60)
     put(sandbox, FIRST, "/single")
     for pod, path in files.items():
         save_and_delete_file(sandbox, pod, unquote(path).removeprefix("/_node/_local/"), "single")

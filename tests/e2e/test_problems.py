@@ -176,12 +176,11 @@ def remove_the_setting_for_one_copy(reader: Reader) -> None:
 @pytest.mark.runs(PROBLEMS, RESTART, WAIT_AND_READ)
 @pytest.mark.runs(RESTORE, ADOPT_IN_A_JOB)
 def test_remedies_that_restart_pods_keep_the_data(namespace: Namespace, reader: Reader) -> None:
-    reader.variables["COUCHDISCOVER_STATEFULSET"] = "couchdb"
     reader.follow(PROBLEMS, DEFINE_COUCH)
     namespace.create_credentials()
     for remedy in (correct_unreachable_names, undo_a_changed_name, remove_the_setting_for_one_copy):
         remedy(reader)
-        output = reader.filling_in(POD=SECOND, DATABASE="orders").follow(PROBLEMS, WAIT_AND_READ)
+        output = reader.filling_in(DATABASE="orders").follow(PROBLEMS, WAIT_AND_READ)
         assert '"doc_count":1,' in output
         assert [namespace.count_own_documents(pod, "orders") for pod in (FIRST, SECOND)] == [1, 1]
         namespace.assert_ready(2)

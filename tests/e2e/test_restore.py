@@ -112,7 +112,11 @@ def restore_in_place(reader: Reader) -> None:
 
     # Nothing is deleted if volumes.yaml names other PVCs or snapshots, or if the pods cannot stop.
     right = {"data-couchdb": "data-db-couchdb"}
-    for mistake in ({}, right | {"    name: couchdb-0": "    name: no-snapshot"}):
+    for mistake in (
+        {},
+        right | {"10Gi": "10GB"},
+        right | {"    name: couchdb-0": "    name: no-snapshot"},
+    ):
         fill_in("volumes.yaml", mistake)
         reader.fail(PAGE, REPLACE_PVCS)
     fill_in("volumes.yaml", right)

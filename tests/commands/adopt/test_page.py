@@ -30,6 +30,7 @@ STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 kubectl() {
   case "$*" in
     *volumeClaimTemplates*) echo data;;
+    "get pvc"*) seq -f pvc/data-couchdb-%g 0 3;;
     *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
     *--dry-run*) seq -f couchdb-%g 0 2;;
     *) echo kubectl "$@" >&2;;
@@ -87,8 +88,8 @@ class Operator:
                 self._create_pvcs()
             case ["scale", "statefulset", "couchdb", replicas]:
                 sandbox.scale_with_claims(int(replicas.removeprefix("--replicas=")))
-            case ["delete", "pvc", "--ignore-not-found", _, *pvcs]:
-                pods = (pvc.removeprefix("data-") for pvc in pvcs)
+            case ["delete", _, *pvcs]:
+                pods = (pvc.removeprefix("pvc/data-") for pvc in pvcs)
                 for pod in filter(sandbox.has_old_volume, pods):
                     sandbox.delete_claim(pod)
             case ["create", "namespace", name]:
