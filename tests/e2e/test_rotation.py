@@ -7,9 +7,9 @@ these commands could store an empty password, or stop all pods for nothing.
 import base64
 import os
 import re
-import select
-import socket
-from contextlib import suppress
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import CalledProcessError
@@ -22,13 +22,13 @@ from tests.support.kubectl import GET, LOG_IN, Namespace
 from tests.support.pages import block_of, run_block, run_commands
 
 PAGE = "docs/how-to/rotation.md"
-DEFINE_COUCH = "couch() ("
+FORWARD = "kubectl port-forward"
 READ_PASSWORD = "kubectl get secret"
 VERIFY = "couchdiscover run"
 NEW_PASSWORD = "password="
 RESTART = "kubectl rollout restart"
 SET_PASSWORD = "stored="
-ADD_ALICE = "couch db-couchdb-0"
+ADD_ALICE = "curl"
 KEEP_ALICE = "hash="
 DELETE_ALICE = "for node"
 FORGET_ALICE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
@@ -54,10 +54,23 @@ class Operator:
 
     def paste(self, *starts: str, **variables: str) -> str:
         """Runs blocks in one shell, so that they share their variables."""
-        commands = "".join(block_of(ROOT / PAGE, start) for start in (DEFINE_COUCH, *starts))
+        commands = "".join(block_of(ROOT / PAGE, start) for start in starts)
         output = run_commands(self.namespace, commands, **variables)
         print(output)
         return output
+
+    @contextmanager
+    def forwarding(self, pod: str = FIRST) -> Iterator[str]:
+        """Runs the port forward, as the second terminal does. Yields the value for ``ADMIN``."""
+        words = block_of(ROOT / PAGE, FORWARD).replace(FIRST, pod).split()
+        words.append(f"--namespace={self.namespace.name}")
+        with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as forward:
+            try:
+                assert forward.stdout
+                assert "Forwarding from" in forward.stdout.readline()
+                yield f"admin:{self.secret('COUCHDB_PASSWORD')}"
+            finally:
+                forward.terminate()
 
     def paste_with_failing(self, program: str, *starts: str, **variables: str) -> None:
         """Runs blocks while a program fails, and asserts that they change nothing."""
@@ -100,16 +113,6 @@ def basic(credentials: str) -> str:
     return f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}"
 
 
-def send_nothing_through_another_port_forward(operator: Operator) -> None:
-    """If kubectl fails because the port is taken, a request could reach another cluster."""
-    variables = {"ADMIN": "alice", "PREVIOUS": "her-password", "POD": "no-such-pod"}
-    with socket.create_server(("127.0.0.1", 15984)) as other:
-        operator.paste_with_failing("kubectl", ADD_ALICE, DELETE_ALICE, NEW_UUID, **variables)
-        with pytest.raises(CalledProcessError):
-            operator.paste(SET_PASSWORD, **variables)
-        assert select.select([other], [], [], 0)[0] == []
-
-
 def change_the_password(operator: Operator) -> None:
     previous = operator.secret("COUCHDB_PASSWORD")
     operator.paste_with_failing("openssl", NEW_PASSWORD)
@@ -125,13 +128,15 @@ def change_the_password(operator: Operator) -> None:
 
 def add_and_delete_an_administrator(operator: Operator) -> None:
     """Helm also shows here that it accepts the StatefulSet after `kubectl rollout restart`."""
-    operator.paste_with_failing("curl", ADD_ALICE, KEEP_ALICE)
-    operator.paste(ADD_ALICE, KEEP_ALICE)
+    with operator.forwarding() as admin:
+        operator.paste_with_failing("curl", ADD_ALICE, KEEP_ALICE, ADMIN=admin)
+        operator.paste(ADD_ALICE, KEEP_ALICE, ADMIN=admin)
     assert operator.accepting(basic(ALICE)) == [*PODS]
     operator.paste(FORGET_ALICE)
-    operator.paste_with_failing("jq", DELETE_ALICE)
-    operator.paste(DELETE_ALICE)
-    assert operator.paste(DELETE_ALICE).count("not_found") == len(PODS)
+    with operator.forwarding() as admin:
+        operator.paste_with_failing("jq", DELETE_ALICE, ADMIN=admin)
+        operator.paste(DELETE_ALICE, ADMIN=admin)
+        assert operator.paste(DELETE_ALICE, ADMIN=admin).count("not_found") == len(PODS)
     assert operator.accepting(basic(ALICE)) == []
 
 
@@ -153,8 +158,10 @@ def change_the_session_secret(operator: Operator) -> None:
 def change_the_uuid(operator: Operator) -> str:
     """Returns the new UUID."""
     previous = operator.namespace.ask(FIRST, "/")["uuid"]
-    operator.paste_with_failing("openssl", NEW_UUID)
-    operator.paste(NEW_UUID)
+    with operator.forwarding() as admin:
+        for program in ("openssl", "kubectl"):
+            operator.paste_with_failing(program, NEW_UUID, ADMIN=admin)
+        operator.paste(NEW_UUID, ADMIN=admin)
     (uuid,) = {operator.namespace.ask(pod, "/")["uuid"] for pod in PODS}
     assert uuid != previous
     return str(uuid)
@@ -164,9 +171,11 @@ def set_the_password_on_each_node(operator: Operator) -> None:
     """Leaving out the restart has the same effect as a ``local.d`` that survives it."""
     previous = operator.secret("COUCHDB_PASSWORD")
     operator.paste(NEW_PASSWORD)
-    operator.paste_with_failing("jq", SET_PASSWORD, ADMIN="admin", PREVIOUS=previous, POD=FIRST)
     for pod in PODS:
-        operator.paste(SET_PASSWORD, ADMIN="admin", PREVIOUS=previous, POD=pod)
+        with operator.forwarding(pod):
+            if pod == FIRST:  # later, the test could no longer log in to compare the settings
+                operator.paste_with_failing("jq", SET_PASSWORD, ADMIN=f"admin:{previous}")
+            operator.paste(SET_PASSWORD, ADMIN=f"admin:{previous}")
     operator.verify()
 
 
@@ -201,7 +210,7 @@ def lose_the_secret(operator: Operator) -> None:
 
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(
-    PAGE, DEFINE_COUCH, READ_PASSWORD, VERIFY, NEW_PASSWORD, RESTART, NEW_SECRET, NEW_COOKIE
+    PAGE, FORWARD, READ_PASSWORD, VERIFY, NEW_PASSWORD, RESTART, NEW_SECRET, NEW_COOKIE
 )
 @pytest.mark.runs(PAGE, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
 @pytest.mark.runs(PAGE, NEW_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
@@ -211,7 +220,6 @@ def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path:
     assert namespace.ask(FIRST, "/shop/order", "PUT", {"items": 7})["ok"]
     operator = Operator(namespace, tmp_path)
 
-    send_nothing_through_another_port_forward(operator)
     change_the_password(operator)
     add_and_delete_an_administrator(operator)
     change_the_session_secret(operator)
