@@ -40,11 +40,11 @@ def files(tmp_path: Path) -> Iterator[dict[str, TextIO]]:
         pytest.param("terminal", "file", Streams.SEPARATE, id="2> log"),
         pytest.param("file", "other file", Streams.SEPARATE, id="> result 2> log"),
         pytest.param("file", "pipe", Streams.SEPARATE, id="> result, in a container"),
+        pytest.param("pipe", "file", Streams.SEPARATE, id="2> log | grep"),
         pytest.param("memory", "pipe", Streams.SEPARATE, id="no file descriptor"),
         pytest.param("file", "file", Streams.MERGED, id="> all 2>&1"),
         pytest.param("pipe", "pipe", Streams.MERGED, id="2>&1 | less"),
         pytest.param("pipe", "other pipe", Streams.MERGED, id="in a container"),
-        pytest.param("pipe", "file", Streams.MERGED, id="2> log | less"),
     ],
 )
 def test_how_the_streams_reach_their_reader(
