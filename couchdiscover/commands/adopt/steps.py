@@ -51,7 +51,7 @@ class StartReplications(Step, frozen=True):
     """Starts the replications in replicator databases that have just become readable.
 
     CouchDB does not start them by itself, because the databases were unavailable when the nodes
-    started.
+    started (docs/design/moves-design.md#the-replicator).
     """
 
     key = "start_replications"

@@ -53,8 +53,8 @@ So every copy needs a redirect, and not only the source of the fill.
 QUORUM_RANGE = "ca58923f-ca58923f"
 """The hash (crc32) of ``_design/foo``, written as a range.
 
-CouchDB counts the copies of the range that contains this hash to decide how many responses any read
-or write in the database needs. The ID is hard-coded there (src/mem3/src/mem3.erl, ``n``).
+CouchDB derives the quorum of a whole database from the number of copies of the range that contains
+this hash (docs/design/moves-design.md#the-quorum-of-four-copies).
 """
 
 

@@ -3,7 +3,8 @@
 CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
 nodes, so listing the new node would expose its empty copy. Instead, we list a made-up node name,
 the *placeholder*, and use ``[mem3.redirects]`` on one existing copy, the *source*, to send its
-traffic to the new node, the *target*. We call this a *fill*, and its two copies a *transfer*.
+traffic to the new node, the *target* (docs/design/moves-design.md#the-placeholder). We call this a
+*fill*, and its two copies a *transfer*.
 
 The range's other copies also replicate to the placeholder, and need a real receiver too
 (``REDIRECTS`` in ``commands/move/internals.py`` says why). So they are redirected to the source,
