@@ -78,8 +78,8 @@ class Phase(IntEnum):
     """Once the new copy is complete, the old copy is removed from the shard map, which ends the
     move.
 
-    The old file stays on disk, and CouchDB replicates any late writes from it to the new copy. A
-    drain also verifies this, and copies whatever is missing (``Mover._verify_drain``).
+    The old file stays on disk, and CouchDB normally replicates late writes from it to the new copy.
+    A drain also verifies this, and copies whatever is missing (``Mover._verify_drain``).
     """
 
 
