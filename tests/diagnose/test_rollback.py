@@ -312,8 +312,11 @@ def follow(
             case ["kubectl", "get", "pod", name]:
                 if name not in sandbox.pods:
                     return False
-            case ["kubectl", "delete", pvc, name]:
-                assert (pvc, name) == (f"pvc/data-{pod}", f"pod/{pod}")
+            case ["kubectl", "delete", "pvc", pvc, "--wait=false"]:
+                assert pvc == f"data-{pod}"  # Kubernetes keeps it until the pod is gone
+            case ["kubectl", "delete", "pod", name]:
+                assert name == pod
+                assert "delete pvc" in block.partition(command)[0]
                 sandbox.stop(pod)
                 sandbox.lose_volume(pod)
                 sandbox.upgrade(pod, release)

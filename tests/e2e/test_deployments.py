@@ -21,7 +21,7 @@ from tests.support.deployments import (
     values_file,
     values_on,
 )
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, options_for, to_install
+from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed, options_for, to_install
 from tests.support.kubectl import Namespace
 from tests.support.waiting import wait_until
 
@@ -196,3 +196,24 @@ def test_three_nodes_keep_one_copy(
     for pod in PODS:
         assert len(namespace.ask(pod, "/orders/_all_docs")["rows"]) == len(documents)
     cluster.succeed("test", "db")
+
+
+def test_two_nodes_become_one_in_two_upgrades(
+    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
+) -> None:
+    """Follows docs/reference/scaling-reference.md#fewer-nodes-than-copies."""
+    cluster.succeed(*cluster.installation("replicas=2"))
+    documents = [{"_id": f"order{number}"} for number in range(60)]
+    assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
+    namespace.ask(PODS[1], "/orders/_bulk_docs", "POST", {"docs": documents})
+    upgrade = "upgrade", "db", str(to_install(CLUSTER_CHART)), "--reuse-values", "--timeout=30m"
+
+    uids = namespace.uids(*PODS[:2])
+    assert_failed(cluster.helm(*upgrade, "--set=replicas=1"), r"\[cluster\] n")
+    assert namespace.uids(*PODS[:2]) == uids
+
+    values = values_file(tmp_path, values_on(SCALING_REFERENCE, "COUCHDISCOVER_ALLOW_ONE_COPY"))
+    cluster.succeed(*upgrade, "--wait", values)
+    cluster.upgrade("replicas=1")
+    namespace.assert_data_on(FIRST, 1)
+    assert namespace.count_own_documents(FIRST, "orders") == len(documents)

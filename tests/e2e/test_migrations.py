@@ -242,7 +242,7 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         assert namespace.ask(first, f"/{database}", "PUT")["ok"]
 
 
-@pytest.mark.runs(COMPOSE, "docker compose", "kubectl create", "[", "helm install")
+@pytest.mark.runs(COMPOSE, "! ls", "kubectl create", "[", "helm install")
 def test_a_cluster_from_compose(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -268,7 +268,11 @@ def test_a_cluster_from_compose(
         "DATABASE": "notes",
     }
     reader.follow(ONE_TO_THREE, "kubectl create secret generic db-")
-    reader.follow(COMPOSE, "docker compose")
+    Path("data-1").mkdir()  # from an earlier attempt
+    assert reader.fail(COMPOSE, "! ls") == "data-1\n"
+    assert namespace.ask("couchdb0", "/notes")["doc_count"] == NOTES
+    Path("data-1").rmdir()
+    reader.follow(COMPOSE, "! ls")
     reader.fail(COMPOSE, "kubectl create", FAILING="cp data-1")
     reader.follow(COMPOSE, "[")
     assert namespace.get("pvc")["items"] == []

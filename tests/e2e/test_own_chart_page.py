@@ -6,11 +6,15 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.deployments import values_file
 from tests.support.helm import CHART, OFFICIAL_CHART, Release
 from tests.support.kubectl import Namespace
 from tests.support.terminal import Terminal
 
 PAGE = "docs/how-to/own-chart.md"
+INSTALL = "helm upgrade --install"
+SCALE = "helm upgrade db"
+FIRST, SECOND = "db-couchdb-0", "db-couchdb-1"
 
 
 def copy_parent_chart(release: Release, folder: Path) -> None:
@@ -35,15 +39,40 @@ def copy_parent_chart(release: Release, folder: Path) -> None:
     (folder / "values.yaml").write_text(yaml.safe_dump(values))
 
 
-@pytest.mark.runs(PAGE, "kubectl get pvc", "helm dependency update", "helm upgrade")
-def test_the_steps(namespace: Namespace, release: Release, tmp_path: Path) -> None:
+def install_the_official_chart_alone(release: Release, parent: Path) -> None:
+    """Installs it with the parent chart's values for it, but with its own generated Secret."""
+    values = yaml.safe_load((parent / "values.yaml").read_text())["couchdb"]
+    options = values_file(parent.parent, values | {"createAdminSecret": True})
+    ended = release.helm("install", "db", str(OFFICIAL_CHART), "--wait", options)
+    assert ended.returncode == 0, ended.stdout
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.runs(PAGE, "kubectl get pvc", "helm dependency update", INSTALL, SCALE)
+def test_a_running_release_gets_a_parent_chart_and_grows(
+    namespace: Namespace, release: Release, tmp_path: Path
+) -> None:
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
     (terminal.folder / "charts").unlink()  # Helm puts the dependencies there
     copy_parent_chart(release, terminal.folder)
+    install_the_official_chart_alone(release, terminal.folder)
+    assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
+    assert namespace.ask(FIRST, "/orders/first", "PUT", {"items": 7})["ok"]
+    secret = namespace.get("secret", "db-couchdb")["data"]
 
-    assert "--replicas=1" in terminal.follow(PAGE, "helm dependency update")
-    assert "The write test passed" in terminal.follow(PAGE, "helm upgrade")
+    names = {" -n prod": "", "couchdb/couchdb": str(OFFICIAL_CHART), " --version YOURS": ""}
+    terminal.follow("docs/how-to/existing-cluster.md", "kubectl annotate", names)
     volumes = terminal.follow(PAGE, "kubectl get pvc")
     assert "database-storage-db-couchdb-0" in volumes
     assert '"whenScaled":"Retain"' in volumes
+    assert "--replicas=1" in terminal.follow(PAGE, "helm dependency update")
+    assert "The write test passed" in terminal.follow(PAGE, INSTALL)
+    assert namespace.get("secret", "db-couchdb")["data"] == secret
+
+    terminal.follow(PAGE, SCALE, {"=4": "=2"})
+    assert [namespace.count_own_documents(pod, "orders") for pod in (FIRST, SECOND)] == [1, 1]
+    uids = namespace.uids(FIRST, SECOND)
+    assert "[cluster] n" in terminal.fail(PAGE, SCALE, {"=4": "=1"})  # the drain hook refuses
+    assert namespace.uids(FIRST, SECOND) == uids
+    assert namespace.ask(SECOND, "/orders/first")["items"] == 7

@@ -221,12 +221,14 @@ def clone_and_rename_its_node(reader: Reader) -> None:
 def rename_the_release(reader: Reader) -> None:
     namespace = reader.namespace
     uuid, uids = namespace.ask(POD, "/")["uuid"], namespace.uids(POD)
-    reader.fail(PAGE, "helm get values", FAILING="create -f")
+    reader.fail(PAGE, "values=$(helm", FAILING="create -f")
     reader.fail(PAGE, "./rename-pvcs.sh")  # the old pod still runs
     assert namespace.uids(POD) == uids
     assert [pvc["metadata"]["name"] for pvc in namespace.get("pvc")["items"]] == [PVC]
 
-    reader.follow(PAGE, "helm get values")
+    reader.follow(PAGE, "values=$(helm")
+    reader.fail(PAGE, "values=$(helm")  # the release is gone, so the file has the only values
+    assert "couchdiscover:" in Path("my-values.yaml").read_text()
     reader.fail(PAGE, "./rename-pvcs.sh", FAILING="claimRef")
     assert namespace.get("pvc", PVC)["status"]["phase"] == "Bound"
     # The old release's documented clean-up must not take anything from the new one.
@@ -240,7 +242,7 @@ def rename_the_release(reader: Reader) -> None:
 @pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", REPLACE_PVCS, ADOPT)
 @pytest.mark.runs(PAGE, FORGET_CHECKPOINTS, "kubectl create namespace", "ini=", CREATE_CLONE)
 @pytest.mark.runs(PAGE, "kubectl get volumesnapshotcontent", WAIT_FOR_JOB, PRINT_PASSWORD)
-@pytest.mark.runs(PAGE, ADOPT_NAMES, DELETE_CLONE, "helm get values", "./rename-pvcs.sh")
+@pytest.mark.runs(PAGE, ADOPT_NAMES, DELETE_CLONE, "values=$(helm", "./rename-pvcs.sh")
 def test_a_backup_is_restored_cloned_and_renamed(reader: Reader, cluster: ClusterRelease) -> None:
     cluster.succeed(*cluster.installation("replicas=1"))
     write_orders(reader)

@@ -109,6 +109,12 @@ def replace_the_volumes(namespace: Namespace, old: str) -> None:
     paste(namespace, PREPARE_VOLUMES, OLD_IMAGE=old)
     assert namespace.uids(*PODS) == uids
 
+    # If the PVC stays, a new pod would start the old release on the newer files.
+    other_name = block_of(ROOT / PAGE, REPLACE_VOLUME).replace("data-", "database-storage-")
+    with pytest.raises(CalledProcessError):
+        run_commands(namespace, other_name, POD=LAST)
+    assert namespace.uids(*PODS) == uids
+
     paste(namespace, REPLACE_VOLUME, POD=LAST)
     with pytest.raises(CalledProcessError):  # the first pod still has its volume
         paste(namespace, RESET_STRATEGY)

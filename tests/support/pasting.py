@@ -67,10 +67,11 @@ def paste(sandbox: Sandbox, commands: str) -> Pasted:
         try:
             for program, *words in map(shlex.split, calls):
                 if program == "kubectl":
-                    _kubectl(sandbox, words)
+                    code = _kubectl(sandbox, words)
                 else:
                     pasted.runs.append(run(sandbox, *words))
-                ours.sendall(b"%d\n" % (0 if program == "kubectl" else pasted.runs[-1].code))
+                    code = pasted.runs[-1].code
+                ours.sendall(b"%d\n" % code)
         except BaseException:
             shell.kill()
             raise
@@ -78,7 +79,8 @@ def paste(sandbox: Sandbox, commands: str) -> Pasted:
     return pasted
 
 
-def _kubectl(sandbox: Sandbox, words: list[str]) -> None:
+def _kubectl(sandbox: Sandbox, words: list[str]) -> int:
+    """Returns the exit code. Deleting the PVC of a pod that still exists raises an error."""
     match words:
         case ["delete", "pvc", pvc]:
             sandbox.delete_claim(pvc.removeprefix("data-"))
@@ -86,6 +88,7 @@ def _kubectl(sandbox: Sandbox, words: list[str]) -> None:
             spec = json.loads(patch)["spec"]
             number_pods(sandbox, spec["ordinals"]["start"], spec["replicas"])
         case ["wait", "--for=delete", pod, *_]:
-            assert pod.removeprefix("pod/") not in sandbox.existing
+            return int(pod.removeprefix("pod/") in sandbox.existing)
         case _:
             raise AssertionError(f"no stand-in for kubectl {words}")
+    return 0

@@ -82,7 +82,7 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance", WITHOUT_FEED)
-@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
+@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pod=", VERIFY)
 def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
     sandbox = with_orders(newest_or_real, 3)
     put(sandbox, FIRST, "/_global_changes")
@@ -106,11 +106,16 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
     assert send_request(sandbox, FIRST, "/_global_changes").ok
 
     follow(sandbox, PLAN_DOWN, code=3)
-    down = block_of(ROOT / GUIDE, DOWN) + block_of(ROOT / GUIDE, "pvc=")
-    down = down.replace("scale-down.txt", str(tmp_path / "scale-down.txt"))
-    # The stand-in for kubectl would raise an error for the PVC of a pod that still exists.
-    assert paste(sandbox, down.replace("--replicas 3", "--replicas 2")).runs[0].code == 6
+    down, delete_pvc = (
+        block_of(ROOT / GUIDE, start).replace("scale-down.txt", str(tmp_path / "scale-down.txt"))
+        for start in (DOWN, "pod=")
+    )
+    refused = paste(sandbox, down.replace("--replicas 3", "--replicas 2") + delete_pvc)
+    assert refused.runs[0].code == 6
     assert paste(sandbox, down).code == 0
+    assert paste(sandbox, delete_pvc.replace(str(tmp_path), "elsewhere")).code != 0
+    assert sandbox.has_old_volume("couchdb-3")
+    assert paste(sandbox, delete_pvc).code == 0
     assert not sandbox.has_old_volume("couchdb-3")
     follow(sandbox, VERIFY)
     assert_has_orders(sandbox)
