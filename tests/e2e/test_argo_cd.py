@@ -27,6 +27,8 @@ MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
 
 PAGE = "docs/how-to/gitops.md"
 RESULT = "kubectl -n couchdb logs job/db-couchdiscover-after"
+PASSWORD = "kubectl -n couchdb get secret"
+UNUSED = "kubectl -n couchdb logs job/db-couchdiscover-before"
 HOOK_LOG = "argocd app logs"
 SYNC = "argocd app sync"
 END_SYNC = "argocd app terminate-op db    #"
@@ -78,10 +80,12 @@ def is_cordoned(namespace: Namespace, pod: str) -> bool:
     return bool(namespace.ask(FIRST, f"/_node/_local/_nodes/{name}").get("decom"))
 
 
-@pytest.mark.runs(PAGE, "kubectl apply", "argocd app get", RESULT, SYNC, END_SYNC)
+@pytest.mark.runs(PAGE, "kubectl apply", "argocd app get", RESULT, PASSWORD, SYNC, END_SYNC)
 def test_a_second_sync_and_a_wrong_image(app: Application) -> None:
     namespace, image = app.namespace, app.values["image"]
     before = identity(namespace), namespace.uids(*STAYING)
+    is_the_password = app.follow(PASSWORD) == namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
+    assert is_the_password
     with writing_client(namespace, FIRST, SERVICE):
         app.follow(SYNC)
         assert "The cluster is ready" in app.follow(RESULT)
@@ -96,7 +100,7 @@ def test_a_second_sync_and_a_wrong_image(app: Application) -> None:
     namespace.assert_data_on(FIRST, 3)
 
 
-@pytest.mark.runs(PAGE, HOOK_LOG, SYNC, REPLACE_SYNC, RUN_CRON_JOB, FIND_POD)
+@pytest.mark.runs(PAGE, HOOK_LOG, SYNC, REPLACE_SYNC, RUN_CRON_JOB, FIND_POD, UNUSED)
 def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
     """One history, because each part needs the result of the part before."""
     namespace = app.namespace
@@ -107,6 +111,7 @@ def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
         take_back_a_failed_scale_down(app)
         take_back_a_running_scale_down(app)
         app.sync_to("Succeeded", replicas=3)
+        assert f"unused PVCs: data-{LAST}." in app.follow(UNUSED)
         namespace.assert_data_on(FIRST, 3)
         assert namespace.uids(*STAYING) == uids
         delete_and_create(app)

@@ -32,7 +32,7 @@ def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
     """The drain has named the PVC as unused, but Helm has not removed its pod."""
     reader.fail(PAGE, "couchdiscover scale", HELM_DRIVER="invalid")
     assert "database-storage-db-couchdb-3" in Path("scale-down.txt").read_text()
-    reader.fail(SCALING, "pod=")
+    reader.fail(SCALING, "pvc=")
     pvc = reader.namespace.get("pvc", "database-storage-db-couchdb-3")
     assert "deletionTimestamp" not in pvc["metadata"]
 
@@ -50,7 +50,7 @@ def test_the_release_keeps_its_secret_and_data(
         "IMAGE": f"{cluster.image} --set 'cronJob.schedule=0 0 29 2 *'",
         "couchdb/couchdb": str(OFFICIAL_CHART),
         " --version YOURS": "",
-        "couchdb-3; pvc=data-": "db-couchdb-3; pvc=database-storage-",
+        "data-couchdb-3": "database-storage-db-couchdb-3",
     }
     install_official_chart(cluster)
     assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
@@ -71,12 +71,12 @@ def test_the_release_keeps_its_secret_and_data(
             pods = namespace.get("statefulset", "db-couchdb")["spec"]["replicas"]
             reader.fail(PAGE, "couchdiscover scale", COUCHDISCOVER_STATEFULSET="misspelled")
             assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == pods
-            reader.fail(SCALING, "pod=")  # no scale-down has named the PVC yet
+            reader.fail(SCALING, "pvc=")  # no scale-down has named the PVC yet
             if size < pods:
                 assert_a_failed_upgrade_keeps_the_pvc(reader)
             reader.follow(PAGE, "couchdiscover scale")
             namespace.assert_data_on(FIRST, size)
-        reader.follow(SCALING, "pod=")
+        reader.follow(SCALING, "pvc=")
         reader.follow(PAGE, "helm uninstall")
     assert [item["kind"] for item in namespace.get("pvc,cronjobs")["items"]] == [
         "PersistentVolumeClaim"

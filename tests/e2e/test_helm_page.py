@@ -25,7 +25,7 @@ SCALE_UP = "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h -
 SCALE_DOWN = "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=3"
 JOIN_LOG = "kubectl logs --follow job/db-couchdiscover-after"
 DRAIN_LOG = "kubectl logs --follow job/db-couchdiscover-before"
-DELETE_PVC = "pod=db-couchdb-3"
+DELETE_PVC = "pvc=data-db-couchdb-3"
 SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h --set config"
 REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
@@ -77,7 +77,6 @@ def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
 
     terminal.follow(PAGE, SCALE_DOWN)
     assert "It is safe to remove these pods" in terminal.follow(PAGE, DRAIN_LOG)
-    namespace.wait_for_no_pods("statefulset.kubernetes.io/pod-name=db-couchdb-3")
 
     # As if a pod had been removed without a drain: it is gone, but the log does not list its PVC.
     claim = namespace.get("pvc", "data-db-couchdb-3")

@@ -67,7 +67,8 @@ def test_a_running_release_gets_a_parent_chart_and_grows(
     assert "database-storage-db-couchdb-0" in volumes
     assert '"whenScaled":"Retain"' in volumes
     assert "--replicas=1" in terminal.follow(PAGE, "helm dependency update")
-    assert "The write test passed" in terminal.follow(PAGE, INSTALL)
+    with_values = {"--timeout 1h": "--timeout 1h --values values.yaml"}
+    assert "The write test passed" in terminal.follow(PAGE, INSTALL, with_values)
     assert namespace.get("secret", "db-couchdb")["data"] == secret
 
     terminal.follow(PAGE, SCALE, {"=4": "=2"})

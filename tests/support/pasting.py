@@ -2,7 +2,8 @@
 
 ``couchdiscover`` and ``kubectl`` are shell functions that hand their arguments to the test's own
 process, and wait for an exit code. So the command skips its waits on simulated nodes, as with
-``run``, and a stand-in for kubectl can change the sandbox. Neither prints anything to the shell.
+``run``, and a stand-in for kubectl can change the sandbox. The shell sees no output of
+couchdiscover, and at most one line of kubectl.
 """
 
 import json
@@ -23,7 +24,8 @@ from tests.support.scaling import number_pods
 FUNCTIONS = r"""
 call() {
   { printf '%q ' "$@"; echo; } >&"$CALLS"
-  read -r code <&"$CALLS"
+  read -r code output <&"$CALLS"
+  [[ -z $output ]] || echo "$output"
   return "$code"
 }
 couchdiscover() { call couchdiscover "$@"; }
@@ -67,11 +69,11 @@ def paste(sandbox: Sandbox, commands: str) -> Pasted:
         try:
             for program, *words in map(shlex.split, calls):
                 if program == "kubectl":
-                    code = _kubectl(sandbox, words)
+                    reply = f"0 {_kubectl(sandbox, words)}"
                 else:
                     pasted.runs.append(run(sandbox, *words))
-                    code = pasted.runs[-1].code
-                ours.sendall(b"%d\n" % code)
+                    reply = str(pasted.runs[-1].code)
+                ours.sendall(f"{reply}\n".encode())
         except BaseException:
             shell.kill()
             raise
@@ -79,16 +81,19 @@ def paste(sandbox: Sandbox, commands: str) -> Pasted:
     return pasted
 
 
-def _kubectl(sandbox: Sandbox, words: list[str]) -> int:
-    """Returns the exit code. Deleting the PVC of a pod that still exists raises an error."""
+def _kubectl(sandbox: Sandbox, words: list[str]) -> str:
+    """Returns the line of the output that the pages look for, if there is one."""
     match words:
+        case ["describe", "pvc", pvc]:
+            pod = pvc.removeprefix("data-")
+            return f"Used By: {pod if pod in sandbox.existing else '<none>'}"
         case ["delete", "pvc", pvc]:
             sandbox.delete_claim(pvc.removeprefix("data-"))
         case ["patch", "statefulset", "couchdb", "--patch", patch]:
             spec = json.loads(patch)["spec"]
             number_pods(sandbox, spec["ordinals"]["start"], spec["replicas"])
         case ["wait", "--for=delete", pod, *_]:
-            return int(pod.removeprefix("pod/") in sandbox.existing)
+            assert pod.removeprefix("pod/") not in sandbox.existing
         case _:
             raise AssertionError(f"no stand-in for kubectl {words}")
-    return 0
+    return ""

@@ -82,7 +82,7 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance", WITHOUT_FEED)
-@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pod=", VERIFY)
+@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
 def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
     sandbox = with_orders(newest_or_real, 3)
     put(sandbox, FIRST, "/_global_changes")
@@ -108,7 +108,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
     follow(sandbox, PLAN_DOWN, code=3)
     down, delete_pvc = (
         block_of(ROOT / GUIDE, start).replace("scale-down.txt", str(tmp_path / "scale-down.txt"))
-        for start in (DOWN, "pod=")
+        for start in (DOWN, "pvc=")
     )
     refused = paste(sandbox, down.replace("--replicas 3", "--replicas 2") + delete_pvc)
     assert refused.runs[0].code == 6
