@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Stops a StatefulSet, DELETES ITS DATA, and creates the PVCs in ./volumes.yaml, in kubectl's current namespace:
+# Stops a StatefulSet, TAKES ITS DATA AWAY, and creates the PVCs in ./volumes.yaml:
 #
-#   replace-pvcs.sh STATEFULSET PODS [INDEX_TEMPLATE | none]
+#   replace-pvcs.sh NAMESPACE/STATEFULSET PODS [INDEX_TEMPLATE | none]
 #
+# NAMESPACE must be kubectl's current namespace, because the commands after this script use that one, too.
 # PODS is the number of pods in the backup. If the StatefulSet has several volumeClaimTemplates, INDEX_TEMPLATE names
 # the one for view indexes, whose PVCs are deleted too. The script changes nothing until its checks have passed, stops
 # at the first failure, and can be run again. It starts no pod. See docs/how-to/restore.md#restore-in-place.
@@ -11,8 +12,10 @@ set -euo pipefail
 refuse() { echo "$1 Nothing was changed." >&2; exit 1; }
 read_volumes() { kubectl create --dry-run=client -f volumes.yaml -o jsonpath="{$1}{'\n'}"; }
 
-[[ -n ${1:-} && ${2:-} == [1-9]*([0-9]) ]] || refuse "Usage: $0 STATEFULSET PODS [INDEX_TEMPLATE | none]."
-statefulset=$1 pods=$2 index_template=${3:-}
+[[ ${1:-} == ?*/?* && ${2:-} == [1-9]*([0-9]) ]] || refuse "Usage: $0 NAMESPACE/STATEFULSET PODS [INDEX_TEMPLATE | none]."
+namespace=${1%/*} statefulset=${1#*/} pods=$2 index_template=${3:-}
+current=$(kubectl get statefulset "$statefulset" -o jsonpath='{.metadata.namespace}')
+[[ $current == "$namespace" ]] || refuse "kubectl's current namespace is $current, not $namespace."
 templates=$(kubectl get statefulset "$statefulset" -o jsonpath='{.spec.volumeClaimTemplates[*].metadata.name}')
 pvcs=$(read_volumes .metadata.name)
 snapshots=$(read_volumes .spec.dataSource.name)
@@ -38,12 +41,18 @@ if [[ $templates != "$data_template" && $index_template != none ]]; then
   obsolete_templates+="|$index_template"
 fi
 
-kubectl scale statefulset "$statefulset" --replicas=0
-kubectl wait statefulset "$statefulset" --for=jsonpath='{.status.replicas}'=0 --timeout=10m
 # This includes the PVCs of pods that were added after the backup, which could repeat newer deletions.
 present=$(kubectl get pvc -o name)
-if obsolete=$(grep -E "/($obsolete_templates)-$statefulset-[0-9]+$" <<<"$present"); then
-  kubectl delete --timeout=10m $obsolete
-fi
+obsolete=$(grep -E "/($obsolete_templates)-$statefulset-[0-9]+$" <<<"$present" || true)
+
+# Some storage systems delete a volume's snapshots with it (longhorn/longhorn#4083), so the volumes outlive their PVCs.
+for pvc in $obsolete; do
+  volume=$(kubectl get "$pvc" -o jsonpath='{.spec.volumeName}')
+  [[ -z $volume ]] || kubectl patch pv "$volume" --patch '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
+done
+
+kubectl scale statefulset "$statefulset" --replicas=0
+kubectl wait statefulset "$statefulset" --for=jsonpath='{.status.replicas}'=0 --timeout=10m
+[[ -z $obsolete ]] || kubectl delete --ignore-not-found --timeout=10m $obsolete
 kubectl create -f volumes.yaml
 kubectl label -f volumes.yaml "couchdiscover/statefulset=$statefulset" # as on the chart's own PVCs

@@ -30,7 +30,7 @@ def install_official_chart(cluster: ClusterRelease) -> None:
 
 def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
     """The drain has named the PVC as unused, but Helm has not removed its pod."""
-    reader.fail(PAGE, "couchdiscover scale", HELM_DRIVER="invalid")
+    reader.fail(PAGE, "size=", HELM_DRIVER="invalid")
     assert "database-storage-db-couchdb-3" in Path("scale-down.txt").read_text()
     reader.fail(SCALING, "pvc=")
     pvc = reader.namespace.get("pvc", "database-storage-db-couchdb-3")
@@ -39,13 +39,11 @@ def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
 
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(PAGE, "couchdiscover check", "helm install", "kubectl logs", "kubectl get pvc")
-@pytest.mark.runs(PAGE, "kubectl annotate", "export", "couchdiscover scale", "helm uninstall")
+@pytest.mark.runs(PAGE, "kubectl annotate", "couchdiscover scale", "size=", "helm uninstall")
 def test_the_release_keeps_its_secret_and_data(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
     reader.replacements = {
-        " -n prod": "",
-        "=prod": f"={namespace.name}",
         # A scheduled run would push the test's own Job out of the CronJob's history.
         "IMAGE": f"{cluster.image} --set 'cronJob.schedule=0 0 29 2 *'",
         "couchdb/couchdb": str(OFFICIAL_CHART),
@@ -63,18 +61,19 @@ def test_the_release_keeps_its_secret_and_data(
     assert namespace.get("secret", "db-couchdb")["data"] == secret
     reader.follow(PAGE, "kubectl annotate")
 
-    reader.variables["COUCHDISCOVER_STATEFULSET"] = "db-couchdb"
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
-        assert "--phase before" in reader.fail(PAGE, "export")  # a dry run exits with 3
+        assert "--phase before" in reader.fail(
+            PAGE, "couchdiscover scale"
+        )  # a dry run exits with 3
         for size in (4, 3):
-            reader.replacements |= {"replicas 5": f"replicas {size}", "Size=5": f"Size={size}"}
+            reader.replacements["size=5"] = f"size={size}"
             pods = namespace.get("statefulset", "db-couchdb")["spec"]["replicas"]
-            reader.fail(PAGE, "couchdiscover scale", COUCHDISCOVER_STATEFULSET="misspelled")
+            reader.fail(PAGE, "size=", COUCHDISCOVER_CONTAINER="misspelled")
             assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == pods
             reader.fail(SCALING, "pvc=")  # no scale-down has named the PVC yet
             if size < pods:
                 assert_a_failed_upgrade_keeps_the_pvc(reader)
-            reader.follow(PAGE, "couchdiscover scale")
+            reader.follow(PAGE, "size=")
             namespace.assert_data_on(FIRST, size)
         reader.follow(SCALING, "pvc=")
         reader.follow(PAGE, "helm uninstall")

@@ -31,10 +31,11 @@ REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
 ENLARGE = "kubectl patch"
 STOP = "kubectl scale statefulset/db-couchdb --replicas=0"
-START = "kubectl scale statefulset/db-couchdb --replicas=3"
+START = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h\n"
 ROLL_BACK = "helm rollback"
-UNINSTALL = "helm uninstall db\n"
-DELETE_ALL = "helm uninstall db --wait"
+UNINSTALL = "values="
+COME_BACK = "helm install"
+DELETE_ALL = "kubectl wait --for=delete statefulset"
 REMOVE_UNREAD = "unread="
 
 
@@ -110,7 +111,8 @@ def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
 
 
 @pytest.mark.runs(PAGE, INSTALL, "kubectl get pods", "helm test", "kubectl get secret")
-@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK, UNINSTALL, DELETE_ALL)
+@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK)
+@pytest.mark.runs(PAGE, UNINSTALL, COME_BACK, DELETE_ALL)
 @pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
 def test_the_life_of_one_node(
     namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
@@ -118,7 +120,7 @@ def test_the_life_of_one_node(
     """One history, because each installation is expensive."""
     install(terminal, namespace, *cluster.values, "replicas=1")
     look_at_the_cluster(terminal, namespace)
-    uninstall_and_come_back(terminal, namespace, cluster)
+    uninstall_and_come_back(terminal, namespace)
     stop_and_start(terminal, namespace)  # first, to show that the later upgrades have no conflict
     set_and_remove_a_setting(terminal, namespace)
     resolve_a_conflict(terminal, namespace, cluster)
@@ -143,19 +145,22 @@ def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
     namespace.wait_for_job(job).expect(0)
 
 
-def uninstall_and_come_back(
-    terminal: Terminal, namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def uninstall_and_come_back(terminal: Terminal, namespace: Namespace) -> None:
+    terminal.fail(PAGE, UNINSTALL, {">db-values": ">no-folder/db-values"})
+    assert_data(namespace)
     terminal.follow(PAGE, UNINSTALL)
     namespace.wait_for_no_pods()
-    cluster.succeed(*cluster.installation("replicas=1"))
+    terminal.fail(PAGE, UNINSTALL)  # a second paste must not empty the file
+    terminal.follow(PAGE, COME_BACK)
+    assert namespace.pods() == [FIRST]
     assert_data(namespace)
 
 
 def stop_and_start(terminal: Terminal, namespace: Namespace) -> None:
     terminal.follow(PAGE, STOP)
     namespace.wait_for_no_pods()
-    terminal.follow(PAGE, START, {"--replicas=3": "--replicas=1"})
+    terminal.follow(PAGE, START)
+    assert "The cluster is ready" in terminal.follow(PAGE, JOIN_LOG)
     assert_data(namespace)
 
 
@@ -211,15 +216,16 @@ def end_a_pending_rollback(
 
 def delete_for_good(terminal: Terminal, namespace: Namespace) -> None:
     claim, credentials = f"data-{FIRST}", {"db-couchdb", "db-couchdb-uuid"}
-    terminal.fail(PAGE, DELETE_ALL, {"uninstall db": "uninstall mistyped"})
+    terminal.fail(PAGE, DELETE_ALL)  # the release is still installed
     assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")
     assert_data(namespace)
 
+    terminal.follow(PAGE, UNINSTALL)
     terminal.fail(PAGE, DELETE_ALL, {"data-db-couchdb": "data-mistyped"})
     assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")
 
     # A PVC that was restored from a snapshot can lack the chart's label.
     namespace.kubectl("label", "pvc", claim, "couchdiscover/statefulset-")
-    terminal.follow(PAGE, DELETE_ALL, {"helm uninstall db --wait &&\n": ""})
+    terminal.follow(PAGE, DELETE_ALL)
     kinds = "pvc,secrets,configmaps,jobs,pods,roles,rolebindings,serviceaccounts"
     assert {name for name in live_names(namespace, kinds) if "db-" in name} == set()

@@ -197,7 +197,8 @@ def test_one_node_of_the_official_chart_becomes_three(
     before = [read_as_client(other_namespace, namespace, login) for login in logins]
     reader.fail(OFFICIAL, START_OVER)  # the release is still the old one
     assert read_as_client(other_namespace, namespace, logins[0]) == before[0]
-    reader.follow(OFFICIAL, "volumes=", RENAME_PVCS, NODES="1")
+    reader.variables["NODES"] = "1"
+    reader.follow(OFFICIAL, "volumes=", RENAME_PVCS)
 
     Path("my-values.yaml").write_text(yaml.safe_dump(values | {"storage": {"subPath": "wrong"}}))
     reader.fail(OFFICIAL, "helm install", COUCHDISCOVER_TIMEOUT="20s")

@@ -61,7 +61,7 @@ def test_a_running_release_gets_a_parent_chart_and_grows(
     assert namespace.ask(FIRST, "/orders/first", "PUT", {"items": 7})["ok"]
     secret = namespace.get("secret", "db-couchdb")["data"]
 
-    names = {" -n prod": "", "couchdb/couchdb": str(OFFICIAL_CHART), " --version YOURS": ""}
+    names = {"couchdb/couchdb": str(OFFICIAL_CHART), " --version YOURS": ""}
     terminal.follow("docs/how-to/existing-cluster.md", "kubectl annotate", names)
     volumes = terminal.follow(PAGE, "kubectl get pvc")
     assert "database-storage-db-couchdb-0" in volumes

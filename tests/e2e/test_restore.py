@@ -121,12 +121,19 @@ def restore_in_place(reader: Reader) -> None:
         reader.fail(PAGE, REPLACE_PVCS)
     fill_in("volumes.yaml", right)
     reader.fail(PAGE, REPLACE_PVCS, PODS="2")
+    reader.fail(PAGE, REPLACE_PVCS, NAMESPACE="another")
+    reader.fail(PAGE, REPLACE_PVCS, FAILING="patch pv")
+    # As a provisioner would set it. The script must keep the volume, and its snapshots with it.
+    volume = namespace.get("pvc", PVC)["spec"]["volumeName"]
+    policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
+    namespace.kubectl("patch", "pv", volume, "--patch", policy)
     reader.fail(PAGE, REPLACE_PVCS, FAILING="scale statefulset")
     assert (namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]) == before
 
     # Without the restored PVCs, no pod may start. The same block can then be pasted again.
     reader.fail(PAGE, REPLACE_PVCS, FAILING="create -f volumes.yaml")
     assert (namespace.pods(), namespace.get("pvc")["items"]) == ([], [])
+    assert namespace.get("pv", volume)["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
 
     # A driver that leaves the volume empty makes no command fail. Only the numbers show it.
     reader.follow(PAGE, REPLACE_PVCS, ADOPT, AFTER_CREATING="")

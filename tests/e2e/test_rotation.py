@@ -25,7 +25,7 @@ PAGE = "docs/how-to/rotation.md"
 FORWARD = "kubectl port-forward"
 READ_PASSWORD = "kubectl get secret"
 VERIFY = "couchdiscover run"
-NEW_PASSWORD = "password="
+NEW_PASSWORD = "couchdiscover check"
 RESTART = "kubectl rollout restart"
 SET_PASSWORD = "stored="
 ADD_ALICE = "curl"
@@ -116,6 +116,7 @@ def basic(credentials: str) -> str:
 def change_the_password(operator: Operator) -> None:
     previous = operator.secret("COUCHDB_PASSWORD")
     operator.paste_with_failing("openssl", NEW_PASSWORD)
+    operator.paste(NEW_PASSWORD)  # a second paste must not overwrite the password in use
     operator.paste(NEW_PASSWORD, RESTART)
     operator.verify()
     is_the_password = run_block(operator.namespace, ROOT / PAGE, READ_PASSWORD) == operator.secret(

@@ -26,10 +26,12 @@ CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
 WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
 
 ONLY_RECORD = """
-STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
+NAMESPACE=default STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 kubectl() {
   case "$*" in
     *volumeClaimTemplates*) echo data;;
+    *metadata.namespace*) echo default;;
+    *volumeName*) ;;
     "get pvc"*) seq -f pvc/data-couchdb-%g 0 3;;
     *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
     *--dry-run*) seq -f couchdb-%g 0 2;;
@@ -88,7 +90,7 @@ class Operator:
                 self._create_pvcs()
             case ["scale", "statefulset", "couchdb", replicas]:
                 sandbox.scale_with_claims(int(replicas.removeprefix("--replicas=")))
-            case ["delete", _, *pvcs]:
+            case ["delete", _, _, *pvcs]:
                 pods = (pvc.removeprefix("pvc/data-") for pvc in pvcs)
                 for pod in filter(sandbox.has_old_volume, pods):
                     sandbox.delete_claim(pod)
