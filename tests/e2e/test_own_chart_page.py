@@ -63,12 +63,13 @@ def test_a_running_release_gets_a_parent_chart_and_grows(
 
     names = {"couchdb/couchdb": str(OFFICIAL_CHART), " --version YOURS": ""}
     terminal.follow("docs/how-to/existing-cluster.md", "kubectl annotate", names)
+    saved = yaml.safe_load(release.helm("get", "values", "db", "--output=yaml").stdout)
+    (terminal.folder / "my-values.yaml").write_text(yaml.safe_dump({"couchdb": saved}))
     volumes = terminal.follow(PAGE, "kubectl get pvc")
     assert "database-storage-db-couchdb-0" in volumes
     assert '"whenScaled":"Retain"' in volumes
     assert "--replicas=1" in terminal.follow(PAGE, "helm dependency update")
-    with_values = {"--timeout 1h": "--timeout 1h --values values.yaml"}
-    assert "The write test passed" in terminal.follow(PAGE, INSTALL, with_values)
+    assert "The write test passed" in terminal.follow(PAGE, INSTALL)
     assert namespace.get("secret", "db-couchdb")["data"] == secret
 
     terminal.follow(PAGE, SCALE, {"=4": "=2"})
