@@ -405,7 +405,7 @@ def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(
     for pod in original.pods:
         original.stop(pod)
     sandbox = real_sandbox(2, namespace="copy", volumes=dict.fromkeys(original.pods, snapshot))
-    advised(sandbox, "check", 6, "scale up, and run `run` and `rebalance`")
+    advised(sandbox, "check", 6, f"Then see {PAGE}#volume_duplicated")
 
     sandbox.scale_with_claims(1)
     succeed(sandbox, "adopt")
