@@ -74,7 +74,7 @@ def test_the_way_for_a_cookie_in_the_image(newest_or_real: Make) -> None:
         run(sandbox, "scale", "--replicas=3", *way).expect(6, "Unless your image has a cookie")
     assert sandbox.replicas == 1
     page = (ROOT / "docs/how-to/one-to-three.md").read_text()
-    assert "first run `kubectl scale statefulset couchdb --replicas=3`" in page
+    assert "[raise the replicas yourself]" in page
     sandbox.scale(3)
     run(sandbox, "scale", "--replicas=3", "--no-rebalance").expect(0)
     assert_ready(sandbox)
