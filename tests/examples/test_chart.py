@@ -208,7 +208,7 @@ def test_the_includes_of_the_guide(tmp_path: Path, is_enabled: bool) -> None:
     guide = (ROOT / "docs" / "how-to" / "own-chart.md").read_text()
     blocks = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
     (before,) = (block for block in blocks if "couchdiscover.before" in block)
-    (notes,) = re.findall(r"`({{ with .*)` to your `NOTES.txt`", guide)
+    (notes,) = re.findall(r"`({{ with .*)` to the file\s+`templates/NOTES.txt`", guide)
     dependency = {"name": CHART.name, "version": __version__, "condition": "couchdiscover.enabled"}
     parent = {"apiVersion": "v2", "name": "a", "version": "1.0.0", "dependencies": [dependency]}
     shutil.copytree(CHART, tmp_path / "charts" / CHART.name)
