@@ -33,7 +33,7 @@ debian_image() {
     finish debian --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 }
 
-couchdb_image() { # has the paths, the user and the ports of the official image
+couchdb_image() { # has the paths, the user, the ports and the command of the official image
     begin localhost/debian:e2e
     local home=$root/opt/couchdb
     cp -a "$RELEASE/." "$home"
@@ -46,13 +46,18 @@ couchdb_image() { # has the paths, the user and the ports of the official image
     done
     mkdir -p "$home"/{data,etc/default.d,etc/local.d}
     printf '[chttpd]\nbind_address = any\n' >"$home/etc/default.d/10-listen.ini"
-    sed -i -E '/^-name |inet_dist_|^-setcookie/d' "$home/etc/vm.args"
+    sed -i -E '/^#|^-name |inet_dist_|^-setcookie/d' "$home/etc/vm.args" # the entrypoint takes a comment's name for real
     # All pods share a few cores, so a waiting scheduler must not spin.
     printf '%s\n' '' '-kernel inet_dist_listen_'{min,max}' 9100' '+sbwt'{,dcpu,dio}' none' >>"$home/etc/vm.args"
     echo 'couchdb:x:5984:5984::/opt/couchdb:/bin/bash' >>"$root/etc/passwd"
+    echo 'couchdb:x:5984:' >>"$root/etc/group"
     chown -R 5984:5984 "$home"
-    install "$here/entrypoint.sh" "$root/entrypoint.sh"
-    finish couchdb --entrypoint '["tini", "--", "/entrypoint.sh"]'
+    chmod -R u=rwX,go=rX "$home/etc"
+    chmod 755 "$home"
+    chmod 777 "$home"/{data,etc/local.d} # other users can write here, and nowhere else
+    install "$here/entrypoint.sh" "$root/usr/local/bin/docker-entrypoint.sh"
+    ln -s usr/local/bin/docker-entrypoint.sh "$root/"
+    finish couchdb --entrypoint '["tini", "--", "/docker-entrypoint.sh"]' --cmd /opt/couchdb/bin/couchdb
     save couchdb
 }
 

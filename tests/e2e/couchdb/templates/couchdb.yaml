@@ -36,6 +36,13 @@ spec:
     metadata: {labels: {{ $labels }}}
     spec:
       securityContext: {{ toJson .Values.podSecurityContext }}
+      initContainers: # as root, the image's entrypoint fails on a file that it cannot change
+        - name: init-copy
+          image: "{{ .Values.image.repository | default "couchdb" }}:{{ .Values.image.tag }}"
+          command: [cp, /config/chart.ini, /copy/]
+          securityContext: {{ toJson .Values.containerSecurityContext }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts: [{name: config, mountPath: /config}, {name: copy, mountPath: /copy}]
       containers:
         - name: couchdb
           image: "{{ .Values.image.repository | default "couchdb" }}:{{ .Values.image.tag }}"
@@ -49,8 +56,8 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: database-storage, mountPath: /opt/couchdb/data}
-            - {name: config, mountPath: /opt/couchdb/etc/default.d/20-chart.ini, subPath: chart.ini}
-      volumes: [{name: config, configMap: {name: {{ $name }}}}]
+            - {name: copy, mountPath: /opt/couchdb/etc/default.d/20-chart.ini, subPath: chart.ini}
+      volumes: [{name: config, configMap: {name: {{ $name }}}}, {name: copy, emptyDir: {}}]
   volumeClaimTemplates:
     - metadata: {name: database-storage}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
