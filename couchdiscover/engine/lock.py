@@ -17,8 +17,8 @@ renewed at the same interval, which must stay well below its lifetime (``LEASE_S
 class Lock:
     """A lock that excludes nobody, and the base class for real locks.
 
-    In a subclass, the methods can raise the exceptions in ``couchdiscover.errors``, and ``take``
-    and ``confirm`` can also raise CouchFailure.
+    In a subclass, the methods can raise the exceptions in ``couchdiscover.errors``, and all but
+    ``renew_if_due`` can also raise CouchFailure.
     """
 
     taken_at = -math.inf
@@ -42,6 +42,9 @@ class Lock:
 
     def renew_if_due(self) -> None:
         """Renews the lock. Called during pauses, and by any thread before it queries a node."""
+
+    def confirm_if_due(self) -> None:
+        """Like ``confirm``, unless the lock was just renewed. Precedes each write to a node."""
 
     def confirm(self) -> None:
         """Raises an error unless this run has held the lock without interruption since ``take``."""

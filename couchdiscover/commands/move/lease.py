@@ -12,8 +12,9 @@ The setting keeps the name of its last owner after it has expired. So a run that
 knows that no other run has held the lease in between, and a run that reads no name knows that the
 lease node has restarted.
 
-A paused process cannot notice that its lease has expired. For that case, dangerous requests carry a
-short-lived cookie (``couch/sessions.py``).
+A paused process cannot notice that its lease has expired. So the session sends a write only if the
+lease was just renewed (``Lease.confirm_if_due``). A pause can still begin right after that check,
+which is why dangerous requests also carry a short-lived cookie (``couch/sessions.py``).
 
 ``drain --cancel`` never takes the lease away from a drain. It asks the drain to stop, through a
 second setting, and waits.
@@ -25,6 +26,7 @@ import secrets
 import threading
 from collections.abc import Iterator, Mapping
 from enum import Enum, auto
+from typing import NoReturn
 
 from msgspec import Struct
 
@@ -89,7 +91,7 @@ class _State(Enum):
       NOT_TAKEN, WAITING   TAKEN       ``take`` writes our name
       TAKEN                CONFIRMED   ``confirm`` reads our name back
       TAKEN                NOT_TAKEN   a renewal finds another name, or none
-      CONFIRMED            FORGOTTEN   a renewal finds no name
+      CONFIRMED            FORGOTTEN   a renewal finds no name, or is interrupted by a pause
       FORGOTTEN            CONFIRMED   ``take`` writes our name again
 
     If a run finds another name after its lease was confirmed, it stops for good.
@@ -104,7 +106,8 @@ class _State(Enum):
     CONFIRMED = auto()
     """This run has read its own name back, and may change the cluster."""
     FORGOTTEN = auto()
-    """The lease was confirmed, but the lease node has since restarted and lost it."""
+    """The lease was confirmed, but the lease node has since restarted and lost it, or a renewal
+    could have overwritten the name of another run."""
 
     @property
     def is_held(self) -> bool:
@@ -139,7 +142,7 @@ class Lease(Lock):
     """This run's side of the lease.
 
     * The engine's loop calls ``take`` after observing, and ``confirm`` before it acts.
-    * Steps call ``confirm_if_due`` between their requests, and so fail if the lease is gone.
+    * Writes and the waits within steps call ``confirm_if_due``, and so fail if the lease is gone.
     * Pauses and reads call ``renew_if_due``, which ignores a renewal whose request fails.
     * ``holding_lease`` calls ``release`` at the end.
 
@@ -232,9 +235,19 @@ class Lease(Lock):
             self._state = _State.CONFIRMED
 
     def confirm_if_due(self) -> None:
-        """Confirms the lease unless it was just renewed. Steps call this between their requests."""
-        if not self._state.is_held or self._clock.now() - self._renewed_at >= RENEWAL_CHECK_SECONDS:
-            self.confirm()
+        """Confirms the lease unless it was just renewed. Raises a plain CouchFailure otherwise.
+
+        The lease node's own failure must not pass for the response to the write that we prevent.
+        For example, a restart treats ``NoAnswer`` as a success.
+        """
+        with self._mutex:
+            is_fresh = self._clock.now() - self._renewed_at < RENEWAL_CHECK_SECONDS
+            if is_fresh and self._state.is_held:
+                return
+            try:
+                self._renew()
+            except CouchFailure as failure:
+                raise CouchFailure(f"failed to confirm the lease: {failure}") from failure
 
     def release(self) -> None:
         """Ends the lease, if it is still ours, so that another run can begin at once.
@@ -310,12 +323,20 @@ class Lease(Lock):
         if lease_node is None or not self._state.is_held:
             raise CouchFailure("this run does not have the lease for moving data")
         try:
+            began_at = self._clock.now()
             stored = self._read_or_stop(lease_node)
             if stored.owner != self._owner:
-                self._state = _State.FORGOTTEN if self._state.was_confirmed else _State.NOT_TAKEN
-                raise CouchFailure("this run must take the lease for moving data again")
-            self._write(lease_node, stored.uptime + LEASE_SECONDS)
-            self._renewed_at = self._clock.now()
+                self._give_up()
+            try:
+                self._write(lease_node, stored.uptime + LEASE_SECONDS)
+            finally:  # even a write that seemed to fail can have arrived
+                now = self._clock.now()
+                if now - began_at >= LEASE_SECONDS - RENEWAL_CHECK_SECONDS:
+                    # The process was paused, so another run could have taken over after our read.
+                    # If we have overwritten its name, finding our own would prove nothing.
+                    self.taken_at = now
+                    self._give_up()
+            self._renewed_at = now
         except ErrorAnswer as failure:
             # Stop renewing with rejected credentials: five failed logins would lock the account.
             if failure.status in (401, 403):
@@ -323,6 +344,11 @@ class Lease(Lock):
             raise
         finally:
             self._tried_at = self._clock.now()
+
+    def _give_up(self) -> NoReturn:
+        """Fails the current work, so that the loop takes the lease and reads the cluster again."""
+        self._state = _State.FORGOTTEN if self._state.was_confirmed else _State.NOT_TAKEN
+        raise CouchFailure("this run must take the lease for moving data again")
 
     def _read_or_stop(self, lease_node: NodeWriter) -> _Stored:
         """Reads the lease. Raises Incomplete if this drain was cancelled, or another run has taken

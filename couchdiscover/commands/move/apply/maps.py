@@ -89,7 +89,6 @@ def edit_maps_without_waiting(
     the edit afterwards, so use this only when the run is about to fail. It does not restart
     ``couch_peruser``, so ``change`` must leave the real copies as they are.
     """
-    context.lease.confirm_if_due()  # only the lease, so a shard split cannot stop the cleanup
     if databases and (documents := _prepare_edits(context, databases, change)):
         context.first_writer.put_maps(documents)
 

@@ -54,12 +54,22 @@ def restart(context: MoveContext, name: str) -> None:
 
 
 def _try_to_resume(context: MoveContext, name: str) -> None:
-    """Tries to return the pod to the Service, with a new deadline in case the run has timed out."""
-    # A deadline of 0 is special: it forbids waiting, but gives each request its full time.
-    pool = context.readers.pool.with_deadline(Deadline(0, context.clock))
     with suppress(CouchFailure):  # a later plan then finds the mode, and ends it
-        writer = NodeWriter(Readers(context.observation, pool).of_node(name))
-        end_maintenance(writer, MaintenanceOwner.DRAIN)
+        resume_traffic(context, name)
+
+
+def resume_traffic(context: MoveContext, name: str) -> None:
+    """Returns a pod to the Service, even if the run has timed out or has lost its lease.
+
+    This is the only change that needs no lease. It touches no data, and clients need the pod most
+    when the first pod, which stores the lease, is down.
+    """
+    # A deadline of 0 is special: it forbids waiting, but gives each request its full time. The new
+    # pool does not confirm the lease.
+    pool = context.readers.pool.with_deadline(Deadline(0, context.clock))
+    reader = Readers(context.observation, pool).of_node(name)
+    reader.join_session(context.readers.of_node(name))
+    end_maintenance(NodeWriter(reader), MaintenanceOwner.DRAIN)
 
 
 def _leave_service(context: MoveContext, name: str, seconds: float) -> None:
