@@ -217,7 +217,7 @@ class Waiting:
         """Builds the timeout error: the wait, the last failure, the databases left, and the advice.
 
         A message may have ``LONGEST`` characters. If that is too short for both a failure and the
-        usual advice, the advice is dropped.
+        usual advice, the advice is dropped. The databases never displace the advice.
         """
         _warn_of_statefulset_flaws(self._session)
         # ``describe`` yields "Timed out waiting for couchdb-2 to answer" if the wait lists pods, or
@@ -230,20 +230,25 @@ class Waiting:
             advice = advice.replace(TRY_AGAIN, CORRECT_FIRST)
         elif wait.failure and len(f"{wait.describe(*openings)}. {advice}") > LONGEST:
             advice = ""
-        ending = f"{self._describe_databases_left(wait)}. {advice}".rstrip()
+        databases = self._describe_databases_left(wait)
+        ending = f".{databases} {advice}".rstrip()
         if wait.failure is None:  # the text can be a problem's message, whose middle is needed
-            return TimedOut(wait.describe(*openings) + ending)
+            text = wait.describe(*openings)
+            if databases and len(text + ending) > LONGEST:
+                LOGGER.info(databases.lstrip())
+                ending = f". {advice}".rstrip()
+            return TimedOut(text + ending)
         room = LONGEST - len(ending)
         return TimedOut(clip(wait.describe(*openings, room), room) + ending)
 
     def _describe_databases_left(self, wait: Wait) -> str:
-        """Returns for example ". Databases left: photos, orders, users and 7 more", or ""."""
+        """Returns for example " Databases left: photos, orders, users and 7 more.", or ""."""
         others = self._session.history.databases_left.difference(wait.databases)
         names = first_names(wait.databases, DATABASES_SHOWN) + first_names(others, DATABASES_SHOWN)
         listed = first_of(
             names, ", ", shown=DATABASES_SHOWN, total=len(wait.databases) + len(others)
         )
-        return f". Databases left: {clip(listed, DATABASES_LENGTH)}" if names else ""
+        return f" Databases left: {clip(listed, DATABASES_LENGTH)}." if names else ""
 
     def _log_and_remember(self, wait: Wait) -> None:
         """Logs a wait if it is new. An unchanged wait or a countdown is repeated once a minute."""

@@ -57,6 +57,21 @@ def test_the_list_does_not_shorten_the_reason_for_a_wait(
     run(with_databases(make_sandbox(1), "orders"), "rebalance", TIMEOUT).expect(4, reason)
 
 
+@pytest.mark.parametrize(("excess", "is_in_last_line"), [(0, True), (1, False)])
+def test_a_list_that_would_cut_off_the_advice_is_logged_instead(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, excess: int, is_in_last_line: bool
+) -> None:
+    left = "Databases left: _users, orders, _replicator."
+    reason = "x" * (LONGEST - len(f"Timed out: . {left} {TRY_AGAIN}") + excess)
+    wait = Wait(reason=reason, databases=["orders", "_users", "_replicator"])
+    monkeypatch.setattr(phases, "continue_moves", lambda *_: [Stage(wait=wait)])
+    ended = run(with_databases(make_sandbox(1), "orders"), "rebalance", TIMEOUT).expect(4, reason)
+    assert ended.last_line.endswith(TRY_AGAIN)
+    assert ended.json["message"].endswith(TRY_AGAIN)
+    assert left in ended.err
+    assert (left in ended.last_line) == is_in_last_line
+
+
 @pytest.mark.parametrize("status", [400, 500])
 def test_long_names_leave_room_for_the_failure(make_sandbox: Make, status: int) -> None:
     sandbox = with_databases(make_sandbox(1), *(letter * 100 for letter in "abcd"))
