@@ -68,6 +68,8 @@ class History(Struct):
     """Whether the last verdict was ``WaitForRun``: the cluster needs ``couchdiscover run``."""
     success: Done[Step] | None = None
     """The final verdict, if the command has succeeded."""
+    needs_whole_message: bool = False
+    """Whether the final message must not be shortened, because it lists PVCs to delete."""
 
     @property
     def verified(self) -> Sequence[str]:
