@@ -1,20 +1,23 @@
 """Guards against a rollback from CouchDB 3.5 to 3.3 that goes unnoticed.
 
-No command may exit with 0 after such a rollback, which hides data
+No command may exit with 0 after such a rollback, which can lose all documents
 (docs/how-to/upgrades.md#upgrade-from-33). The last tests follow that page.
 """
 
 import re
 import shlex
+import time
 from pathlib import Path
 
 import pytest
 import requests
 
 from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
 from couchdiscover_sandbox.testbed import API, Proceed
 from tests.support.examples import ROOT
+from tests.support.markdown import shell_blocks
 from tests.support.nodes import (
     QUICK,
     Make,
@@ -26,7 +29,7 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.pages import block_of
+from tests.support.pages import block_of, linked_sections
 from tests.support.processes import REAL_PASSWORD, Result
 from tests.support.releases import real_releases
 from tests.support.runs import form_cluster, run
@@ -49,6 +52,8 @@ GO_BACK = (
     "couchdiscover check --statefulset db-couchdb &&\n"
     '  helm upgrade db charts/couchdb-cluster --set image="$OLD'
 )
+TAKE_SNAPSHOTS = "kubectl create"
+RESTART_PODS = "kubectl get pvc"
 PREPARE_VOLUMES = "kubectl get pod"
 REPLACE_VOLUME = "couchdiscover check --statefulset db-couchdb --all-copies"
 
@@ -91,7 +96,7 @@ def marked(sandbox: Sandbox) -> list[str]:
 
 def assert_refused(ended: Result) -> None:
     ended.expect(6, reason="release_rolled_back", written=set())
-    assert "Start the newer release again, and write nothing." in ended.last_line
+    assert "Stop all clients, and start the newer release again." in ended.last_line
     assert "couchdiscover adopt" not in ended.err
 
 
@@ -146,7 +151,7 @@ def test_a_rollback_stops_at_its_first_pod(
         sandbox.restart(peer)
         ended = run(sandbox, pod=peer)
         ended.expect(0)
-        assert "Start the newer release again" in ended.err
+        assert "start the newer release again" in ended.err
         assert last not in ended.written
     sandbox.upgrade(last, new)
     assert run(sandbox, pod=last).code == 0
@@ -264,7 +269,7 @@ def test_without_a_marker_nothing_advises_adopt(make_sandbox: Make) -> None:
     for command in ("run", "check"):
         ended = run(sandbox, command)
         ended.expect(3, reason="files_unmapped")
-        assert "start 3.5 again and write nothing" in ended.last_line
+        assert "start 3.5 before any read or write" in ended.last_line
         assert "couchdiscover adopt" not in ended.err
 
 
@@ -386,3 +391,66 @@ def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Rele
 @pytest.mark.runs(PAGE, PREPARE_VOLUMES)
 def test_the_only_node_keeps_its_volume(make_sandbox: Make) -> None:
     assert not follow(upgraded(make_sandbox(1, version=OLD)), PREPARE_VOLUMES, OLD)
+
+
+def on_a_rolled_back_node(sandbox: Sandbox, block: str, new: Release) -> None:
+    """Does to the only node what a block of "After a rollback", or of a linked section, would do.
+
+    A block that sends a request reads ``orders``, the database that matters most to the reader.
+    """
+    if re.search(r"\b(?:curl|couch) ", block):
+        send_request(sandbox, "couchdb-0", "/orders")
+    elif "kubectl delete pod" in block:
+        sandbox.upgrade("couchdb-0", new)
+    else:  # snapshots, or a new image in the StatefulSet, which replaces no Pending pod
+        assert block.startswith(("kubectl create", "helm upgrade")), f"no stand-in for {block}"
+
+
+def compact(sandbox: Sandbox, database: str) -> None:
+    """Compacts a database with one shard on the only real node, and waits for its new file."""
+    node = sandbox.nodes["couchdb-0"]
+    assert isinstance(node, RealNode)
+    (file,) = node.data.glob(f"shards/*/{database}.*.couch")
+    inode = file.stat().st_ino
+    ask(sandbox, "couchdb-0", f"/{database}/_compact", "POST", {})
+    wait_until(lambda: not ask(sandbox, "couchdb-0", f"/{database}")["compact_running"])
+    wait_until(lambda: file.exists() and file.stat().st_ino != inode)
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(PAGE, TAKE_SNAPSHOTS, RESTART_PODS)
+def test_the_steps_after_a_rollback_keep_a_compacted_database(
+    make_sandbox: Make, releases: tuple[Release, Release]
+) -> None:
+    """All documents are from before the upgrade. On real nodes, ``control`` shows that one read
+    would have lost them. Simulated nodes do not compact, so there the test only runs the steps."""
+    old, new = releases
+    is_real, count = isinstance(old, Path), 20
+    sandbox = form_cluster(on_release(make_sandbox, 1, old))
+    for database in ("orders", "control"):
+        put(sandbox, "couchdb-0", f"/{database}?q=1")
+        for number in range(count):
+            put(sandbox, "couchdb-0", f"/{database}/d{number}", {})
+    roll(sandbox, new)
+    if is_real:
+        compact(sandbox, "orders")
+        compact(sandbox, "control")
+    sandbox.upgrade("couchdb-0", old)
+    assert_refused(run(sandbox, pod="couchdb-0"))
+    if is_real:
+        time.sleep(15)  # in this time, the nodes of a cluster empty their files by themselves
+        assert ask(sandbox, "couchdb-0", "/control")["doc_count"] == 0
+
+    steps, *linked = linked_sections(ROOT / PAGE, "after-a-rollback").values()
+    own_blocks = shell_blocks(steps)
+    assert {block_of(ROOT / PAGE, start) for start in (TAKE_SNAPSHOTS, RESTART_PODS)} < {
+        *own_blocks
+    }
+    for block in shell_blocks("".join(linked)) + own_blocks:  # at worst, each link comes first
+        on_a_rolled_back_node(sandbox, block, new)
+
+    run(sandbox).expect(0)
+    run(sandbox, "check", "--wait").expect(0)
+    for number in range(count):
+        assert send_request(sandbox, "couchdb-0", f"/orders/d{number}").ok
+    assert not is_real or ask(sandbox, "couchdb-0", "/control")["doc_count"] == 0

@@ -64,7 +64,7 @@ def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
 def test_a_release_of_couchdb_that_would_hide_data(namespace: Namespace, release: Release) -> None:
     install(namespace, release)
     refused = release.upgrade("--set=couchdb.image.tag=3.3.3")
-    assert_failed(refused, "Going back would hide documents")
+    assert_failed(refused, "Going back could lose all documents")
     assert ":3.3.3" not in namespace.kubectl("get", "statefulset", "db-couchdb", "--output=yaml")
 
 

@@ -105,7 +105,7 @@ def replace_the_volumes(namespace: Namespace, old: str) -> None:
     uids, previous = namespace.uids(*PODS), volumes(namespace)
     with pytest.raises(CalledProcessError):  # the hook refuses, so no pod needs this image
         paste(namespace, GO_BACK, OLD_IMAGE="localhost/missing:3.3.3")
-    assert "Going back would hide" in namespace.kubectl("logs", "job/db-couchdiscover-before")
+    assert "Going back could lose" in namespace.kubectl("logs", "job/db-couchdiscover-before")
     paste(namespace, PREPARE_VOLUMES, OLD_IMAGE=old)
     assert namespace.uids(*PODS) == uids
 

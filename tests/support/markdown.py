@@ -1,6 +1,7 @@
 """Reads tables, anchors and code spans in Markdown."""
 
 import re
+from itertools import dropwhile, takewhile
 from textwrap import dedent
 
 LINK = re.compile(r"(?<=\]\()[^)\s:]+(?=\))")
@@ -27,6 +28,17 @@ def anchors(text: str) -> set[str]:
     headings = re.findall(r"^#+ +(.+)$", text, re.MULTILINE)
     generated = {anchor_of(heading) for heading in headings}
     return generated | set(re.findall(r'<a (?:id|name)="([^"]+)"', text))
+
+
+def text_below(text: str, anchor: str, *, with_subsections: bool = True) -> str:
+    """Returns the section that contains an anchor, or the whole page for the anchor ""."""
+    if not anchor:
+        return text
+    parts = re.split(r"^(?=#+ )", text, flags=re.MULTILINE)
+    first, *later = dropwhile(lambda part: anchor not in anchors(part), parts)
+    deeper = first.split()[0] + "#"
+    subsections = takewhile(lambda part: with_subsections and part.startswith(deeper), later)
+    return first + "".join(subsections)
 
 
 def code(text: str) -> list[str]:

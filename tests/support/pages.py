@@ -20,7 +20,7 @@ import pytest
 from tests.support.examples import ROOT
 from tests.support.helm import program
 from tests.support.kubectl import Namespace
-from tests.support.markdown import shell_blocks
+from tests.support.markdown import LINK, shell_blocks, text_below
 
 LIKE_A_TERMINAL = "trap 'has_failed=1' ERR\n{}\nexit $(($? || ${{has_failed:-0}}))"
 """Runs a block as if it were pasted, so that a failed line does not stop the following lines. With
@@ -36,6 +36,25 @@ def block_of(page: Path, start: str) -> str:
     assert len(blocks) == 1, f"{len(blocks)} blocks of {page.name} begin with {start!r}"
     fetched.add((page, blocks[0]))
     return blocks[0]
+
+
+def linked_sections(page: Path, anchor: str) -> dict[str, str]:
+    """Returns a section's text, followed by that of all sections to which its links lead, however
+    indirectly. The keys look like "restore.md#take-snapshots".
+
+    The first section ends at the next heading. A linked section includes its subsections, because
+    the reader can take them for a part of it.
+    """
+    found = {(page, anchor): text_below(page.read_text(), anchor, with_subsections=False)}
+    queue = [*found]
+    for source in queue:
+        for link in LINK.findall(found[source]):
+            path, _, fragment = link.partition("#")
+            target = (source[0].parent / path).resolve() if path else source[0]
+            if target.suffix == ".md" and (target, fragment) not in found:
+                found[target, fragment] = text_below(target.read_text(), fragment)
+                queue.append((target, fragment))
+    return {f"{path.name}#{fragment}": text for (path, fragment), text in found.items()}
 
 
 def filled_in(block: str, values: dict[str, str]) -> str:

@@ -1,0 +1,47 @@
+"""Guards against a link that leads the reader to a database while CouchDB 3.3 still runs.
+
+After a rollback from 3.5, one read can empty a database (docs/how-to/upgrades.md#after-a-rollback).
+Most of our procedures read a database, so a link to one of them can lose data although each
+block is correct on its own page. tests/diagnose/test_rollback.py follows the steps on real nodes.
+"""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.examples import ROOT
+from tests.support.markdown import shell_blocks
+from tests.support.pages import linked_sections
+
+PAGE = ROOT / "docs/how-to/upgrades.md"
+
+REQUEST = re.compile(r"(?<![\w/-])(?:curl|wget|couch|couchdiscover|helm test) ")
+"""A command that can open a database. couchdiscover does so if it misses the rollback."""
+
+
+def sections_that_read(page: Path, anchor: str) -> set[str]:
+    sections = linked_sections(page, anchor)
+    return {name for name, text in sections.items() if any(map(REQUEST.search, shell_blocks(text)))}
+
+
+def test_no_step_after_a_rollback_leads_to_a_read() -> None:
+    steps = linked_sections(PAGE, "after-a-rollback")["upgrades.md#after-a-rollback"]
+    assert "kubectl delete pod" in steps, "the section must last until 3.3 is gone"
+    assert sections_that_read(PAGE, "after-a-rollback") == set()
+
+
+@pytest.mark.parametrize(
+    ("link", "reader"),
+    [
+        ("how-to/restore.md#take-snapshots", "restore.md#verify-the-result"),
+        ("reference/problems.md#restarting-pods", "problems.md#restarting-pods"),
+    ],
+    ids=["snapshots", "restart"],
+)
+def test_the_links_that_the_steps_once_had_are_found(
+    tmp_path: Path, link: str, reader: str
+) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"## Steps\n\n1. Follow [this]({ROOT}/docs/{link}).\n")
+    assert reader in sections_that_read(page, "steps")
