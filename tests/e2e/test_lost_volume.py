@@ -31,21 +31,15 @@ while True:
 """
 
 
-def log_of_run(namespace: Namespace) -> str:
-    with suppress(AssertionError):  # the container has not started yet
-        return namespace.kubectl("logs", LOST, "--container=couchdiscover")
-    return ""
-
-
 def lose_volume(namespace: Namespace) -> None:
     """Returns when the refill has begun."""
     namespace.kubectl("delete", "pvc", f"data-{LOST}", "--wait=false")
     namespace.kubectl("delete", "pod", LOST)
-    wait_until(lambda: "Started the maintenance mode" in log_of_run(namespace), 300)
+    wait_until(lambda: "Started the maintenance mode" in namespace.log_of_run(LOST), 300)
 
 
 def wait_until_ready(namespace: Namespace) -> None:
-    wait_until(lambda: "is a member of the cluster" in log_of_run(namespace), 600)
+    wait_until(lambda: "is a member of the cluster" in namespace.log_of_run(LOST), 600)
     namespace.kubectl("wait", "--for=condition=Ready", f"pod/{LOST}", "--timeout=120s")
 
 
@@ -61,7 +55,7 @@ def test_no_view_lacks_rows(namespace: Namespace, cluster: ClusterRelease) -> No
     with client_pod(namespace, FIRST, READER) as answers:
         lose_volume(namespace)
         namespace.kubectl("delete", "pod", LOST, "--now")
-        wait_until(lambda: "Started the maintenance mode" in log_of_run(namespace), 300)
+        wait_until(lambda: "Started the maintenance mode" in namespace.log_of_run(LOST), 300)
         with suppress(AssertionError):  # the script ends with the container
             namespace.bash(LOST, "kill 1")
         wait_until_ready(namespace)
@@ -78,3 +72,22 @@ def test_no_view_lacks_rows(namespace: Namespace, cluster: ClusterRelease) -> No
     wait_until(lambda: namespace.restarts()[f"{LOST}/couchdb"] > 1, 120)
     namespace.kubectl("wait", "--for=condition=Ready", f"pod/{LOST}", "--timeout=180s")
     cluster.succeed("test", "db")
+
+
+def test_a_pod_whose_folder_was_emptied_starts_closed(
+    namespace: Namespace, cluster: ClusterRelease
+) -> None:
+    cluster.succeed(*cluster.installation())
+    assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
+    namespace.ask(FIRST, "/shop/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})
+    namespace.bash(LOST, "find /opt/couchdb/data -mindepth 1 -delete")
+    assert namespace.ask(FIRST, "/later", "PUT")["ok"]  # creates shard files in that folder
+    files = namespace.bash(LOST, "ls /opt/couchdb/data").split()
+    assert "shards" in files
+    assert "_dbs.couch" not in files
+
+    namespace.kubectl("delete", "pod", LOST)
+    wait_until_ready(namespace)
+    assert namespace.ask(LOST, "/_node/_local/_config/couchdiscover/new_volume") == "false"
+    assert "Started the maintenance mode" in namespace.log_of_run(LOST)
+    assert namespace.count_own_documents(LOST, "shop") == DOCUMENTS

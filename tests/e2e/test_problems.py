@@ -37,7 +37,7 @@ BOTH = "couchdb-{0,1}"
 RIGHT_HOST = "$(POD_NAME).couchdb.$(POD_NAMESPACE).svc.cluster.local"
 EXISTING = (
     "add",
-    "/spec/template/spec/initContainers/1/env/-",
+    "/spec/template/spec/initContainers/2/env/-",
     {"name": "COUCHDISCOVER_CLUSTER_STATE", "value": "existing"},
 )
 
@@ -93,7 +93,7 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     finally:
         namespace.kubectl("patch", "pv", volume, f"--patch={delete}")
 
-    assert "Init:1/2" in reader.follow(TROUBLESHOOTING, LIST_PODS)
+    assert "Init:2/3" in reader.follow(TROUBLESHOOTING, LIST_PODS)
     assert "could have a cluster" in reader.follow(TROUBLESHOOTING, READ_LOG)
     with pytest.raises(AssertionError, match="Pending"):
         namespace.kubectl("port-forward", FIRST, ":5984")

@@ -271,7 +271,7 @@ def install_with_index_pvc(namespace: Namespace) -> None:
     namespace.kubectl("patch", "configmap/couchdb-uuid", "--patch", json.dumps({"data": data}))
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     claim = "add", "/spec/volumeClaimTemplates/0", {"metadata": {"name": "views"}, "spec": spec}
-    mounts = "/spec/template/spec/initContainers/0/volumeMounts/-"
+    mounts = "/spec/template/spec/initContainers/1/volumeMounts/-"
     mount = "add", mounts, {"name": "views", "mountPath": "/views"}
     namespace.apply("initcontainer", statefulset_patch("Parallel", 1, claim, mount))
     namespace.wait_for_rollout()

@@ -5,6 +5,7 @@ Helm shows: the numbers of revisions, the stored hooks of a rollback, and the un
 """
 
 import base64
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -14,9 +15,10 @@ import pytest
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.examples import ROOT
-from tests.support.helm import ClusterRelease, assert_failed
+from tests.support.helm import ClusterRelease, assert_failed, program
 from tests.support.kubectl import Namespace
 from tests.support.pages import run_block
+from tests.support.waiting import wait_until
 
 ALL = ("secrets", "before", "after")
 RECEIPT = "db-couchdiscover-receipt"
@@ -83,3 +85,23 @@ def test_only_jobs_with_work_run(
     assert base64.b64decode(password).decode() not in records
     cluster.succeed("uninstall", "db")
     assert RECEIPT not in namespace.kubectl("get", "configmaps")
+
+
+def test_all_jobs_run_after_helm_was_killed_during_a_drain(
+    namespace: Namespace, cluster: ClusterRelease
+) -> None:
+    """People then delete the Secret of the pending revision, so its number is used again."""
+    command = cluster.installation("replicas=2")
+    cluster.succeed(*command)
+    assert namespace.ask("db-couchdb-1", "/orders", "PUT")["ok"]
+    assert namespace.ask("db-couchdb-1", "/orders/first", "PUT", {})["ok"]
+    smaller = [program(), f"--namespace={namespace.name}", *command, "--set=replicas=1"]
+    with subprocess.Popen(smaller) as helm:
+        wait_until(lambda: "couchdiscover-before" in namespace.kubectl("get", "pods"), 120)
+        helm.kill()
+    namespace.kubectl("delete", "secret", "sh.helm.release.v1.db.v2")
+
+    with running_only(namespace, *ALL):
+        cluster.succeed(*command, "--timeout=10m")
+    namespace.assert_data_on("db-couchdb-0", 2)
+    assert namespace.ask("db-couchdb-1", "/orders/first")["_id"] == "first"

@@ -284,7 +284,7 @@ def test_nothing_is_derived_from_a_password(cluster: FakeCluster) -> None:
     assert cluster.render(CLUSTER_CHART, UPGRADE) == objects
 
 
-def test_the_receipt_is_written_last_and_removed_by_an_uninstallation(cluster: FakeCluster) -> None:
+def test_the_receipt_is_removed_first_and_written_last(cluster: FakeCluster) -> None:
     objects = cluster.render(CLUSTER_CHART)
     receipt = receipt_in(objects)["metadata"]
     (removal,) = (obj["metadata"] for obj in objects if "post-delete" in events_of(obj))
@@ -296,6 +296,8 @@ def test_the_receipt_is_written_last_and_removed_by_an_uninstallation(cluster: F
         if obj["kind"] == "Job" and events_of(obj)
     ]
     assert int(receipt["annotations"]["helm.sh/hook-weight"]) > max(weights)
+    assert int(removal["annotations"]["helm.sh/hook-weight"]) < min(weights)
+    assert {"pre-upgrade", "pre-rollback"} <= {*removal["annotations"]["helm.sh/hook"].split(",")}
 
 
 @pytest.mark.slow  # it downloads a second Helm

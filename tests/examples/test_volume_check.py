@@ -14,12 +14,15 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
+import yaml
 
 from couchdiscover_sandbox.couchdb.config import NEW_VOLUME
 from couchdiscover_sandbox.image import parse_ini
+from tests.support.examples import EXAMPLES
 from tests.support.helm import CLUSTER_CHART, render
 
 SCRIPT = (CLUSTER_CHART / "files" / "check-volume.sh").read_text()
+EXAMPLE = (EXAMPLES / "initcontainer" / "couchdb.yaml").read_text()
 MAPS, SHARD = "_dbs.couch", "shards/00000000-ffffffff/orders.1700000000.couch"
 
 
@@ -113,6 +116,22 @@ def test_a_volume_of_another_user_is_refused(volume: Path) -> None:
     assert "chown -R" in check(volume, Values(), mode=0o555)
 
 
+@pytest.mark.parametrize("label", ["", "couchdb-0"], ids=["plain", "with --keep-labels"])
+@pytest.mark.parametrize("source", ["chart", "example"])
+def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(
+    volume: Path, source: str, label: str
+) -> None:
+    objects = render(CLUSTER_CHART).values() if source == "chart" else yaml.safe_load_all(EXAMPLE)
+    (statefulset,) = (obj for obj in objects if obj["kind"] == "StatefulSet")
+    command = statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
+    variables = dict.fromkeys(("VOLUME", "DATA", "LOCAL_D"), str(volume))
+    variables |= {"PATH": os.defpath, "POD": "copy", "POD_IN_LABEL": label}
+    ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert ended.returncode == 1
+    assert ended.stderr.startswith("copy is a copy of a pod.")
+    assert not any(volume.iterdir())
+
+
 def test_a_volume_starts_closed_until_idle_has_run(volume: Path, tmp_path: Path) -> None:
     pod = render(CLUSTER_CHART)["StatefulSet/db-couchdb"]["spec"]["template"]["spec"]
     copy_config, idle = (pod[kind][0]["command"][2] for kind in ("initContainers", "containers"))
@@ -137,3 +156,7 @@ def test_a_volume_starts_closed_until_idle_has_run(volume: Path, tmp_path: Path)
     saved.write_text("[couchdb]")
     assert not starts_closed()
     assert saved.read_text() == "[couchdb]"
+
+    put(volume, "", SHARD)
+    (volume / MAPS).unlink()
+    assert starts_closed(), "peers have created shard files in the emptied folder of a running pod"

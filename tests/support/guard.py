@@ -210,6 +210,8 @@ class Guard:
         new_volume = node.config.get("couchdiscover", "new_volume")
         if new_volume and request.json() == "false" and request.headers.get(PERSIST) != "false":
             return self._check_opening(node)
+        if owner == "join" and request.headers.get(PERSIST) == "false":
+            return self._check_opening(node)
         if new_volume and not owner and node.config.write_error:
             return UNNECESSARY  # the same value again, after CouchDB could not save it
         is_leaving = owner == "drain"
@@ -224,8 +226,10 @@ class Guard:
         return self._check_marker(node) if request.json() == "false" and not is_leaving else ""
 
     def _check_opening(self, node: Node) -> str:
-        """Checks the end of the mode in which a node has started on a new volume."""
-        return self._check_marker(node) if node.maintenance == "true" else UNNECESSARY
+        """Checks the end of the mode in which a node has started, or its reduction to nolb."""
+        if node.maintenance == "true":
+            return self._check_marker(node)
+        return "" if node.maintenance == "nolb" else UNNECESSARY
 
     @staticmethod
     def _check_setting(node: Node, section: str, key: str, request: Request) -> str:

@@ -111,22 +111,35 @@ The receipt, a ConfigMap from which the next upgrade learns that this revision h
 `chart`, and `data` from couchdb-cluster.skips.
 
 It is a hook whose weight puts it after all others, including a parent chart's, so Helm writes it only if nothing has
-failed. Helm does not delete hooks in an uninstallation, so a second hook with the same name replaces it then, and is
-deleted at once.
+failed. A second hook with the same name replaces it, and is then deleted, at two moments:
+
+* Before all other hooks of an upgrade or a rollback. If Helm is killed during a drain, people delete the Secret of the
+  pending revision. The next upgrade then gets the same number, and would take the old receipt for a recent one.
+* After an uninstallation, because Helm does not delete hooks by itself.
 */}}
 {{- define "couchdb-cluster.receipt" -}}
 {{- if .data }}
-{{- range $events, $policy := dict "post-install,post-upgrade" "before-hook-creation" "post-delete" "before-hook-creation,hook-succeeded" }}
-{{- $annotations := dict "helm.sh/hook" $events "helm.sh/hook-weight" "1000000" "helm.sh/hook-delete-policy" $policy }}
+{{- $name := include "couchdb-cluster.receiptName" .chart }}
+{{- $removal := dict
+  "helm.sh/hook" "pre-upgrade,pre-rollback,post-delete"
+  "helm.sh/hook-weight" "-1000000"
+  "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded"
+}}
+{{- $creation := dict
+  "helm.sh/hook" "post-install,post-upgrade"
+  "helm.sh/hook-weight" "1000000"
+  "helm.sh/hook-delete-policy" "before-hook-creation"
+}}
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "couchdiscover.metadata" (dict "chart" $.chart "name" (include "couchdb-cluster.receiptName" $.chart) "annotations" $annotations) }}
-{{- if ne $events "post-delete" }}
+{{ include "couchdiscover.metadata" (dict "chart" .chart "name" $name "annotations" $removal) }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "couchdiscover.metadata" (dict "chart" .chart "name" $name "annotations" $creation) }}
 data:
-  {{- toYaml $.data | nindent 2 }}
-{{- end }}
-{{- end }}
+  {{- toYaml .data | nindent 2 }}
 {{- end }}
 {{- end }}
 

@@ -80,17 +80,22 @@ spec:
         {{- with .Values.extraInitContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        - name: copy-config # checks the data volume, and copies the image's ini files, which the volume local-config would hide
+        - name: copy-config # checks the pod and its volume, and copies the image's ini files, which the volume local-config would hide
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           command:
             - sh
             - -c
             - |
+              {{- .Files.Get "files/refuse-copied-pod.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/check-volume.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/close-new-volume.sh" | trim | nindent 14 }}
               cp -R /opt/couchdb/etc/local.d/. "$LOCAL_D"
           env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_IN_LABEL
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['statefulset.kubernetes.io/pod-name']"}}
             - name: LOCAL_D
               value: /local.d
             - name: VOLUME

@@ -1,13 +1,15 @@
 """Keeps clients away from an empty node until we know whether it should have data.
 
 A node on a new volume can belong to a first installation or a scale-up, but it can also replace a
-lost volume, and only the other pods know which. Until they have responded, there are two dangers:
+lost volume, and only the other pods know which. Until they have responded, there are three dangers:
 
 * If the pod became Ready, applications would create their databases again. So the pod waits while
   unavailable pods could have a cluster (``wait_for_earlier_cluster``).
 * The peers of a lost volume read its empty copies as soon as they connect, which is before ``run``
-  starts. So our chart starts a node on a new volume in maintenance mode, and ``open_new_nodes``
-  ends that mode unless the volume needs a refill (``repair/plan.py``).
+  starts. So our chart starts a node on a new volume in maintenance mode, and ``admit_new_nodes``
+  lets the peers in only if the volume needs no refill (``repair/plan.py``).
+* Some images create ``_users`` as soon as ``/_up`` succeeds, which would give it a second shard
+  map. So ``/_up`` keeps failing until the node has joined (``open_joined_nodes``).
 
 The functions are pure: they only inspect an *observation*, which is one reading of all nodes. See
 docs/design/pod-start-design.md#a-new-volume.
@@ -16,7 +18,7 @@ docs/design/pod-start-design.md#a-new-volume.
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.repair.plan import skips_refill_mode
-from couchdiscover.commands.run.repair.steps import BeginMaintenance, OpenNewNode
+from couchdiscover.commands.run.repair.steps import AdmitNewNode, BeginMaintenance, OpenNewNode
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.engine.verdicts import Stage, Wait
 from couchdiscover.net.address import FORMER_PASSWORD
@@ -30,31 +32,49 @@ START_OTHER_PODS_MESSAGE = (
 )
 
 
-def open_new_nodes(observation: Observation) -> Stage[OpenNewNode | BeginMaintenance]:
-    """Ends the maintenance mode in which nodes have started, or hands it over to a refill.
+def admit_new_nodes(observation: Observation) -> Stage[AdmitNewNode | BeginMaintenance]:
+    """Reduces the maintenance mode in which nodes have started to nolb, or hands it to a refill.
 
-    This comes first in a run, because a member in maintenance mode would miss the writes to the
-    databases that are created in the meantime.
+    With nolb, only ``/_up`` fails. This comes first in a run, because a member in full maintenance
+    mode would miss the writes to the databases that are created in the meantime.
     """
-    nodes = [node for node in observation.target_nodes if node.awaits_opening]
+    nodes = [node for node in observation.target_nodes if node.awaits_admission]
     decisions = [_decide(observation, node) for node in nodes]
     if steps := [step for step in decisions if not isinstance(step, Wait)]:
         return Stage(steps)
     return Stage(wait=next((wait for wait in decisions if isinstance(wait, Wait)), None))
 
 
-def _decide(observation: Observation, node: Node) -> OpenNewNode | BeginMaintenance | Wait:
+def open_joined_nodes(observation: Observation) -> Stage[OpenNewNode]:
+    """Lets ``/_up`` succeed on the new nodes that have joined, and know the cluster's databases.
+
+    A node with nothing to join, such as the first pod under ``OrderedReady``, is opened when its
+    pod becomes Ready (``readiness.py``).
+    """
+    coordinator = observation.coordinator
+    members = observation.cluster_of(coordinator).nodes if coordinator else ()
+    return Stage(
+        [
+            OpenNewNode(node.pod)
+            for node in observation.target_nodes
+            if node.awaits_opening and not node.awaits_admission
+            if node in members and node.finished and node.pod not in observation.missing_maps
+        ]
+    )
+
+
+def _decide(observation: Observation, node: Node) -> AdmitNewNode | BeginMaintenance | Wait:
     is_lost = node.name in lost_volumes(observation)
     if not skips_refill_mode(observation):
         if is_lost:
             return BeginMaintenance(node.pod)
     elif node.pod == observation.own_pod:
-        return OpenNewNode(node.pod)
+        return AdmitNewNode(node.pod)
     elif is_lost:
         # This Job would not see a refill through to its end, so the run in that pod must decide.
         advice = "If this lasts, read the log of couchdiscover in that pod."
         return Wait({node.pod: "to begin the refill of its lost volume"}, advice=advice)
-    return _wait_for_witness(observation, node) or OpenNewNode(node.pod)
+    return _wait_for_witness(observation, node) or AdmitNewNode(node.pod)
 
 
 def _wait_for_witness(observation: Observation, node: Node) -> Wait | None:

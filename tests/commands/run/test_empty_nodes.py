@@ -5,12 +5,12 @@ its pod's run has ended, or a command takes the mode for the operator's.
 """
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 import pytest
 
-from couchdiscover_sandbox.http import Answer, Request
+from couchdiscover_sandbox.http import Answer, Request, Wire
 from couchdiscover_sandbox.testbed import API, Phase, Proceed
 from tests.support.guard import Guard
 from tests.support.nodes import (
@@ -189,21 +189,86 @@ def test_couchdb_restarts_before_each_request_of_a_run(
 # --- new volumes ---
 
 
+def watch_up(sandbox: Sandbox, pods: Iterable[str]) -> set[str]:
+    """Returns a set that collects the pods whose ``/_up`` succeeds before they know ``_users``.
+
+    An image such as Budibase's would create that database at such a moment.
+    """
+    too_early = set[str]()
+
+    def look(_pod: str, _request: Request) -> None:
+        nodes = {pod: sandbox.node(pod) for pod in pods}
+        lacking = (pod for pod, node in nodes.items() if node.map_of("_users") is None)
+        too_early.update(pod for pod in lacking if nodes[pod].maintenance not in ("true", "nolb"))
+
+    intercept(sandbox, look)
+    return too_early
+
+
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_first_installation_opens_all_nodes_before_it_is_finished(
+def test_the_pods_of_a_first_installation_are_up_only_after_it_is_finished(
     make_sandbox: Make, size: int
 ) -> None:
     sandbox = new_nodes(make_sandbox, size)
+    too_early = watch_up(sandbox, sandbox.pods)
     for ended in run_together(sandbox, sandbox.pods):
         ended.expect(0)
         assert "maintenance" not in str(ended.json["warnings"])
-    paths = [write.path for write in sandbox.writes()]
-    assert not any("maintenance_mode" in path for path in paths[paths.index("/_cluster_setup") :])
+    assert not too_early
     for pod in sandbox.pods:
         assert_stays_open(sandbox, pod)
 
 
-def test_the_cluster_is_not_finished_before_the_coordinator_is_open(make_sandbox: Make) -> None:
+@pytest.mark.parametrize("pod", [POD, None], ids=["in the pod", "in a Job"])
+def test_a_new_pod_is_up_only_when_it_has_the_shard_maps(
+    make_sandbox: Make, pod: str | None
+) -> None:
+    sandbox = scale_up(make_sandbox)
+    too_early = watch_up(sandbox, [POD])
+    sandbox.slow_down_maps(5)
+    run(sandbox, QUICK, pod=pod).expect(4)
+    assert not is_open(sandbox, POD)
+    assert sandbox.node(POD).maintenance == "nolb", "it would miss writes to new databases"
+    assert "maintenance_mode" not in str(run(sandbox, "check").json["problems"])
+    run(sandbox, pod=pod).expect(0)
+    assert not too_early
+    assert_stays_open(sandbox, POD)
+
+
+def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(
+    make_sandbox: Make,
+) -> None:
+    sandbox = start_in_order(make_sandbox(1, replicas=3))
+    for pod in ("couchdb-0", "couchdb-1", "couchdb-2"):
+        if pod != "couchdb-0":
+            sandbox.create(pod)
+        start_like_the_chart(sandbox, pod, empty=True)
+        too_early = watch_up(sandbox, {pod} - {"couchdb-0"})
+        run(sandbox, pod=pod).expect(0)
+        assert not too_early
+        status = send_request(sandbox, pod, "/_users", "PUT").status_code
+        assert status == (201 if pod == "couchdb-0" else 412)
+        sandbox.end_initialization(pod)
+
+
+@pytest.mark.parametrize("can_open", [True, False], ids=["opened", "cannot be opened"])
+def test_a_pod_that_gives_up_waiting_for_a_pending_pod_is_ready_only_if_it_is_up(
+    make_sandbox: Make, can_open: bool
+) -> None:
+    sandbox = new_nodes(make_sandbox, 2)
+    sandbox.stop("couchdb-1")
+    sandbox.set_phase("couchdb-1", "pending")
+
+    def refuse_to_open(pod: str, request: Request) -> Wire | None:
+        is_opening = request.path == MODE and request.is_write and request.json() == "false"
+        return Wire(reset=True) if is_opening and not can_open else None
+
+    intercept(sandbox, refuse_to_open)
+    run(sandbox, QUICK, pod="couchdb-0").expect(0 if can_open else 4)
+    assert is_open(sandbox, "couchdb-0") == can_open
+
+
+def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_sandbox: Make) -> None:
     sandbox = new_nodes(make_sandbox, 2)
     ended = run(sandbox, QUICK, pod="couchdb-1")
     ended.expect(4)
@@ -213,9 +278,11 @@ def test_the_cluster_is_not_finished_before_the_coordinator_is_open(make_sandbox
 
 def test_a_job_opens_new_nodes(make_sandbox: Make) -> None:
     sandbox = new_nodes(make_sandbox, 3)
+    too_early = watch_up(sandbox, sandbox.pods)
     ended = run(sandbox)
     ended.expect(0)
     assert ended.json["warnings"] == []
+    assert not too_early
     assert all(is_open(sandbox, pod) for pod in sandbox.pods)
 
 
@@ -423,16 +490,19 @@ def test_check_does_not_take_the_mode_for_the_operators(
 @pytest.mark.timeout(900)
 def test_real_nodes_never_serve_a_lost_volume(real_sandbox: Make) -> None:
     sandbox = new_nodes(partial(real_sandbox, running=False), 3)
-    for ended in run_together(sandbox, sandbox.pods):
-        ended.expect(0)
-    for pod in sandbox.pods:
+    runs = [start(sandbox, pod=pod) for pod in sandbox.pods]
+    # Like Budibase's image, which creates `_users` as soon as `/_up` succeeds.
+    wait_until(lambda: any(is_open(sandbox, pod) for pod in sandbox.pods), 600)
+    for pod in filter(partial(is_open, sandbox), sandbox.pods):
+        assert send_request(sandbox, pod, "/_users", "PUT").status_code == 412
+    for pod, running in zip(sandbox.pods, runs, strict=True):
+        running.wait().expect(0)
         sandbox.end_initialization(pod)
     create_viewed(sandbox, 300)
     users = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_users")
     with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
         start_like_the_chart(sandbox, POD, empty=True)
         running = start(sandbox, pod=POD)
-        # Like Budibase's image, which creates `_users` as soon as `/_up` succeeds.
         wait_until(lambda: is_open(sandbox, POD), 600)
         assert send_request(sandbox, POD, "/_users", "PUT").status_code == 412
         running.wait().expect(0)

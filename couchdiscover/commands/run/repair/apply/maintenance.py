@@ -8,6 +8,7 @@ persisted, so both vanish together when CouchDB restarts. The owners are:
 | owner        | ``owner.mode`` | meaning                                                       |
 |--------------|----------------|---------------------------------------------------------------|
 | START        | "true"         | the pod's ini file sets the mode, because the volume is new   |
+| JOIN         | "nolb"         | the new volume needs no refill, but its node has yet to join  |
 | REFILL       | "true"         | clients must not read a new, empty volume until it is filled  |
 | DRAIN        | "nolb"         | only ``/_up`` fails, which takes the pod out of the Service   |
 | ENDED_REFILL | "false"        | the refill's mode has ended, and no run should start it again |
@@ -24,8 +25,12 @@ has taken the mode over in the meantime.
 The functions raise CouchFailure if a request fails.
 """
 
+from contextlib import suppress
+
 from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, NEW_VOLUME, MaintenanceOwner
 from couchdiscover.commands.run.repair.apply.saving import save_setting
+from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.config import config_of
 
@@ -51,10 +56,31 @@ def take_over_maintenance(writer: NodeWriter) -> None:
     writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.REFILL)
 
 
-def end_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
-    """Ends a node's maintenance mode, but only if it belongs to ``owner``."""
+def admit_new_node(writer: NodeWriter) -> None:
+    """Reduces the mode in which a node has started to nolb, unless another run has ended it."""
+    if config_of(writer.config()).maintenance_owner.awaits_opening:
+        begin_maintenance(writer, MaintenanceOwner.JOIN)
+
+
+def open_new_node(writer: NodeWriter) -> None:
+    """Ends the mode in which a node has started, unless a refill has taken it over."""
+    end_maintenance(writer, MaintenanceOwner.START, MaintenanceOwner.JOIN)
+
+
+def try_to_open(reader: NodeReader) -> bool:
+    """Opens a new node outside the loop. Returns whether it is verified to be open, and does not
+    raise."""
+    with suppress(CouchFailure):
+        open_new_node(NodeWriter(reader))
+        return config_of(reader.config()).maintenance == "false"
+    return False
+
+
+def end_maintenance(writer: NodeWriter, *owners: MaintenanceOwner) -> None:
+    """Ends a node's maintenance mode, but only if it belongs to one of ``owners``."""
     config = config_of(writer.config())
-    if config.maintenance_owner is not owner:
+    owner = config.maintenance_owner
+    if owner not in owners:
         return  # the node has restarted, or another run was faster
     if config.starts_in_maintenance:
         # The mode goes first, because without NEW_VOLUME it would pass for the operator's.
