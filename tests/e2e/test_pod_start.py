@@ -18,7 +18,7 @@ DEBUG = "kubectl debug"
 
 CREATE_USERS = """
 until curl -sf localhost:5984/_up >/dev/null; do sleep 0.05; done
-curl -s -o /dev/null -w '%{http_code}' -u "admin:$PASSWORD" -X PUT localhost:5984/_users
+curl -s -o /dev/null -w '%{http_code}\\n' -u "admin:$PASSWORD" -X PUT localhost:5984/_users
 trap exit TERM
 sleep infinity & wait
 """
@@ -62,6 +62,6 @@ def test_an_image_that_waits_for_up_finds_users_in_every_pod_of_the_chart(
     cluster.upgrade("replicas=4", "couchdiscover.rebalance=false")
     namespace.wait_for_rollout("statefulset/db-couchdb")
     for pod in namespace.pods():
-        assert namespace.kubectl("logs", pod, "--container=eager") == "412", pod
+        assert namespace.kubectl("logs", pod, "--container=eager") == "412\n", pod
     cluster.succeed("test", "db")
     assert_copy_is_refused(namespace, "db-couchdb-0", "idle")
