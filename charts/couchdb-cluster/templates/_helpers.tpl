@@ -8,18 +8,11 @@ none. Helm passes an alias as the chart's name.
 {{- end }}
 {{- end }}
 
-{{/*
-The beginning of each object's name: `db` in the release db, or `db-orders` under the alias orders.
-
-The Jobs' names keep only the first 38 characters. With a longer prefix, two aliases could therefore get the same Jobs.
-*/}}
+{{/* The beginning of each object's name: `db` in the release db, or `db-orders` under the alias orders. */}}
 {{- define "couchdb-cluster.prefix" -}}
-{{- $prefix := .Release.Name }}
-{{- with include "couchdb-cluster.alias" . }}
-{{- $prefix = printf "%s-%s" $prefix . }}
-{{- if gt (len $prefix) 38 }}
-{{- fail (printf "The name %s is too long for the chart's Jobs. Use a release name and an alias of at most 37 characters together." $prefix) }}
-{{- end }}
+{{- $prefix := list .Release.Name (include "couchdb-cluster.alias" .) | compact | join "-" }}
+{{- if gt (len $prefix) 44 }}
+{{- fail (printf "Kubernetes cannot create pods for the long name %s. Shorten it to at most 44 characters." $prefix) }}
 {{- end }}
 {{- $prefix }}
 {{- end }}
@@ -40,9 +33,6 @@ The Jobs' names keep only the first 38 characters. With a longer prefix, two ali
 
 {{/* The name of the StatefulSet, and of the Service for clients. */}}
 {{- define "couchdb-cluster.name" -}}
-{{- if gt (len .Release.Name) 44 }}
-{{- fail "Kubernetes cannot create pods for such a long name. Use a release name of at most 44 characters." }}
-{{- end -}}
 {{ include "couchdb-cluster.prefix" . }}-couchdb
 {{- end }}
 
