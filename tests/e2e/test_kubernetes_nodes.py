@@ -9,13 +9,14 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from statistics import mode
 
 import pytest
 
 from tests.support.clients import writing_client
 from tests.support.examples import ROOT
 from tests.support.helm import ClusterRelease
-from tests.support.kubectl import Namespace
+from tests.support.kubectl import REQUEST, Namespace
 from tests.support.pages import run_block
 from tests.support.waiting import wait_until
 
@@ -24,6 +25,7 @@ pytestmark = pytest.mark.timeout(1800)
 GUIDE = "docs/how-to/kubernetes-nodes.md"
 PAGE = ROOT / GUIDE
 DRAIN = "couchdiscover check --statefulset db-couchdb --wait"
+DRAIN_TWO = 'kubectl get node "$NODE" &&'
 GIVE_UP = "couchdiscover check --statefulset db-couchdb --all-copies |"
 FIRST, SECOND, _ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
@@ -65,6 +67,67 @@ def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> Non
             run_block(namespace, PAGE, "kubectl uncordon", NODE=worker)
     assert {*uids}.isdisjoint(namespace.uids(*PODS))
     assert "refused" not in statuses
+
+
+def on_machines(namespace: Namespace, count: int) -> str:
+    """Returns Helm's option that leaves CouchDB's pods only so many Kubernetes nodes."""
+    if "E2E_POWER" not in os.environ:
+        pytest.skip("needs the workers and the local volumes of the cluster of nox -s e2e")
+    nodes = namespace.get("nodes")["items"]
+    names = [node["metadata"]["name"] for node in nodes if not node["spec"].get("taints")]
+    among = {"key": "kubernetes.io/hostname", "operator": "In", "values": names[-count:]}
+    terms = {"nodeSelectorTerms": [{"matchExpressions": [among]}]}
+    required = {"requiredDuringSchedulingIgnoredDuringExecution": terms}
+    return f"--set-json=affinity.nodeAffinity={json.dumps(required)}"
+
+
+@pytest.mark.runs(GUIDE, DRAIN_TWO, "kubectl uncordon")
+def test_a_machine_with_two_pods_is_drained(namespace: Namespace, cluster: ClusterRelease) -> None:
+    cluster.succeed(*cluster.installation(on_machines(namespace, 2)))
+    places = {pod: namespace.get("pod", pod)["spec"]["nodeName"] for pod in PODS}
+    shared = mode(places.values())
+    (survivor,) = (pod for pod in PODS if places[pod] != shared)
+    assert namespace.ask(survivor, "/orders", "PUT")["ok"]
+    assert namespace.ask(survivor, "/orders/before", "PUT", {})["ok"]
+
+    uids = namespace.uids(*PODS)
+    with pytest.raises(subprocess.CalledProcessError):  # `check` fails
+        run_block(namespace, PAGE, DRAIN_TWO, NODE=shared, COUCHDISCOVER_TIMEOUT="invalid")
+    assert namespace.uids(*PODS) == uids
+    try:
+        drain = ["drain", shared, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=15s"]
+        with pytest.raises(AssertionError, match="would violate the pod's disruption budget"):
+            namespace.kubectl(*drain)
+        run_block(namespace, PAGE, "kubectl uncordon", NODE=shared)
+
+        assert f"node/{shared} drained" in run_block(namespace, PAGE, DRAIN_TWO, NODE=shared)
+        assert namespace.get("pods", f"--field-selector=spec.nodeName={shared}")["items"] == []
+        assert namespace.ask(survivor, "/orders/before")["_id"] == "before"
+        assert "202 Accepted" in namespace.bash(survivor, REQUEST, "/orders/during", "PUT", "{}")
+        run_block(namespace, PAGE, "kubectl uncordon", NODE=shared)
+    finally:
+        namespace.kubectl("uncordon", shared)
+    assert [namespace.count_own_documents(pod, "orders") for pod in PODS] == [2, 2, 2]
+
+
+@pytest.mark.parametrize("machines", [1, 2])
+def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(
+    namespace: Namespace, cluster: ClusterRelease, machines: int
+) -> None:
+    pods = PODS[:machines]
+    cluster.succeed(*cluster.installation(on_machines(namespace, machines), f"replicas={machines}"))
+    assert len({namespace.get("pod", pod)["spec"]["nodeName"] for pod in pods}) == machines
+    assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
+    assert namespace.ask(FIRST, "/orders/before", "PUT", {})["ok"]
+
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": FIRST}}
+    path = f"/api/v1/namespaces/{namespace.name}/pods/{FIRST}/eviction"
+    uids = namespace.uids(FIRST)
+    namespace.kubectl("create", f"--raw={path}", "--filename=-", text=json.dumps(eviction))
+    wait_until(lambda: uids[0] not in namespace.kubectl("get", "pods", "--output=json"), 120)
+    namespace.kubectl("wait", "--for=create", f"pod/{FIRST}", "--timeout=1m")
+    namespace.kubectl("wait", "--for=condition=Ready", f"pod/{FIRST}", "--timeout=5m")
+    assert [namespace.count_own_documents(pod, "orders") for pod in pods] == [1] * machines
 
 
 @pytest.mark.runs(GUIDE, "NODE=", GIVE_UP, "kubectl rollout")

@@ -3,6 +3,7 @@
 ``tests/e2e/test_deployments.py`` installs the same setups.
 """
 
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from tests.support.deployments import (
     values_file,
     values_on,
 )
-from tests.support.helm import CLUSTER_CHART, assert_failed, helm, render
+from tests.support.helm import CHART, CLUSTER_CHART, assert_failed, helm, options_for, render
 from tests.support.jobs import Objects, play, play_module, pod_of
 from tests.support.nodes import Make, ask
 from tests.support.validation import validate
@@ -99,10 +100,58 @@ def test_aliases_share_no_name_and_select_only_their_own_pods(
                 assert is_selected is (obj in ours), obj["metadata"]["name"]
 
 
-def test_an_alias_that_the_names_of_jobs_would_cut_off(tmp_path: Path) -> None:
-    chart = str(parent_chart(tmp_path, "orders1"))
-    assert f"{'a' * 30}-orders1-couchdiscover-after" in helm("template", "a" * 30, chart).stdout
-    assert_failed(helm("template", "a" * 31, chart), "at most 37 characters together")
+def names_in(release: str, chart: Path, *values: str) -> list[str]:
+    """Returns ``KIND/NAME`` for each object of a release."""
+    ended = helm("template", release, str(chart), *options_for(values))
+    assert ended.returncode == 0, ended.stdout
+    objects = filter(None, yaml.safe_load_all(ended.stdout))
+    return [f"{obj['kind']}/{obj['metadata']['name']}" for obj in objects]
+
+
+@pytest.mark.parametrize("chart", [CHART, CLUSTER_CHART], ids=lambda chart: chart.name)
+def test_releases_that_differ_only_at_the_end_share_no_name(chart: Path) -> None:
+    longest_kept = "a" * 38
+    releases = [longest_kept, f"{longest_kept}1", f"{longest_kept}-blue", f"{longest_kept}-green"]
+    names = [name for release in releases for name in names_in(release, chart)]
+    assert len({*names}) == len(names)
+    assert f"CronJob/{longest_kept}-couchdiscover" in names
+
+
+def test_a_long_release_keeps_its_whole_name_where_the_data_depends_on_it() -> None:
+    release = "a" * 44
+    names = names_in(release, CLUSTER_CHART)
+    assert {f"StatefulSet/{release}-couchdb", f"Service/{release}-couchdb-nodes"} < {*names}
+
+
+def test_a_name_that_is_shortened_at_a_dot_is_valid() -> None:
+    names = names_in(f"{'a' * 28}.{'b' * 20}", CHART)
+    assert not [name for name in names if ".-" in name]
+
+
+def test_aliases_that_differ_only_at_the_end_share_no_name(tmp_path: Path) -> None:
+    chart, longest = parent_chart(tmp_path, "orders1", "orders2"), "a" * (44 - len("-orders1"))
+    names = names_in(longest, chart)
+    assert len({*names}) == len(names)
+    assert_failed(helm("template", f"{longest}a", str(chart)), "at most 44 characters")
+
+
+@pytest.mark.parametrize("alias", ["", "orders"], ids=["no alias", "an alias"])
+def test_the_label_for_a_mesh_reaches_all_pods_but_those_of_couchdb(
+    tmp_path: Path, alias: str
+) -> None:
+    values = values_on(HELM_GUIDE, "sidecar.istio.io") | {"databases": ["orders"]}
+    option = values_file(tmp_path, {alias or CLUSTER_CHART.name: values})
+    labelled = Counter(
+        (obj["kind"], pod["metadata"]["labels"].get("sidecar.istio.io/inject"))
+        for obj in render(parent_chart(tmp_path, alias), option).values()
+        if (pod := pod_of(obj))
+    )
+    assert labelled == {
+        ("Job", "false"): 4,  # three hooks, and the Job for `databases`
+        ("CronJob", "false"): 1,
+        ("Pod", "false"): 1,
+        ("StatefulSet", None): 1,
+    }
 
 
 def test_a_changed_alias_is_refused_but_a_cluster_can_be_added(
