@@ -9,19 +9,24 @@ have it, so any majority of the copies includes one with that write. A range is 
 of its copies are on settled nodes (``_is_settled``), and this run has verified them against each
 other. Shard maps are also written to a majority, so most members must be settled as well.
 
+The answer is about the writes from before this run. A database that clients have created since has
+no such writes, so its copies need only exist. Otherwise there would never be a "yes" while clients
+keep creating databases.
+
 For example, couchdb-2 is dead in a cluster of three, and stores a copy of these databases:
 
     database  other copies                              the range is
     orders    verified on couchdb-0 and couchdb-1       safe
     users     the same, but outside the sample          unverified
     pair      only on couchdb-0, which could be behind  unverified
+    user17    created on both during this run           safe
     single    none                                      dependent on couchdb-2
 
 The answer is "no" if any range is dependent, "yes" if all are safe, and otherwise "unknown". No
 answer covers writes that only the pod has, such as those with status 202. Sends no requests.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
 
@@ -33,12 +38,18 @@ from couchdiscover.diagnose.volumes import lost_volumes, replaced_volumes
 from couchdiscover.output.listing import join_names, shorten
 from couchdiscover.output.report import UnavailableReport
 
+NEVER_YES = "See docs/how-to/kubernetes-nodes.md#the-check-never-says-yes."
+
+FEWEST_COPIES = 3
+"""With fewer copies of a range, those on the other nodes are no majority."""
+
 
 class _Range(Enum):
     """What the other nodes have of one range of an unavailable pod."""
 
     SAFE = auto()
     UNVERIFIED = auto()
+    ONE_OTHER_COPY = auto()
     DEPENDENT = auto()
 
 
@@ -57,10 +68,10 @@ def _judge_pod(observation: Observation, pod: str) -> UnavailableReport:
         for kind, alike in group_by_answers(same_layout, judge):
             files[kind].update(alike)
     dependent = files[_Range.DEPENDENT].databases
-    unverified = {*files[_Range.UNVERIFIED].databases, *_with_unreliable_maps(observation)}
-    unverified.difference_update(dependent)
-    obstacle = _obstacle(observation) if names else "no responding node knows its node name"
-    cannot_tell = f"Cannot tell whether the other nodes have all ranges of {pod}"
+    doubts = _doubts(observation, names, files)
+    unverified = {name for databases, _ in doubts for name in databases}.difference(dependent)
+    obstacle = _obstacle(observation) if names else "No responding node knows its node name."
+    cannot_tell = f"Cannot tell whether the other nodes have all ranges of {pod}."
 
     def explain(shown: int) -> str:
         if dependent:
@@ -69,18 +80,58 @@ def _judge_pod(observation: Observation, pod: str) -> UnavailableReport:
                 "responding node has an intact copy of some of their ranges. Keep the pod's volume."
             )
         if obstacle:
-            return f"{cannot_tell}: {obstacle}."
-        if unverified:
-            is_sample = observation.copies.tally.not_yet_read and not observation.policy.all_copies
-            return (
-                f"{cannot_tell}. Too few copies of these databases are verified: "
-                f"{join_names(unverified, shown=shown)}."
-                + (" Run `couchdiscover check --all-copies`." if is_sample else "")
-            )
+            return f"{cannot_tell} {obstacle} {NEVER_YES}"
+        for databases, text in doubts:
+            if databases:
+                return f"{cannot_tell} {text.format(join_names(databases, shown=shown))}"
         return f"The other nodes have all ranges of {pod}."
 
     answer = "no" if dependent else "unknown" if obstacle or unverified else "yes"
     return UnavailableReport(pod, answer, dependent, sorted(unverified), shorten(explain))
+
+
+def _doubts(
+    observation: Observation, absent_names: Sequence[str], files: Mapping[_Range, FileSet]
+) -> list[tuple[Collection[str], str]]:
+    """Returns the databases that prevent a "yes", by cause, each with a text for their names.
+
+    The causes that waiting does not remove come first. The first three make a shard map unreliable:
+    a move lists a new copy before it is verified, the losing revision of a conflict can list other
+    files, and if a database has files but no shard map, an unavailable pod could have that map.
+    """
+    maps = observation.maps
+    # CouchDB creates the files of a new database before its shard map.
+    without_map = maps.unmapped(observation.files - observation.certainly_new_files)
+    return [
+        (
+            maps.where(lambda each: each.moving is not None),
+            f"A move of these databases cannot finish without that pod: {{}}. {NEVER_YES}",
+        ),
+        (
+            maps.where(lambda each: each.conflicting),
+            f"These databases have conflicting shard maps: {{}}. {NEVER_YES}",
+        ),
+        (
+            {*without_map} - observation.deleted,
+            f"These databases have files, but no shard map: {{}}. {NEVER_YES}",
+        ),
+        (
+            files[_Range.ONE_OTHER_COPY].databases,
+            f"These databases have only one other copy, which could be behind: {{}}. {NEVER_YES}",
+        ),
+        (files[_Range.UNVERIFIED].databases, _why_unverified(observation, absent_names)),
+    ]
+
+
+def _why_unverified(observation: Observation, absent_names: Sequence[str]) -> str:
+    """Returns the text for databases that have enough copies, of which too few are trusted."""
+    too_few = "Too few copies of these databases are verified: {}."
+    if observation.copies.tally.not_yet_read and not observation.policy.all_copies:
+        return f"{too_few} Run `couchdiscover check --all-copies`."
+    for node in observation.nodes:
+        if _is_settled(node) and _was_refilled_without(observation, node, absent_names):
+            return f"{node.pod} was refilled without that pod, so it could lack writes. {NEVER_YES}"
+    return f"{too_few} Check again when the other pods are Ready and have caught up."
 
 
 def _judge_range(
@@ -96,8 +147,10 @@ def _judge_range(
 
     if count(intact) == 0:
         return _Range.DEPENDENT
-    is_majority = 2 * count(trusted) > len({copy.node for copy in listed})
-    return _Range.SAFE if is_majority else _Range.UNVERIFIED
+    holders = len({copy.node for copy in listed})
+    if 2 * count(trusted) > holders:
+        return _Range.SAFE
+    return _Range.UNVERIFIED if holders >= FEWEST_COPIES else _Range.ONE_OTHER_COPY
 
 
 def _intact(observation: Observation) -> CopySet:
@@ -113,23 +166,34 @@ def _intact(observation: Observation) -> CopySet:
 
 
 def _trusted(observation: Observation, absent_names: Sequence[str]) -> CopySet:
-    """Returns the copies on settled nodes that this run has verified against the other copies.
+    """Returns the copies on settled nodes that this run has verified against the other copies, or
+    that were created during this run.
 
     ``absent_names`` are the node names of the unavailable pod that is being judged.
     """
     copies = CopySet()
     for node in filter(_is_settled, observation.nodes):
-        # A volume that was refilled in that pod's absence lacks the writes that only the pod and
-        # the lost volume had. Its marker lists only the members that responded at a verification.
-        has_met_pod = node.volume_marker and node.volume_marker.seen.keys() >= {*absent_names}
-        if node.name in replaced_volumes(observation) and not has_met_pod:
+        if _was_refilled_without(observation, node, absent_names):
             continue
+        copies.add_files(node.name, node.files & observation.certainly_new_files)
         verified = observation.copies.tally.verified_copies.on(node.name)
         # Two copies that lack the same documents still look equal. So we distrust a copy that an
         # earlier run found behind. The last line also excludes copies whose files were missing.
         behind = map(verified.of_database, node.catch_up_record.databases)
         copies.add_files(node.name, verified.difference(*behind))
     return copies - observation.copies.not_sources
+
+
+def _was_refilled_without(
+    observation: Observation, node: Node, absent_names: Sequence[str]
+) -> bool:
+    """Whether a node's volume was refilled in the absence of the pod with these node names.
+
+    It then lacks the writes that only that pod and the lost volume had. Its marker lists only the
+    members that responded at a verification.
+    """
+    has_met_pod = node.volume_marker and node.volume_marker.seen.keys() >= {*absent_names}
+    return node.name in replaced_volumes(observation) and not has_met_pod
 
 
 def _is_settled(node: Node) -> bool:
@@ -142,28 +206,22 @@ def _is_settled(node: Node) -> bool:
     return is_own_volume and node.has_verified_volume and not node.is_in_maintenance
 
 
-def _with_unreliable_maps(observation: Observation) -> set[str]:
-    """Returns the databases whose shard maps need not show where their documents are.
-
-    A move lists a new copy before it is verified, and the losing revision of a conflict can list
-    other files. If a database has files but no shard map, an unavailable pod could have that map.
-    """
-    maps = observation.maps
-    without_map = {*maps.unmapped(observation.files)} - observation.deleted
-    return without_map.union(maps.where(lambda each: each.conflicting or each.moving is not None))
-
-
 def _obstacle(observation: Observation) -> str:
     """Returns why an unavailable pod could store ranges that we do not know of, or ""."""
     if len(observation.existing_clusters) > 1:
-        return "the responding nodes form separate clusters"
-    settled, members = sum(map(_is_settled, observation.nodes)), len(observation.all_members)
+        return "The responding nodes form separate clusters."
+    # For example, a drained member whose pod is gone. It would not count after the next `run`
+    # either, but `run` waits for the unavailable pod.
+    members = len(observation.all_members - observation.removable_members)
+    settled = sum(map(_is_settled, observation.nodes))
     if 2 * settled <= members:
+        if not any(node.volume_marker for node in observation.nodes):
+            return "`couchdiscover run` has never verified their volumes."
         return (
-            f"only {settled} of {members} members serve clients from a volume that "
-            "`couchdiscover run` has verified, so shard maps could be missing"
+            f"Only {settled} of {members} members serve clients from a verified volume, so shard "
+            "maps could be missing."
         )
     # For example, the pod's volume was restored from another namespace, and is not adopted yet.
     if observation.mapped.keys() - observation.names_in_use:
-        return "the shard maps list unknown nodes, whose files could be on its volume"
+        return "The shard maps list unknown nodes, whose files could be on its volume."
     return ""

@@ -7,7 +7,13 @@ creating databases, every observation could find another one, and the run would 
 We verify copies in order to find what a node has missed while it was away. If no node has come or
 gone since a database was created, there is no such absence to make up for. So we remember which
 databases existed when a node last came or went (the *baseline*), and treat later ones as *new*.
+
+An old database also looks new if its shard map reaches the nodes late. That must not pass when
+``check`` says whether a pod's volume can be given up (``diagnose/redundancy.py``), so there we also
+require a creation time within this run, which is part of each file's name (``dated_in_run``).
 """
+
+import math
 
 from msgspec import Struct
 
@@ -15,6 +21,11 @@ from couchdiscover.cluster.nodes import SYSTEM_DATABASES
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.observe.copies.outages import has_restarted
+from couchdiscover.observe.readers import Readers
+
+CLOCK_TOLERANCE = 2
+"""By how many seconds a creation time may lie outside the run. Both have only whole seconds, and
+a creation can already be under way when the run begins."""
 
 
 class NewDatabases(Struct):
@@ -26,6 +37,19 @@ class NewDatabases(Struct):
     Unlike a database's name, its files' names include its creation time. So a database that a
     client has deleted and created again is recognized as new.
     """
+    _began_at: float = math.inf
+    """The nodes' time before this run first listed their files, in Unix seconds."""
+
+    def note_beginning(self, readers: Readers) -> None:
+        """Records the nodes' time, at the first call at which any node has responded."""
+        if self._began_at == math.inf:
+            self._began_at = _time_of_nodes(readers)
+
+    def dated_in_run(self, readers: Readers, files: FileSet) -> FileSet:
+        """Returns those files whose names have a creation time within this run."""
+        earliest = self._began_at - CLOCK_TOLERANCE
+        latest = _time_of_nodes(readers) + CLOCK_TOLERANCE
+        return FileSet(file for file in files if earliest <= (file.made_at or 0) <= latest)
 
     def update_and_find_files(self, observation: Observation, previous: Observation) -> FileSet:
         """Resets the baseline if necessary, and returns the files of the databases created since.
@@ -49,6 +73,15 @@ class NewDatabases(Struct):
         new = files.without_databases_of(self._baseline)
         # System databases come from the cluster setup rather than from clients, so none is new.
         return new.difference(*map(new.of_database, SYSTEM_DATABASES))
+
+
+def _time_of_nodes(readers: Readers) -> float:
+    """Returns the latest time in any node's last response, or infinity if there is no node.
+
+    We take the latest, so that a slow clock cannot make old databases look new.
+    """
+    times = (readers.of_pod(node.pod).server_time for node in readers.observation.nodes)
+    return max(times, default=math.inf)
 
 
 def has_same_nodes(observation: Observation, previous: Observation) -> bool:

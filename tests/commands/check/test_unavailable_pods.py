@@ -9,9 +9,13 @@ these cases, which have a test each:
   member outside the StatefulSet.
 * The maps do not show what the pod stores: they are incomplete or in conflict, or use a node name
   that we cannot attribute to the pod.
+* A database only looks as if clients had created it during the check.
+* A member without a pod only looks drained.
 """
 
-from itertools import product
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count, product
 from typing import Any
 
 import pytest
@@ -21,6 +25,7 @@ from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.real import RealNode
 from tests.support.many import add_databases
+from tests.support.moves import dies_when_copies_are_named
 from tests.support.nodes import (
     Make,
     ask,
@@ -35,6 +40,7 @@ from tests.support.nodes import (
 )
 from tests.support.runs import call_after_requests, form_cluster, run
 from tests.support.sandbox import Sandbox
+from tests.support.scaling import with_data
 from tests.support.shard_files import (
     edit_map,
     files_of,
@@ -55,6 +61,7 @@ def check(sandbox: Sandbox, *words: str) -> dict[str, Any]:
     ended = run(sandbox, "check", *words)
     (report,) = (each for each in ended.json["unavailable_pods"] if each["pod"] == DEAD_POD)
     assert (report["ranges_elsewhere"] == "yes") == (report["message"] == YES)
+    assert len(report["message"]) < 270
     return dict(report)
 
 
@@ -187,14 +194,14 @@ def test_a_single_other_copy_could_have_missed_writes(newest_or_real: Make) -> N
     put(sandbox, DEAD_POD, f"/{pair}/missed", {})
     sandbox.stop(DEAD_POD)
     sandbox.start(SECOND)
-    assert_unknown(sandbox, pair)
+    assert_unknown(sandbox, f"only one other copy, which could be behind: {pair}.")
 
 
 def test_a_node_in_maintenance_mode_does_not_count(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     configure(sandbox, [SECOND], "couchdb/maintenance_mode", "true")
     sandbox.stop(DEAD_POD)
-    assert_unknown(sandbox, "only 1 of 3 members")
+    assert_unknown(sandbox, "Only 1 of 3 members")
 
 
 def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> None:
@@ -205,7 +212,7 @@ def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> N
     put(sandbox, FIRST, SHARD_MAP, shard_map | {"couchdiscover": moves})
     pass_time(sandbox)
     sandbox.stop(DEAD_POD)
-    assert_unknown(sandbox, "verified: orders.")
+    assert_unknown(sandbox, "A move of these databases cannot finish without that pod: orders.")
 
 
 # --- a listed copy is missing or unreadable ---
@@ -316,7 +323,7 @@ def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox: Make)
     sandbox.stop(DEAD_POD)
     path, file = files_of(sandbox, FIRST, "orders").popitem()
     sandbox.node(FIRST).volume.shards[path.replace("orders", "unmapped")] = file.copy()
-    assert_unknown(sandbox, "verified: unmapped.")
+    assert_unknown(sandbox, "no shard map: unmapped.")
 
 
 def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
@@ -327,7 +334,7 @@ def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
     reconnect(sandbox, DEAD_POD)
     pass_time(sandbox)
     sandbox.stop(DEAD_POD)
-    assert_unknown(sandbox, "verified: orders.")
+    assert_unknown(sandbox, "conflicting shard maps: orders.")
 
 
 def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
@@ -335,7 +342,7 @@ def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
     sandbox.stop(DEAD_POD)
     remove_member(sandbox, FIRST, sandbox.nodes[DEAD_POD].name)
     pass_time(sandbox)
-    assert_unknown(sandbox, "no responding node knows its node name")
+    assert_unknown(sandbox, "No responding node knows its node name")
 
 
 def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox: Make) -> None:
@@ -348,7 +355,7 @@ def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox: Make) -> 
 def test_no_node_responds(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     stop_pods(sandbox, *sandbox.pods)
-    assert_unknown(sandbox, "no responding node")
+    assert_unknown(sandbox, "No responding node")
     assert "ranges" not in run(sandbox, "check", "--output=text").out
 
 
@@ -361,10 +368,203 @@ def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox:
     sandbox.lose_volume(FIRST)
     run(sandbox, pod=FIRST).expect(0)
     assert sandbox.node(FIRST).dbs.local["couchdiscover"]
-    assert_unknown(sandbox, "Too few copies")
+    assert_unknown(sandbox, f"{FIRST} was refilled without that pod")
 
     sandbox.start(DEAD_POD)
     pass_time(sandbox)
     run(sandbox).expect(0)
     sandbox.stop(DEAD_POD)
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] == "yes"
+
+
+def test_volumes_that_run_has_never_marked_are_named_as_the_cause(make_sandbox: Make) -> None:
+    sandbox = make_cluster(make_sandbox)
+    for pod in sandbox.pods:
+        del sandbox.node(pod).dbs.local["couchdiscover"]
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "`couchdiscover run` has never verified their volumes.")
+
+
+@pytest.mark.slow
+def test_an_unfinished_move_is_named_and_can_end_on_a_new_volume(make_sandbox: Make) -> None:
+    sandbox = with_data(make_sandbox, 4)
+    dies_when_copies_are_named(sandbox)
+    run(sandbox, "drain", "--replicas=3", "--timeout=3s").expect(4)
+    sandbox.intercept = None
+    pass_time(sandbox)
+    documents = ask(sandbox, FIRST, "/orders")["doc_count"]
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "A move of these databases cannot finish without that pod")
+
+    sandbox.wipe(DEAD_POD)
+    sandbox.start(DEAD_POD)
+    run(sandbox, pod=DEAD_POD).expect(0)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    assert ask(sandbox, DEAD_POD, "/orders")["doc_count"] == documents
+
+
+# --- clients create databases during the check ---
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        pytest.param("/statefulsets/", id="before each reading"),
+        pytest.param("/_dbs/_all_docs", id="between listing the files and reading the maps"),
+    ],
+)
+def test_yes_although_clients_create_databases(make_sandbox: Make, path: str) -> None:
+    sandbox, numbers = make_cluster(make_sandbox), count()
+    sandbox.stop(DEAD_POD)
+
+    def create(_pod: str, request: Request) -> None:
+        if path in request.path:
+            sandbox.ask(FIRST, "PUT", f"/user{next(numbers)}")
+
+    intercept(sandbox, create)
+    assert check(sandbox, "--all-copies")["message"] == YES
+    assert next(numbers) > 1
+
+
+def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox: Make) -> None:
+    sandbox, done = with_orders(real_sandbox), threading.Event()
+    sandbox.stop(DEAD_POD, kill=True)
+
+    def create_databases() -> None:
+        for number in count():
+            put(sandbox, FIRST, f"/user{number}")
+            put(sandbox, SECOND, f"/user{number}/profile", {})
+            if done.wait(2):
+                return
+
+    with ThreadPoolExecutor() as threads:
+        client = threads.submit(create_databases)
+        try:
+            messages = [check(sandbox, "--all-copies")["message"] for _ in range(8)]
+        finally:
+            done.set()
+    client.result()
+    assert set(messages) == {YES}
+
+
+def hide_until_second_reading(sandbox: Sandbox, database: str, *, with_map: bool = True) -> None:
+    """Takes a database off the responding nodes. After the first reading, empty files appear there,
+    and ``with_map`` also its shard map, as if replication had delivered it late."""
+    nodes = [sandbox.node(pod) for pod in (FIRST, SECOND)]
+    paths = {pod: [*files_of(sandbox, pod, database)] for pod in (FIRST, SECOND)}
+    maps = [node.dbs.docs[database] for node in nodes]
+    for node in nodes:
+        node.dbs._forget(database)
+    for pod, own_paths in paths.items():
+        for path in own_paths:
+            del sandbox.node(pod).volume.shards[path]
+
+    def arrive() -> None:
+        for node, own_paths, shard_map in zip(nodes, paths.values(), maps, strict=True):
+            node.volume.shards.update({path: File() for path in own_paths})
+            if with_map:
+                node.dbs.put(shard_map)
+
+    call_after_requests(sandbox, "/statefulsets/", arrive)
+
+
+@pytest.mark.parametrize("with_map", [True, False], ids=["with its map", "only its files"])
+@pytest.mark.parametrize("clock", ["right", "ahead"])
+def test_an_old_database_that_arrives_late_is_not_taken_for_a_new_one(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, clock: str, with_map: bool
+) -> None:
+    """Only the dead pod has its documents. ``clock`` is that of the node that has created it."""
+    sandbox = make_cluster(make_sandbox)
+    with monkeypatch.context() as patch:
+        wall = sandbox.network.wall
+        patch.setattr(sandbox.network, "wall", lambda: wall() + (3600 if clock == "ahead" else 0))
+        create_documents(sandbox, DEAD_POD, "late")
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    hide_until_second_reading(sandbox, "late", with_map=with_map)
+    assert_unknown(sandbox, ": late.")
+
+
+def test_old_files_that_are_created_again_between_two_listings_do_not_count(
+    make_sandbox: Make,
+) -> None:
+    """A new database makes the check list the files a second time."""
+    sandbox = make_cluster(make_sandbox)
+    pass_time(sandbox)
+    sandbox.stop(DEAD_POD)
+    volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
+    paths = [*files_of(sandbox, FIRST, "orders")]
+    for shards, path in product(volumes, paths):
+        del shards[path]
+
+    def create_files() -> None:
+        sandbox.ask(FIRST, "PUT", "/user")
+        for shards, path in product(volumes, paths):
+            shards[path] = File()
+
+    call_after_requests(sandbox, "/_dbs/_all_docs", create_files, times=0)
+    assert_unknown(sandbox, "verified: orders.")
+
+
+@pytest.mark.parametrize(("copies", "answer"), [(1, "no"), (2, "unknown")])
+def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(
+    make_sandbox: Make, copies: int, answer: str
+) -> None:
+    sandbox = make_cluster(make_sandbox)
+    sandbox.stop(DEAD_POD)
+
+    def create() -> None:  # with three ranges, each node is listed for some
+        sandbox.ask(FIRST, "PUT", f"/user?q=3&n={copies}")
+
+    call_after_requests(sandbox, "/statefulsets/", create)
+    report = check(sandbox, "--all-copies")
+    assert report["ranges_elsewhere"] == answer
+    assert ": user." in report["message"]
+
+
+# --- a member has no pod any more ---
+
+
+def after_a_scale_down(make: Make, nodes: int) -> Sandbox:
+    """Returns three pods, whose nodes still list the drained members."""
+    sandbox = with_data(make, nodes)
+    run(sandbox, "drain", "--replicas=3").expect(0)
+    sandbox.scale(3)
+    pass_time(sandbox)
+    return sandbox
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes", [4, 5])
+def test_yes_beside_drained_members_that_run_has_not_removed(
+    make_sandbox: Make, nodes: int
+) -> None:
+    sandbox = after_a_scale_down(make_sandbox, nodes)
+    sandbox.stop(DEAD_POD)
+    assert check(sandbox, "--all-copies")["message"] == YES
+
+
+@pytest.mark.slow
+def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox: Make) -> None:
+    sandbox = after_a_scale_down(make_sandbox, 4)
+    sandbox.stop(FIRST)
+    put(sandbox, SECOND, "/missed")
+    stop_pods(sandbox, SECOND, DEAD_POD)
+    sandbox.start(FIRST)
+    assert_unknown(sandbox, "Only 1 of 3 members")
+
+
+@pytest.mark.parametrize("state", ["empty, but not drained", "cordoned, but with copies"])
+def test_a_member_that_has_left_without_a_whole_drain_still_counts(
+    make_sandbox: Make, state: str
+) -> None:
+    sandbox = make_cluster(make_sandbox, 3 if state.startswith("empty") else 4)
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    if state.startswith("cordoned"):
+        member = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}"
+        put(sandbox, FIRST, member, ask(sandbox, FIRST, member) | {"decom": True})
+    pass_time(sandbox)
+    sandbox.scale(3)
+    sandbox.stop(DEAD_POD)
+    assert_unknown(sandbox, "Only 2 of 4 members")
