@@ -18,7 +18,7 @@ from tests.support.bad_days.limits import (
     excuse_of_warning,
     lasting_excuse,
 )
-from tests.support.examples import ROOT
+from tests.support.manifests.examples import ROOT
 
 SEEDS = range(200)
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.nodes import Make
-from tests.support.refills import writing_to
-from tests.support.runs import form_cluster
+from tests.support.running.runs import form_cluster
+from tests.support.setups.nodes import Make
+from tests.support.setups.refills import writing_to
 
 
 def test_the_writer_fails_if_none_of_its_writes_succeeds(make_sandbox: Make) -> None:

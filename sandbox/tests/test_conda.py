@@ -21,7 +21,7 @@ import pytest
 from couchdiscover_sandbox import conda
 from couchdiscover_sandbox.conda import NoBuildError, Package, PackageSet, UnavailableError, install
 from couchdiscover_sandbox.http import Loop, Response, Wire
-from tests.support.api import Api
+from tests.support.stubs.api import Api
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(not conda.has_builds(), reason="no packages for this platform")

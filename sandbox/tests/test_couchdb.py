@@ -13,7 +13,7 @@ import pytest
 from couchdiscover_sandbox.couchdb import Network, Node
 from couchdiscover_sandbox.couchdb.network import DROP_FROZEN, SETUP_TIME
 from couchdiscover_sandbox.couchdb.volume import File
-from tests.support.couchdb import (
+from tests.support.setups.direct_calls import (
     INI,
     Clock,
     are_connected,

@@ -11,7 +11,9 @@ from urllib.parse import quote
 import pytest
 
 from couchdiscover_sandbox.release import version_of
-from tests.support.nodes import (
+from tests.support.running.processes import REAL_PASSWORD
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     ANN,
     DEAD,
     USER,
@@ -24,9 +26,7 @@ from tests.support.nodes import (
     send_request,
     start_in_order,
 )
-from tests.support.processes import REAL_PASSWORD
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from couchdiscover_sandbox.http import Request
-from tests.support.kubernetes import KubernetesApi
-from tests.support.recorded import recorded
+from tests.support.setups.kubernetes import KubernetesApi
+from tests.support.stubs.recorded import recorded
 
 SETUP = "system:serviceaccount:couch:setup"
 STATEFULSETS = "/apis/apps/v1/namespaces/couch/statefulsets"

@@ -19,7 +19,7 @@ import pytest
 from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.couchdb.config import Sections
 from couchdiscover_sandbox.http import Response
-from tests.support.couchdb import INI, Clock, call, request
+from tests.support.setups.direct_calls import INI, Clock, call, request
 
 SLOW = 0.9
 """If a recorded answer took longer than this many seconds, the simulated one must take as long."""

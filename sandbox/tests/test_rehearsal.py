@@ -13,7 +13,7 @@ import yaml
 from couchdiscover_sandbox.faults import find_faults
 from couchdiscover_sandbox.manifests import Manifests, add
 from couchdiscover_sandbox.objects import Object, StatefulSetSpec, spec_of
-from tests.support.runs import fork_server
+from tests.support.running.runs import fork_server
 
 pytestmark = pytest.mark.slow
 

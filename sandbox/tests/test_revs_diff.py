@@ -5,8 +5,8 @@ The simulator was once more lenient than CouchDB, which hid that ``adopt`` refus
 
 import pytest
 
-from tests.support.nodes import Make, ask
-from tests.support.sandbox import Sandbox
+from tests.support.setups.nodes import Make, ask
+from tests.support.setups.sandbox import Sandbox
 
 ANCESTOR, LEAF, UNKNOWN = f"1-{'a' * 32}", f"2-{'b' * 32}", f"9-{'c' * 32}"
 

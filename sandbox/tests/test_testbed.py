@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from couchdiscover_sandbox.loopback import Addresses
-from tests.support.nodes import ask
-from tests.support.recorded import recorded
-from tests.support.sandbox import Sandbox
+from tests.support.setups.nodes import ask
+from tests.support.setups.sandbox import Sandbox
+from tests.support.stubs.recorded import recorded
 from tests.support.waiting import wait_until
 
 

@@ -28,10 +28,10 @@ from couchdiscover.couch.reader import CHECKPOINTS, LAST_REVISION
 from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.release import version_of
-from tests.support.nodes import Make
-from tests.support.processes import REAL_PASSWORD
-from tests.support.runs import form_cluster
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import REAL_PASSWORD
+from tests.support.running.runs import form_cluster
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ from couchdiscover_sandbox.release import chosen_homes
 from tests.benchmarks import charts, clusters, databases, starts, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
-from tests.support.many import Work
+from tests.support.running.many_databases import Work
 
 HERE = Path(__file__).parent
 SIZES = (1, 3, 10, 100, 1000)

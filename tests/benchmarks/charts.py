@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.benchmarks.measure import Row, row
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, options_for
-from tests.support.kubectl import IMAGES, Namespace
+from tests.support.cluster.kubectl import IMAGES, Namespace
+from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, options_for
 from tests.support.waiting import wait_until
 
 POD, STATEFULSET = "db-couchdb-1", "statefulset/db-couchdb"

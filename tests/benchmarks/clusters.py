@@ -17,11 +17,11 @@ from couchdiscover_sandbox import Proceed
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row
 from tests.benchmarks.startup import BY_HAND
-from tests.support.nodes import ask, has_equal_copies, send_request, without_shard_requests
-from tests.support.observations import many
-from tests.support.processes import MAX_SECONDS
-from tests.support.sandbox import Sandbox
-from tests.support.usage import watch
+from tests.support.running.processes import MAX_SECONDS
+from tests.support.running.usage import watch
+from tests.support.setups.nodes import ask, has_equal_copies, send_request, without_shard_requests
+from tests.support.setups.sandbox import Sandbox
+from tests.support.stubs.observations import many
 from tests.support.waiting import wait_until
 
 SETTLED = 1.0

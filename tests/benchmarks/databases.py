@@ -29,12 +29,12 @@ from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
 from tests.benchmarks.versions import create_empty
-from tests.support.checkpoints import measure_with_checkpoints, of_couchdb, of_pouchdb
-from tests.support.many import HERE, Work, cluster_for, measure
-from tests.support.nodes import ask, send_request
-from tests.support.processes import MAX_SECONDS
-from tests.support.sandbox import Sandbox
-from tests.support.usage import Usage, processor_seconds
+from tests.support.running.many_checkpoints import measure_with_checkpoints, of_couchdb, of_pouchdb
+from tests.support.running.many_databases import HERE, Work, cluster_for, measure
+from tests.support.running.processes import MAX_SECONDS
+from tests.support.running.usage import Usage, processor_seconds
+from tests.support.setups.nodes import ask, send_request
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 Result = TypeVar("Result")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from tests.support.usage import Cost
+from tests.support.running.usage import Cost
 
 Result = TypeVar("Result")
 

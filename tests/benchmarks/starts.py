@@ -31,9 +31,10 @@ from tests.benchmarks.databases import (
     real_cluster,
 )
 from tests.benchmarks.measure import Row
-from tests.support.many import measure
-from tests.support.nodes import ask, put
-from tests.support.refills import (
+from tests.support.running.many_databases import measure
+from tests.support.running.usage import Cost
+from tests.support.setups.nodes import ask, put
+from tests.support.setups.refills import (
     clone_databases,
     create_viewed,
     find_behind,
@@ -41,8 +42,7 @@ from tests.support.refills import (
     using_views,
     writing_to,
 )
-from tests.support.sandbox import Sandbox
-from tests.support.usage import Cost
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 POD = "couchdb-2"

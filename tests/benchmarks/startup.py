@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.benchmarks.measure import COUCHDISCOVER, Row, cost, in_turns, row
-from tests.support.sandbox import Sandbox
-from tests.support.usage import Cost
+from tests.support.running.usage import Cost
+from tests.support.setups.sandbox import Sandbox
 
 IMPORTS = "import requests, pykube, typer"
 BY_HAND = (sys.executable, str(Path(__file__).with_name("by_hand.py")))

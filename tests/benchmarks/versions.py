@@ -13,9 +13,9 @@ from pathlib import Path
 
 from tests.benchmarks.clusters import large
 from tests.benchmarks.measure import Row, in_turns, row
-from tests.support.nodes import ask
-from tests.support.sandbox import Sandbox
-from tests.support.usage import Usage, watch
+from tests.support.running.usage import Usage, watch
+from tests.support.setups.nodes import ask
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parents[2]

@@ -14,7 +14,7 @@ import pytest
 from couchdiscover.cli.main import program
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
 from couchdiscover.settings import CommandName
-from tests.support.examples import ROOT
+from tests.support.manifests.examples import ROOT
 
 PACKAGE = ROOT / "couchdiscover"
 OPTIONS = {

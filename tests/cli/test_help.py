@@ -7,7 +7,7 @@ everything without truncating a name.
 import pytest
 
 from couchdiscover.cli.main import program
-from tests.support.runs import fork_server
+from tests.support.running.runs import fork_server
 
 COMMANDS = ["", *program().commands]
 

@@ -20,10 +20,10 @@ from couchdiscover.cli.main import exit_code, read_outputs
 from couchdiscover.cli.options import Format
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.settings import Scheme, Settings
-from tests.support.examples import ROOT
-from tests.support.nodes import Make
-from tests.support.pages import block_of
-from tests.support.runs import fork_server, run
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import block_of
+from tests.support.running.runs import fork_server, run
+from tests.support.setups.nodes import Make
 
 Parse = Callable[..., Settings]
 

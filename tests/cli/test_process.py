@@ -19,10 +19,10 @@ import pytest
 from couchdiscover import __version__
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.nodes import Make
-from tests.support.processes import MAX_SECONDS
-from tests.support.runs import fork_server, form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import MAX_SECONDS
+from tests.support.running.runs import fork_server, form_cluster, run, start
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
 
 COMMAND = [sys.executable, "-m", "couchdiscover"]
 

@@ -13,10 +13,10 @@ import pytest
 from couchdiscover.cli import process
 from couchdiscover.commands.move import observe
 from couchdiscover_sandbox.http import Request, Wire
-from tests.support.nodes import Make, intercept
-from tests.support.processes import MAX_SECONDS
-from tests.support.runs import form_cluster, run, start
-from tests.support.scaling import with_data
+from tests.support.running.processes import MAX_SECONDS
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.scaling import with_data
 
 
 @pytest.fixture

@@ -28,9 +28,9 @@ from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.observe.logins import LOCKOUT_SECONDS, Logins
 from couchdiscover_sandbox.http import Loop, Response, Wire
-from tests.support.api import Answer, Api
 from tests.support.network import IPV6, SIX
-from tests.support.nodes import Make
+from tests.support.setups.nodes import Make
+from tests.support.stubs.api import Answer, Api
 
 ADMIN = Credentials("ädmin", "pässwörd€ and:colon", "the test")
 HOST = "couchdb-0.couchdb.db.svc.cluster.local"

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.nodes import Make
-from tests.support.runs import run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
 
 DOMAIN = "couchdb.default.svc.cluster.local"
 NAMES = [f"couchdb-{n}.{DOMAIN}" for n in range(3)]

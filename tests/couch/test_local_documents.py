@@ -9,9 +9,9 @@ import pytest
 
 from couchdiscover.commands.move.journal import digest
 from couchdiscover.couch.local_documents import local_rows_in
-from tests.support.nodes import Make, ask, put
-from tests.support.runs import form_cluster, run
-from tests.support.shard_files import local_document_of
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.shard_files import local_document_of
 from tests.support.waiting import wait_until
 
 FIRST = {"_rev": "0-7", "z": {"b": 1, "a": [2]}, "a": None}

@@ -10,7 +10,7 @@ import pytest
 import requests
 
 from couchdiscover.couch.sessions import expiring_session
-from tests.support.nodes import Make, ask, put
+from tests.support.setups.nodes import Make, ask, put
 
 
 @pytest.mark.parametrize(

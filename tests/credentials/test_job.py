@@ -14,11 +14,11 @@ from couchdiscover.credentials import job as credentials
 from couchdiscover.credentials.job import main
 from couchdiscover.net.runtime import Runtime
 from couchdiscover_sandbox.http import Answer, Handler, Request, Response, Wire
-from tests.support.examples import container, documents, find
-from tests.support.jobs import play_module
-from tests.support.nodes import Make
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import put_claim
+from tests.support.manifests.examples import container, documents, find
+from tests.support.manifests.jobs import play_module
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import put_claim
 
 OF_THE_CHART = {"SECRET_NAME": "db", "UUID_CONFIG_MAP": "uuid", "CLAIM_PREFIX": "data-couchdb"}
 ALL_KEYS = {f"COUCHDB_{key}": "YQ==" for key in ("USER", "PASSWORD", "SECRET", "ERLANG_COOKIE")}

@@ -7,7 +7,8 @@ single problem.
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     Make,
     assert_ready,
     create_database_on,
@@ -15,9 +16,8 @@ from tests.support.nodes import (
     put,
     separate,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.scaling import number_pods
-from tests.support.situations import configure, make_cluster, pass_time
+from tests.support.setups.scaling import number_pods
+from tests.support.setups.situations import configure, make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
 

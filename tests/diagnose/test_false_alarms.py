@@ -5,9 +5,9 @@ For the other states, ``test_situations.py`` asserts the complete list of proble
 
 import pytest
 
-from tests.support.nodes import Make, start_in_order, stop_pods
-from tests.support.runs import form_cluster, run
-from tests.support.situations import configure, make_cluster, pass_time
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, start_in_order, stop_pods
+from tests.support.setups.situations import configure, make_cluster, pass_time
 
 
 @pytest.mark.parametrize("purpose", ["healthy", "serving"])

@@ -23,7 +23,7 @@ from couchdiscover.diagnose.identity import (
     uuid_at_risk,
 )
 from couchdiscover.kube.topology import Volume
-from tests.support.observations import SAME, member, name, names, node, observation
+from tests.support.stubs.observations import SAME, member, name, names, node, observation
 
 OLD, OTHER = "-pbkdf2- a", "-pbkdf2:sha256-600000 b"
 HASH = "-pbkdf2:sha256-600000 c"

@@ -15,10 +15,15 @@ import pytest
 import requests
 
 from couchdiscover_sandbox.real import RealNode
-from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod
-from tests.support.examples import ROOT
-from tests.support.following import APPLICATION, advised, assert_readable, succeed
-from tests.support.nodes import (
+from tests.support.checks.advice import APPLICATION, advised, assert_readable, succeed
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import block_of
+from tests.support.pages.old_files import OldFile
+from tests.support.pages.pasting import paste
+from tests.support.pages.remedies import Operator
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod
+from tests.support.setups.nodes import (
     ANN,
     DEAD,
     USER,
@@ -32,13 +37,8 @@ from tests.support.nodes import (
     send_request,
     stop_pods,
 )
-from tests.support.old_files import OldFile
-from tests.support.pages import block_of
-from tests.support.pasting import paste
-from tests.support.remedies import Operator
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import add_member, configure, make_cluster
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import add_member, configure, make_cluster
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -16,9 +16,12 @@ from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
 from couchdiscover_sandbox.testbed import API, Proceed
-from tests.support.examples import ROOT
-from tests.support.markdown import shell_blocks
-from tests.support.nodes import (
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import block_of, linked_sections
+from tests.support.pages.markdown import shell_blocks
+from tests.support.running.processes import REAL_PASSWORD, Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     QUICK,
     Make,
     ask,
@@ -29,11 +32,8 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.pages import block_of, linked_sections
-from tests.support.processes import REAL_PASSWORD, Result
-from tests.support.releases import real_releases
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.releases import real_releases
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

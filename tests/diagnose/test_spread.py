@@ -12,7 +12,7 @@ from couchdiscover.cluster.nodes import Config
 from couchdiscover.couch.shards import NewCopy, ShardMap
 from couchdiscover.diagnose.spread import concentrated_databases, domains_of, misplaced_databases
 from couchdiscover.kube.topology import Place
-from tests.support.observations import DEAD, RANGE, SAME, database, name, node, observation
+from tests.support.stubs.observations import DEAD, RANGE, SAME, database, name, node, observation
 
 ORDERS = database("orders", 0, 1, 2)
 MOVING = replace(ORDERS, moving={RANGE: NewCopy(name(0), name(3))})

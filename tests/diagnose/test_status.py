@@ -25,8 +25,8 @@ from couchdiscover.couch.shards import Copy, Trace, VolumeMarker
 from couchdiscover.diagnose.status import CopyCounts, count_copies_of, status_of
 from couchdiscover.net.address import Address
 from couchdiscover.output.statuses import NodeStatus
-from tests.support.examples import ROOT
-from tests.support.observations import (
+from tests.support.manifests.examples import ROOT
+from tests.support.stubs.observations import (
     RANGE,
     SAME,
     cluster,

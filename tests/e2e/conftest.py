@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import OUR_IMAGE
-from tests.support.guide_reader import Reader
-from tests.support.helm import ClusterRelease, Release, example_chart, example_values
-from tests.support.kubectl import IMAGES, Namespace
+from tests.support.cluster.kubectl import IMAGES, Namespace
+from tests.support.manifests.examples import OUR_IMAGE
+from tests.support.manifests.helm import ClusterRelease, Release, example_chart, example_values
+from tests.support.pages.guide_reader import Reader
 
 
 @pytest.hookimpl(tryfirst=True)

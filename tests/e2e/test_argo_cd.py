@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster.argocd import running_argo_cd
-from tests.support.clients import writing_client
-from tests.support.examples import ROOT
-from tests.support.gitops import Application, read_application
-from tests.support.kubectl import Namespace
-from tests.support.pages import block_of, filled_in, run_commands
+from tests.support.cluster.clients import writing_client
+from tests.support.cluster.gitops import Application, read_application
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import block_of, filled_in, run_commands
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(3600)]

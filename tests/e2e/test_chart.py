@@ -11,17 +11,17 @@ import pytest
 
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
-from tests.support.clients import writing_client
-from tests.support.examples import ROOT
-from tests.support.helm import (
+from tests.support.cluster.clients import writing_client
+from tests.support.cluster.kubectl import Json, Namespace
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import (
     CLUSTER_CHART,
     TIMED_OUT,
     ClusterRelease,
     assert_failed,
     to_install,
 )
-from tests.support.kubectl import Json, Namespace
-from tests.support.pages import block_of
+from tests.support.pages.blocks import block_of
 
 FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
 STAYING = [f"db-couchdb-{ordinal}" for ordinal in range(3)]

@@ -14,15 +14,21 @@ from typing import Any
 import pytest
 
 from tests.e2e.cluster.programs import HELM_3
-from tests.support.deployments import (
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.deployments import (
     HELM_GUIDE,
     SCALING_REFERENCE,
     parent_chart,
     values_file,
     values_on,
 )
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed, options_for, to_install
-from tests.support.kubectl import Namespace
+from tests.support.manifests.helm import (
+    CLUSTER_CHART,
+    ClusterRelease,
+    assert_failed,
+    options_for,
+    to_install,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)

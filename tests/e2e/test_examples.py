@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.kubectl import (
+from tests.support.cluster.kubectl import (
     IMAGES,
     Namespace,
     job_statefulset_patch,

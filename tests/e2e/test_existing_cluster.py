@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.clients import writing_client
-from tests.support.examples import EXAMPLES
-from tests.support.guide_reader import Reader
-from tests.support.helm import OFFICIAL_CHART, ClusterRelease
-from tests.support.kubectl import Namespace
+from tests.support.cluster.clients import writing_client
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import EXAMPLES
+from tests.support.manifests.helm import OFFICIAL_CHART, ClusterRelease
+from tests.support.pages.guide_reader import Reader
 
 PAGE = "docs/how-to/existing-cluster.md"
 SCALING = "docs/how-to/moving-data.md"

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import ROOT
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed, options_for
-from tests.support.kubectl import Namespace
-from tests.support.pages import block_of
-from tests.support.terminal import Terminal
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, assert_failed, options_for
+from tests.support.pages.blocks import block_of
+from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/helm.md"
 INSTALLING = "docs/how-to/install.md"

@@ -13,11 +13,11 @@ from statistics import mode
 
 import pytest
 
-from tests.support.clients import writing_client
-from tests.support.examples import ROOT
-from tests.support.helm import ClusterRelease
-from tests.support.kubectl import REQUEST, Namespace
-from tests.support.pages import run_block
+from tests.support.cluster.clients import writing_client
+from tests.support.cluster.kubectl import REQUEST, Namespace
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.pages.blocks import run_block
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)

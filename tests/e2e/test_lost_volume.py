@@ -8,10 +8,10 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.clients import MEMBERS, USER, client_pod
-from tests.support.helm import ClusterRelease
-from tests.support.kubectl import Namespace
-from tests.support.refills import COUNTING
+from tests.support.cluster.clients import MEMBERS, USER, client_pod
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.setups.refills import COUNTING
 from tests.support.waiting import wait_until
 
 FIRST, LOST = "db-couchdb-0", "db-couchdb-1"

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.examples import EXAMPLES, ROOT
-from tests.support.guide_reader import Reader
-from tests.support.helm import OFFICIAL_CHART, ClusterRelease, assert_failed
-from tests.support.kubectl import Json, Namespace
-from tests.support.nodes import ANN, USER
-from tests.support.pages import block_of
+from tests.support.cluster.kubectl import Json, Namespace
+from tests.support.manifests.examples import EXAMPLES, ROOT
+from tests.support.manifests.helm import OFFICIAL_CHART, ClusterRelease, assert_failed
+from tests.support.pages.blocks import block_of
+from tests.support.pages.guide_reader import Reader
+from tests.support.setups.nodes import ANN, USER
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.deployments import HELM_GUIDE, values_file, values_on
-from tests.support.examples import ROOT
-from tests.support.helm import ClusterRelease, assert_failed
-from tests.support.kubectl import Namespace
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.deployments import HELM_GUIDE, values_file, values_on
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import ClusterRelease, assert_failed
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kubectl import Namespace, job_statefulset_patch, patch, statefulset_patch
+from tests.support.cluster.kubectl import Namespace, job_statefulset_patch, patch, statefulset_patch
 
 DNS = "kube-system"
 """The namespace of CoreDNS in clusters that were created with kubeadm."""

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.guide_reader import Reader
-from tests.support.helm import ClusterRelease
-from tests.support.kubectl import GET, LOG_IN, Namespace, statefulset_patch
-from tests.support.nodes import ANN, USER
-from tests.support.remedies import copy_database
+from tests.support.cluster.kubectl import GET, LOG_IN, Namespace, statefulset_patch
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.pages.guide_reader import Reader
+from tests.support.pages.remedies import copy_database
+from tests.support.setups.nodes import ANN, USER
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/one-to-three.md"

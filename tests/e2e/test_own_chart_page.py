@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.deployments import values_file
-from tests.support.helm import CHART, OFFICIAL_CHART, Release
-from tests.support.kubectl import Namespace
-from tests.support.terminal import Terminal
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.deployments import values_file
+from tests.support.manifests.helm import CHART, OFFICIAL_CHART, Release
+from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/own-chart.md"
 INSTALL = "helm upgrade --install"

@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from tests.support.guide_reader import Reader
-from tests.support.helm import ClusterRelease
-from tests.support.kubectl import Namespace, statefulset_patch
+from tests.support.cluster.kubectl import Namespace, statefulset_patch
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/troubleshooting.md"

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import OUR_IMAGE
-from tests.support.guide_reader import Reader
-from tests.support.kubectl import Namespace, overlay, statefulset_patch
+from tests.support.cluster.kubectl import Namespace, overlay, statefulset_patch
+from tests.support.manifests.examples import OUR_IMAGE
+from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
 PROBLEMS = "docs/reference/problems.md"

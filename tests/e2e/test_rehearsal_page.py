@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.copied import copy_example
-from tests.support.helm import OFFICIAL_CHART
-from tests.support.kubectl import Namespace
-from tests.support.terminal import Terminal
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.helm import OFFICIAL_CHART
+from tests.support.pages.example_copies import copy_example
+from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/rehearsal.md"
 

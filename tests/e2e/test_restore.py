@@ -1,6 +1,6 @@
 """Follows docs/how-to/restore.md with one or two pods: backup, restore, clone and rename.
 
-Only the snapshots themselves come from a stand-in (``tests/support/snapshots.py``).
+Only the snapshots themselves come from a stand-in (``tests/support/cluster/snapshots.py``).
 ``tests/commands/adopt/test_page.py`` restores several nodes.
 """
 
@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.examples import OUR_IMAGE, ROOT
-from tests.support.guide_reader import Reader
-from tests.support.helm import ClusterRelease
-from tests.support.kubectl import Namespace, statefulset_patch
-from tests.support.remedies import copy_database
-from tests.support.snapshots import snapshot_api
+from tests.support.cluster.kubectl import Namespace, statefulset_patch
+from tests.support.cluster.snapshots import snapshot_api
+from tests.support.manifests.examples import OUR_IMAGE, ROOT
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.pages.guide_reader import Reader
+from tests.support.pages.remedies import copy_database
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/restore.md"
@@ -56,7 +56,9 @@ def reader(
     clone = f"{namespace.name}-copy"
     reader.follow(PROBLEMS, "couch() {")
     with snapshot_api(namespace):
-        driver = f"env PYTHONPATH={ROOT} {sys.executable} -m tests.support.snapshots {tmp_path}"
+        driver = (
+            f"env PYTHONPATH={ROOT} {sys.executable} -m tests.support.cluster.snapshots {tmp_path}"
+        )
         reader.variables |= {
             "NAMESPACE": namespace.name,
             "STATEFULSET": "db-couchdb",

@@ -16,10 +16,10 @@ from subprocess import CalledProcessError
 
 import pytest
 
-from tests.support.examples import ROOT
-from tests.support.helm import ClusterRelease
-from tests.support.kubectl import GET, LOG_IN, Namespace
-from tests.support.pages import block_of, run_block, run_commands
+from tests.support.cluster.kubectl import GET, LOG_IN, Namespace
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.pages.blocks import block_of, run_block, run_commands
 
 PAGE = "docs/how-to/rotation.md"
 FORWARD = "kubectl port-forward"

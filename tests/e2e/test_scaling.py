@@ -4,9 +4,9 @@ The tests scale with Helm and with ``couchdiscover scale`` while a client writes
 upgrades that fail and are rolled back.
 """
 
-from tests.support.clients import writing_client
-from tests.support.helm import TIMED_OUT, Release, assert_failed
-from tests.support.kubectl import Namespace, statefulset_patch
+from tests.support.cluster.clients import writing_client
+from tests.support.cluster.kubectl import Namespace, statefulset_patch
+from tests.support.manifests.helm import TIMED_OUT, Release, assert_failed
 
 FIRST = "db-couchdb-0"
 

@@ -6,9 +6,9 @@
 
 import pytest
 
-from tests.support.clients import reaches, writing_client
-from tests.support.helm import ClusterRelease, Release, assert_failed
-from tests.support.kubectl import Json, Namespace, json_output, patch, statefulset_patch
+from tests.support.cluster.clients import reaches, writing_client
+from tests.support.cluster.kubectl import Json, Namespace, json_output, patch, statefulset_patch
+from tests.support.manifests.helm import ClusterRelease, Release, assert_failed
 
 FIRST = "db-couchdb-0"
 CHART_PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]

@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.examples import ROOT
-from tests.support.helm import ClusterRelease, options_for
-from tests.support.kubectl import Namespace
-from tests.support.pages import block_of, shell
-from tests.support.terminal import Terminal
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import ClusterRelease, options_for
+from tests.support.pages.blocks import block_of, shell
+from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/tutorial.md"
 LOSE_VOLUME = "kubectl delete pvc"

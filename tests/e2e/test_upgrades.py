@@ -10,10 +10,10 @@ from subprocess import CalledProcessError
 
 import pytest
 
-from tests.support.examples import OUR_IMAGE, ROOT
-from tests.support.helm import CLUSTER_CHART, ClusterRelease, assert_failed
-from tests.support.kubectl import Namespace
-from tests.support.pages import block_of, run_block, run_commands
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import OUR_IMAGE, ROOT
+from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, assert_failed
+from tests.support.pages.blocks import block_of, run_block, run_commands
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/upgrades.md"

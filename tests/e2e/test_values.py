@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.clients import reaches, writing_client
-from tests.support.helm import (
+from tests.support.cluster.clients import reaches, writing_client
+from tests.support.cluster.kubectl import GET, Namespace
+from tests.support.manifests.helm import (
     CLUSTER_CHART,
     ClusterRelease,
     assert_failed,
@@ -22,8 +23,7 @@ from tests.support.helm import (
     options_for,
     render,
 )
-from tests.support.kubectl import GET, Namespace
-from tests.support.terminal import Terminal
+from tests.support.pages.terminal import Terminal
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)

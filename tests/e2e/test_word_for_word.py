@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.copied import copy_example, copy_for_workflow
-from tests.support.examples import EXAMPLES
-from tests.support.kubectl import Namespace
-from tests.support.terminal import Terminal
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import EXAMPLES
+from tests.support.pages.example_copies import copy_example, copy_for_workflow
+from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/manifests.md"
 INSTALL = "kubectl delete job couchdiscover"

@@ -15,12 +15,12 @@ import pytest
 from couchdiscover.credentials.job import SAME_INSTALLATION
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
-from tests.support.copied import copy_example
-from tests.support.examples import OUR_IMAGE, ROOT
-from tests.support.helm import ClusterRelease, program
-from tests.support.kubectl import Namespace
-from tests.support.pages import block_of
-from tests.support.terminal import Terminal
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.examples import OUR_IMAGE, ROOT
+from tests.support.manifests.helm import ClusterRelease, program
+from tests.support.pages.blocks import block_of
+from tests.support.pages.example_copies import copy_example
+from tests.support.pages.terminal import Terminal
 from tests.support.waiting import wait_until
 
 MISSING = "localhost/missing:3.5"

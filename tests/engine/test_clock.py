@@ -6,8 +6,8 @@ On Linux, the monotonic clock starts at the machine's uptime, so it differs in e
 import pytest
 
 from couchdiscover_sandbox.couchdb import clock
-from tests.support.nodes import Make, create_documents
-from tests.support.runs import form_cluster, run, start
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.nodes import Make, create_documents
 
 STARTS = [
     100.1,

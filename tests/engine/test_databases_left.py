@@ -9,9 +9,9 @@ from couchdiscover.commands.move import phases
 from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN, Stage, Wait
 from couchdiscover.output.listing import LONGEST
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.moves import with_databases
-from tests.support.nodes import Make, intercept, put
-from tests.support.runs import run
+from tests.support.running.runs import run
+from tests.support.setups.move_trouble import with_databases
+from tests.support.setups.nodes import Make, intercept, put
 
 TIMEOUT = "--timeout=5s"
 

@@ -17,8 +17,8 @@ from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.progress import BYTES, SECONDS, Progress, Work
 from couchdiscover.output.redaction import Redactor
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import Make, create_documents, intercept, put
-from tests.support.runs import form_cluster, run
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, create_documents, intercept, put
 
 
 class Terminal(io.StringIO):

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import couchdiscover
-from tests.support.nodes import Make, create_documents, pretend_uptime
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, create_documents, pretend_uptime
+from tests.support.setups.sandbox import Sandbox
 
 PACKAGE = Path(couchdiscover.__file__).parent
 

@@ -12,8 +12,8 @@ from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN
 from couchdiscover.output.listing import LONGEST
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.nodes import Make, create_documents, intercept, put
-from tests.support.runs import call_after_requests, form_cluster, run
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import Make, create_documents, intercept, put
 
 pytestmark = pytest.mark.slow
 

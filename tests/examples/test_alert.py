@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.deployments import HELM_GUIDE
-from tests.support.helm import CLUSTER_CHART, render
+from tests.support.manifests.deployments import HELM_GUIDE
+from tests.support.manifests.helm import CLUSTER_CHART, render
 
 pytestmark = pytest.mark.slow
 

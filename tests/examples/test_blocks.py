@@ -1,7 +1,7 @@
 """Guards against commands in the guides that nobody has ever run, or that cause trouble later.
 
-Each shell block is either declared by a test with ``pytest.mark.runs`` (tests/support/pages.py), or
-is listed with a reason in ``blocks-not-run.toml``.
+Each shell block is either declared by a test with ``pytest.mark.runs``
+(tests/support/pages/blocks.py), or is listed with a reason in ``blocks-not-run.toml``.
 """
 
 import ast
@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 from markdown_it import MarkdownIt
 
-from tests.support.examples import ROOT
-from tests.support.markdown import shell_blocks
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.markdown import shell_blocks
 
 GUIDES = sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md"))
 READMES = ["README.md", "examples/README.md"]

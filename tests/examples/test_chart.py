@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from couchdiscover import __version__
-from tests.support.examples import ROOT, container
-from tests.support.helm import (
+from tests.support.manifests.examples import ROOT, container
+from tests.support.manifests.helm import (
     CHART,
     UUID,
     assert_failed,
@@ -22,9 +22,9 @@ from tests.support.helm import (
     helm,
     render,
 )
-from tests.support.jobs import play, play_module, pod_of
-from tests.support.nodes import Make, assert_ready
-from tests.support.validation import validate, violations
+from tests.support.manifests.jobs import play, play_module, pod_of
+from tests.support.manifests.validation import validate, violations
+from tests.support.setups.nodes import Make, assert_ready
 
 pytestmark = pytest.mark.slow  # they download Helm
 

@@ -6,9 +6,9 @@ import re
 
 import yaml
 
-from tests.support.examples import ROOT
-from tests.support.helm import CLUSTER_CHART
-from tests.support.markdown import rows
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import CLUSTER_CHART
+from tests.support.pages.markdown import rows
 
 
 def templates_that_call(functions: str) -> list[str]:

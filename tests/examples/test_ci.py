@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import ROOT
-from tests.support.long_pages import PATTERNS
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.long_pages import PATTERNS
 
 WITHOUT_BUILDS = """
 import types

@@ -15,12 +15,12 @@ import yaml
 
 from couchdiscover_sandbox.image import parse_ini
 from couchdiscover_sandbox.rehearsal import rehearse
-from tests.support.examples import ROOT, container, find
-from tests.support.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
-from tests.support.jobs import play, play_module, pod_of, rules_of
-from tests.support.nodes import Make, ask
-from tests.support.scaling import put_claim
-from tests.support.validation import validate, violations
+from tests.support.manifests.examples import ROOT, container, find
+from tests.support.manifests.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
+from tests.support.manifests.jobs import play, play_module, pod_of, rules_of
+from tests.support.manifests.validation import validate, violations
+from tests.support.setups.nodes import Make, ask
+from tests.support.setups.scaling import put_claim
 
 pytestmark = pytest.mark.slow  # they download Helm
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from couchdiscover import __version__
-from tests.support.examples import ROOT
-from tests.support.markdown import rows
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.markdown import rows
 
 TEXT = (ROOT / "Containerfile").read_text()
 

@@ -13,17 +13,24 @@ import yaml
 from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.policies import selects
 from tests.e2e.cluster.programs import HELM, HELM_3
-from tests.support.deployments import (
+from tests.support.manifests.deployments import (
     HELM_GUIDE,
     SCALING_REFERENCE,
     parent_chart,
     values_file,
     values_on,
 )
-from tests.support.helm import CHART, CLUSTER_CHART, assert_failed, helm, options_for, render
-from tests.support.jobs import Objects, play, play_module, pod_of
-from tests.support.nodes import Make, ask
-from tests.support.validation import validate
+from tests.support.manifests.helm import (
+    CHART,
+    CLUSTER_CHART,
+    assert_failed,
+    helm,
+    options_for,
+    render,
+)
+from tests.support.manifests.jobs import Objects, play, play_module, pod_of
+from tests.support.manifests.validation import validate
+from tests.support.setups.nodes import Make, ask
 
 pytestmark = pytest.mark.slow  # they download Helm
 

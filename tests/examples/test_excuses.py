@@ -6,9 +6,9 @@ quoted sentence fails at once.
 
 import pytest
 
-from tests.support.examples import ROOT
 from tests.support.histories.limits import Limit
 from tests.support.histories.scaling.faults import Excuse
+from tests.support.manifests.examples import ROOT
 
 
 @pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)

@@ -11,7 +11,7 @@ import subprocess
 import pytest
 import yaml
 
-from tests.support.examples import (
+from tests.support.manifests.examples import (
     EXAMPLES,
     FOLDERS,
     OUR_IMAGE,
@@ -21,7 +21,7 @@ from tests.support.examples import (
     documents,
     find,
 )
-from tests.support.validation import validate, violations
+from tests.support.manifests.validation import validate, violations
 
 PODS = [document for document in documents() if document.pod]
 

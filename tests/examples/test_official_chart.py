@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.examples import ROOT
-from tests.support.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART
-from tests.support.markdown import code, rows
-from tests.support.pages import block_of
+from tests.support.manifests.examples import ROOT
+from tests.support.manifests.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART
+from tests.support.pages.blocks import block_of
+from tests.support.pages.markdown import code, rows
 
 GUIDE = ROOT / "docs" / "how-to" / "official-chart.md"
 TABLE = rows((ROOT / "docs/reference/official-chart-values.md").read_text(), "| official value |")

@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.examples import EXAMPLES, container, containers, documents, find
-from tests.support.nodes import (
+from tests.support.manifests.examples import EXAMPLES, container, containers, documents, find
+from tests.support.running.processes import PASSWORD, Result
+from tests.support.running.runs import fork_server, form_cluster, run
+from tests.support.setups.nodes import (
     Make,
     ask,
     assert_ready,
@@ -20,9 +22,7 @@ from tests.support.nodes import (
     put,
     start_in_order,
 )
-from tests.support.processes import PASSWORD, Result
-from tests.support.runs import fork_server, form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 CREDENTIALS = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
 

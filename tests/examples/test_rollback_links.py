@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import ROOT
-from tests.support.markdown import shell_blocks
-from tests.support.pages import linked_sections
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import linked_sections
+from tests.support.pages.markdown import shell_blocks
 
 PAGE = ROOT / "docs/how-to/upgrades.md"
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from couchdiscover import __version__
-from tests.support.examples import ROOT
-from tests.support.markdown import section, shell_blocks
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.markdown import section, shell_blocks
 
 OWNER = "A-Long-Account-With-Capitals-0123456789"
 FOLDERS = (".ci", ".github", "charts", "couchdiscover", "docs", "examples", "sandbox")

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import ROOT
+from tests.support.manifests.examples import ROOT
 from tests.support.site.sources import copy_pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # only the extra ``dev`` has Zensical

@@ -18,9 +18,9 @@ import yaml
 from couchdiscover_sandbox.conda import UnavailableError
 from couchdiscover_sandbox.http import Loop
 from tests.e2e.cluster.programs import HELM_3
-from tests.support.helm import CLUSTER_CHART, example_values, program, render
-from tests.support.jobs import rules_of
-from tests.support.lookups import FakeCluster
+from tests.support.manifests.helm import CLUSTER_CHART, example_values, program, render
+from tests.support.manifests.jobs import rules_of
+from tests.support.stubs.lookups import FakeCluster
 
 Objects = dict[str, Any]
 Change = Callable[[Objects], object]

@@ -18,8 +18,8 @@ import yaml
 
 from couchdiscover_sandbox.couchdb.config import NEW_VOLUME
 from couchdiscover_sandbox.image import parse_ini
-from tests.support.examples import EXAMPLES
-from tests.support.helm import CLUSTER_CHART, render
+from tests.support.manifests.examples import EXAMPLES
+from tests.support.manifests.helm import CLUSTER_CHART, render
 
 SCRIPT = (CLUSTER_CHART / "files" / "check-volume.sh").read_text()
 EXAMPLE = (EXAMPLES / "initcontainer" / "couchdb.yaml").read_text()

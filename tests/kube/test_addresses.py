@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
-from tests.support.nodes import QUICK, Make, publish_address
-from tests.support.runs import form_cluster, run
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import QUICK, Make, publish_address
 
 pytestmark = pytest.mark.slow
 

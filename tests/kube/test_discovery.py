@@ -23,9 +23,9 @@ from couchdiscover.kube.topology import Topology
 from couchdiscover.settings import Scope, Settings
 from couchdiscover_sandbox.http import Loop, Response
 from couchdiscover_sandbox.kubernetes import kubeconfig
-from tests.support.api import connect_kube
-from tests.support.kubernetes import KubernetesApi
-from tests.support.recorded import recorded
+from tests.support.setups.kubernetes import KubernetesApi
+from tests.support.stubs.api import connect_kube
+from tests.support.stubs.recorded import recorded
 
 PASSWORD = "s3cret-Pa$$ wörd"
 OWN = PodIdentity("couchdb-1", "couchdb", 1)

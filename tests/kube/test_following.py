@@ -15,15 +15,15 @@ import trustme
 
 from couchdiscover.kube import access
 from couchdiscover_sandbox.http import SERVERS, Loop
-from tests.support.api import TOKEN, kubeconfig
-from tests.support.following import assert_readable
-from tests.support.laptop import Laptop, hide_pods
-from tests.support.nodes import Make
-from tests.support.processes import Result
-from tests.support.proxy import running_proxy
-from tests.support.runs import run, start
-from tests.support.sandbox import Sandbox
-from tests.support.situations import make_cluster
+from tests.support.checks.advice import assert_readable
+from tests.support.running.laptop import Laptop, hide_pods
+from tests.support.running.processes import Result
+from tests.support.running.runs import run, start
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import make_cluster
+from tests.support.stubs.api import TOKEN, kubeconfig
+from tests.support.stubs.proxy import running_proxy
 
 pytestmark = pytest.mark.slow
 

@@ -13,10 +13,10 @@ import pytest
 from couchdiscover.kube import forward
 from couchdiscover.net.address import Address
 from couchdiscover_sandbox.http import Loop, Response
-from tests.support.api import Api
-from tests.support.laptop import Laptop, hide_pods
-from tests.support.nodes import Make, assert_ready, publish_address
-from tests.support.runs import form_cluster, run
+from tests.support.running.laptop import Laptop, hide_pods
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, assert_ready, publish_address
+from tests.support.stubs.api import Api
 from tests.support.waiting import wait_until
 
 

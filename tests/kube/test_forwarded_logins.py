@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.laptop import Laptop
-from tests.support.nodes import Make
-from tests.support.runs import form_cluster
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.running.laptop import Laptop
+from tests.support.running.runs import form_cluster
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}

@@ -6,8 +6,8 @@ it stays missing and is needed, the message must say so.
 
 import pytest
 
-from tests.support.nodes import Make, start_in_order
-from tests.support.runs import call_after_requests, run
+from tests.support.running.runs import call_after_requests, run
+from tests.support.setups.nodes import Make, start_in_order
 
 
 @pytest.mark.parametrize(

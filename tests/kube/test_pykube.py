@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from couchdiscover_sandbox.http import Response, Wire
-from tests.support.api import SECRET, TOKEN, Api, kubeconfig
+from tests.support.stubs.api import SECRET, TOKEN, Api, kubeconfig
 
 
 def read_secret(config: pykube.KubeConfig, **options: Any) -> None:

@@ -5,7 +5,7 @@ The advice must match the reason why Kubernetes has not created the pod.
 
 import pytest
 
-from tests.support.observations import observation
+from tests.support.stubs.observations import observation
 
 
 @pytest.mark.parametrize(

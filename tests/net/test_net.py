@@ -18,7 +18,7 @@ from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.net.workers import LIMIT, for_each
 from couchdiscover_sandbox.couchdb.clock import Clock as SimulatedTime
 from couchdiscover_sandbox.http import Loop, Response, Wire
-from tests.support.api import Answer, Api
+from tests.support.stubs.api import Answer, Api
 
 OK = b"HTTP/1.1 200 OK\r\n"
 LATE = "request timed out"

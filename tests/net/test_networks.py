@@ -10,8 +10,8 @@ from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.loopback import Addresses
 from couchdiscover_sandbox.testbed import API
 from tests.support.network import IPV6, SIX
-from tests.support.nodes import QUICK, Make, intercept
-from tests.support.runs import form_cluster, run
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import QUICK, Make, intercept
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from couchdiscover.cluster.observation import Unaware
 from couchdiscover.couch.shards import ShardMap, VolumeMarker
 from couchdiscover.observe.join_conflicts import with_join_conflicts
 from couchdiscover.observe.volume_conflicts import find_volume_conflicts
-from tests.support.observations import DEAD, database, name, node, observation
-from tests.support.scripted import ScriptedNodes, error, knowing
+from tests.support.stubs.observations import DEAD, database, name, node, observation
+from tests.support.stubs.scripted import ScriptedNodes, error, knowing
 
 REVS_DIFF = "POST /_node/_local/_dbs/_revs_diff"
 ORDERS, SHOP = database("orders", 0, revision="1-a"), database("shop", 1, revision="1-b")

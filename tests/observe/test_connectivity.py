@@ -10,8 +10,8 @@ import pytest
 
 from couchdiscover.cluster.nodes import UNHEARD, host_of
 from couchdiscover.observe.connectivity import Connector, likeliest_cause
-from tests.support.observations import DEAD, member, name, names, node, observation
-from tests.support.scripted import ScriptedNodes, error
+from tests.support.stubs.observations import DEAD, member, name, names, node, observation
+from tests.support.stubs.scripted import ScriptedNodes, error
 
 POD_HOST, API_HOST = host_of(name(1)), "kubernetes.default.svc"
 COOKIE = "use the same Erlang cookie"

@@ -12,10 +12,10 @@ from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_TRIES
 from couchdiscover_sandbox.couchdb.accounts import LOCKOUT_FAILURES
 from couchdiscover_sandbox.couchdb.node import SlowStart
 from couchdiscover_sandbox.http import Request
-from tests.support.nodes import Make, fail_requests, intercept
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import Make, fail_requests, intercept
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
 COMMANDS = [

@@ -8,8 +8,8 @@ import pytest
 
 from couchdiscover.observe.missing_maps import RING_SECONDS, MissingMaps, count_missing
 from couchdiscover.output.progress import Progress
-from tests.support.fake_nodes import DAMAGED, FakeNodes, ignore_progress
-from tests.support.observations import database, name, node, observation
+from tests.support.stubs.fake_nodes import DAMAGED, FakeNodes, ignore_progress
+from tests.support.stubs.observations import database, name, node, observation
 
 SHOP, ORDERS = database("shop", 0), database("orders", 0)
 

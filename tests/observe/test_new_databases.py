@@ -9,7 +9,7 @@ import pytest
 
 from couchdiscover.cluster.nodes import Config, MaintenanceOwner
 from couchdiscover.observe.new_databases import NewDatabases
-from tests.support.observations import SAME, database, member, names, observation
+from tests.support.stubs.observations import SAME, database, member, names, observation
 
 SHOP = database("shop", 0, 1)
 REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)

@@ -24,8 +24,15 @@ from couchdiscover.observe.copies.watch import CopyWatch
 from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_PAUSE, POD_LOGIN_TRIES
 from couchdiscover.observe.missing_maps import MissingMaps
 from couchdiscover.observe.observer import Observer
-from tests.support.fake_nodes import ADMIN, DAMAGED, REFUSED, FakeFile, FakeNodes, ignore_progress
-from tests.support.observations import (
+from tests.support.stubs.fake_nodes import (
+    ADMIN,
+    DAMAGED,
+    REFUSED,
+    FakeFile,
+    FakeNodes,
+    ignore_progress,
+)
+from tests.support.stubs.observations import (
     DEAD,
     RANGE,
     cluster,

@@ -12,11 +12,11 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import API, Proceed
-from tests.support.guard import DRAWS, Answer, Guard, random_for
-from tests.support.nodes import Make
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import SITUATIONS, way_out
+from tests.support.checks.guard import DRAWS, Answer, Guard, random_for
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import SITUATIONS, way_out
 
 Fault = Callable[[str, Request, Proceed], Answer]
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.bad_days.history import History, generate
 from tests.support.bad_days.player import play
-from tests.support.guard import DRAWS, random_for
+from tests.support.checks.guard import DRAWS, random_for
 
 RANDOM_HISTORIES = 2
 

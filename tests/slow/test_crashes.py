@@ -10,11 +10,11 @@ from itertools import product
 import pytest
 
 from couchdiscover.commands.move import observe
-from tests.support.guard import DRAWS, run_and_kill
-from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready, create_documents
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.shard_files import (
+from tests.support.checks.guard import DRAWS, run_and_kill
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready, create_documents
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import (
     count,
     edit_map,
     make_cluster,

@@ -7,10 +7,10 @@ from typing import Any
 
 import requests
 
-from tests.support.guard import UNNECESSARY, Guard
-from tests.support.nodes import DEAD, Make, ask, finish_setup, put
-from tests.support.runs import form_cluster
-from tests.support.sandbox import Sandbox
+from tests.support.checks.guard import UNNECESSARY, Guard
+from tests.support.running.runs import form_cluster
+from tests.support.setups.nodes import DEAD, Make, ask, finish_setup, put
+from tests.support.setups.sandbox import Sandbox
 
 NODES, CONFIG, MAPS = (f"/_node/_local/{name}" for name in ("_nodes", "_config", "_dbs"))
 

@@ -8,7 +8,7 @@ import pytest
 
 from couchdiscover.commands.run import blocking, plan
 from couchdiscover.engine.verdicts import Stage
-from tests.support.guard import DRAWS, random_for
+from tests.support.checks.guard import DRAWS, random_for
 from tests.support.histories.generator import HISTORIES
 from tests.support.histories.player import kind_of
 

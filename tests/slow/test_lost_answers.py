@@ -10,11 +10,11 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.guard import DRAWS
-from tests.support.nodes import Make, create_documents, finish_setup, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.shard_files import renamed_beside_empty_pods, users_lost
+from tests.support.checks.guard import DRAWS
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, create_documents, finish_setup, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import renamed_beside_empty_pods, users_lost
 
 MOST_CASES = 10 * DRAWS
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""

@@ -11,10 +11,10 @@ import pytest
 import requests
 
 from tests.benchmarks.versions import create_empty
-from tests.support.guard import DRAWS, random_for
-from tests.support.nodes import Make, put, send_request
-from tests.support.runs import form_cluster, start
-from tests.support.sandbox import Sandbox
+from tests.support.checks.guard import DRAWS, random_for
+from tests.support.running.runs import form_cluster, start
+from tests.support.setups.nodes import Make, put, send_request
+from tests.support.setups.sandbox import Sandbox
 
 DATABASES = 200 * DRAWS
 OPEN = DATABASES // 4

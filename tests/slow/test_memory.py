@@ -7,8 +7,13 @@ import sys
 
 import pytest
 
-from tests.support.checkpoints import Checkpoint, measure_with_checkpoints, of_couchdb, of_pouchdb
-from tests.support.many import Work, cluster_for, measure
+from tests.support.running.many_checkpoints import (
+    Checkpoint,
+    measure_with_checkpoints,
+    of_couchdb,
+    of_pouchdb,
+)
+from tests.support.running.many_databases import Work, cluster_for, measure
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 

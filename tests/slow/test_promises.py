@@ -18,11 +18,11 @@ from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
 from couchdiscover.observe.copies.file_settings import SettingsDiff
 from couchdiscover_sandbox.http import Request
-from tests.support.guard import DRAWS
-from tests.support.nodes import Make, ask, create_documents, intercept, pretend_uptime, put
-from tests.support.processes import PASSWORD
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.checks.guard import DRAWS
+from tests.support.running.processes import PASSWORD
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, create_documents, intercept, pretend_uptime, put
+from tests.support.setups.sandbox import Sandbox
 
 POD = "couchdb-2"
 

@@ -6,8 +6,10 @@ Two separate clusters must not be joined, and two commands must not move data at
 
 import pytest
 
-from tests.support.guard import DRAWS, Guard, random_for
-from tests.support.nodes import (
+from tests.support.checks.guard import DRAWS, Guard, random_for
+from tests.support.running.runs import form_cluster, run
+from tests.support.running.scheduler import Scheduler
+from tests.support.setups.nodes import (
     DEAD,
     DOCUMENTS,
     Make,
@@ -17,8 +19,6 @@ from tests.support.nodes import (
     finish_setup,
     put,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.scheduler import Scheduler
 
 
 @pytest.mark.parametrize("draw", range(4 * DRAWS))

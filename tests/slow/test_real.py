@@ -11,7 +11,10 @@ import pytest
 
 from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
-from tests.support.nodes import (
+from tests.support.running.processes import REAL_PASSWORD
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.scheduler import run_together
+from tests.support.setups.nodes import (
     Make,
     ask,
     assert_ready,
@@ -19,10 +22,7 @@ from tests.support.nodes import (
     has_equal_copies,
     send_request,
 )
-from tests.support.processes import REAL_PASSWORD
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import run_together
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 

@@ -12,10 +12,10 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API, Proceed
-from tests.support.guard import Answer, Guard
-from tests.support.nodes import Make
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.checks.guard import Answer, Guard
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
 
 TOKEN = "marked.api-token_of/the+proof"
 

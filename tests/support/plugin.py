@@ -18,22 +18,22 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from couchdiscover_sandbox.http import Loop
-from tests.support.api import Api
 from tests.support.ids import id_of
-from tests.support.in_process import forgetting_databases
-from tests.support.long_pages import only_listed_pages
 from tests.support.network import INSIDE, run_there
-from tests.support.nodes import Make
-from tests.support.pages import blocks_left_out, fetched
-from tests.support.processes import PASSWORD, REAL_PASSWORD
-from tests.support.releases import (
+from tests.support.pages.blocks import blocks_left_out, fetched
+from tests.support.pages.long_pages import only_listed_pages
+from tests.support.running.in_process import forgetting_databases
+from tests.support.running.processes import PASSWORD, REAL_PASSWORD
+from tests.support.running.runs import close
+from tests.support.setups.nodes import Make
+from tests.support.setups.releases import (
     REQUIRE_REAL,
     SIMULATED,
     RealRelease,
     real_releases,
 )
-from tests.support.runs import close
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
+from tests.support.stubs.api import Api
 
 TESTS = Path(__file__).parents[1]
 
@@ -134,7 +134,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Fails a test that has not run the blocks that it declares. See ``pages.py``."""
+    """Fails a test that has not run the blocks that it declares. See ``blocks.py``."""
     fetched.clear()
     result = yield
     if left_out := [*blocks_left_out(item)]:

@@ -6,7 +6,7 @@ GitHub can only link to a line number, and every edit above a function shifts th
 import ast
 import re
 
-from tests.support.examples import ROOT
+from tests.support.manifests.examples import ROOT
 
 README = ROOT / "README.md"
 LINK = re.compile(r"\[`(?P<name>\w+)`\]\((?P<path>couchdiscover/\S+\.py)#L\d+\)")

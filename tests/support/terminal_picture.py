@@ -15,11 +15,11 @@ from rich.text import Text
 
 from couchdiscover.output.report import DOCS
 from couchdiscover_sandbox.release import chosen_homes, download_couchdb
-from tests.support.examples import ROOT
-from tests.support.nodes import create_documents
-from tests.support.processes import REAL_PASSWORD
-from tests.support.runs import form_cluster, on_terminal, run
-from tests.support.sandbox import Sandbox
+from tests.support.manifests.examples import ROOT
+from tests.support.running.processes import REAL_PASSWORD
+from tests.support.running.runs import form_cluster, on_terminal, run
+from tests.support.setups.nodes import create_documents
+from tests.support.setups.sandbox import Sandbox
 
 PICTURE = ROOT / "docs" / "pictures" / "check.svg"
 COLUMNS = 80

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from couchdiscover.net.deadline import TimeSource
-from tests.support.processes import MAX_SECONDS
+from tests.support.running.processes import MAX_SECONDS
 
 
 def wait_until(

@@ -16,7 +16,9 @@ from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.nodes import (
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.running.scheduler import Scheduler
+from tests.support.setups.nodes import (
     QUICK,
     Make,
     ask,
@@ -26,10 +28,8 @@ from tests.support.nodes import (
     send_request,
     stop_pods,
 )
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import Scheduler
-from tests.support.shard_files import start_on_volumes
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import start_on_volumes
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -11,13 +11,13 @@ import pytest
 import yaml
 
 from couchdiscover_sandbox.testbed import AnyVolume
-from tests.support.examples import EXAMPLES, ROOT
-from tests.support.nodes import Make, ask
-from tests.support.pages import block_of
-from tests.support.processes import Result
-from tests.support.runs import run, start
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import assert_data_on, with_data
+from tests.support.manifests.examples import EXAMPLES, ROOT
+from tests.support.pages.blocks import block_of
+from tests.support.running.processes import Result
+from tests.support.running.runs import run, start
+from tests.support.setups.nodes import Make, ask
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import assert_data_on, with_data
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
 

@@ -15,7 +15,9 @@ from urllib.parse import quote
 import pytest
 
 from couchdiscover_sandbox.real import RealNode
-from tests.support.nodes import (
+from tests.support.running.processes import Result, Running
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.nodes import (
     DEAD,
     Make,
     ask,
@@ -26,9 +28,7 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.processes import Result, Running
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,8 @@ import pytest
 from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.couchdb.volume import File, Volume, has_hash
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import (
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import (
     DEAD,
     DOCUMENTS,
     Make,
@@ -21,9 +22,8 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.shard_files import (
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import (
     HIGH,
     LOW,
     WHOLE,

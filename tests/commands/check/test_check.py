@@ -8,7 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.nodes import (
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import (
     Make,
     ask,
     create_database_on,
@@ -17,8 +18,7 @@ from tests.support.nodes import (
     intercept,
     put,
 )
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 
 @pytest.mark.parametrize("words", [(), ("--wait",)])

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.support.nodes import Make, ask, fail_requests, intercept, put, stop_pods
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.shard_files import make_cluster, without_maps
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, fail_requests, intercept, put, stop_pods
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import make_cluster, without_maps
 
 
 def assert_count(sandbox: Sandbox, count: int | None, *words: str) -> None:

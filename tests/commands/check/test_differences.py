@@ -7,9 +7,9 @@ typo in the placement. A cluster with such a fault otherwise looks healthy.
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import Make, intercept, put
-from tests.support.runs import form_cluster, run
-from tests.support.shard_files import edit_map
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, intercept, put
+from tests.support.setups.shard_files import edit_map
 
 CONFIG = "/_node/_local/_config"
 

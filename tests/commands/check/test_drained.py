@@ -6,12 +6,12 @@ An operator who reads "drained" will remove the pod, so saying it too early coul
 import pytest
 
 from couchdiscover_sandbox.couchdb.documents import Document
-from tests.support.following import advised, assert_readable, stored_documents, succeed
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import Make, ask
-from tests.support.runs import run
-from tests.support.scaling import put_claim, with_data
-from tests.support.situations import make_cluster, pass_time
+from tests.support.checks.advice import advised, assert_readable, stored_documents, succeed
+from tests.support.running.runs import run
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import Make, ask
+from tests.support.setups.scaling import put_claim, with_data
+from tests.support.setups.situations import make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
 

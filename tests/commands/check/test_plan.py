@@ -20,7 +20,15 @@ from couchdiscover.couch.shards import Copy
 from couchdiscover.diagnose.keys import ProblemKey
 from couchdiscover.diagnose.problems import Effect, FoundProblem
 from couchdiscover.engine.verdicts import Done, Refuse, Wait
-from tests.support.observations import RANGE, cluster, database, member, name, node, observation
+from tests.support.stubs.observations import (
+    RANGE,
+    cluster,
+    database,
+    member,
+    name,
+    node,
+    observation,
+)
 
 LOST_COPY = Copies({Copy(name(0), database("orders", 0).file(RANGE)): CopyState.LOST})
 FORMER = "couchdb@127.0.0.1"

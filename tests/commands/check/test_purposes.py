@@ -6,10 +6,10 @@ is Ready, or while databases are hidden, because they would create those databas
 
 import pytest
 
-from tests.support.nodes import Make, ask, create_database_on, create_documents, put
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import Make, ask, create_database_on, create_documents, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 
 SERVING = ("check", "--for=serving")
 

@@ -24,9 +24,10 @@ from couchdiscover.observe.copies import search
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.real import RealNode
-from tests.support.many import add_databases
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import (
+from tests.support.running.many_databases import add_databases
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import (
     Make,
     ask,
     create_database_on,
@@ -38,17 +39,16 @@ from tests.support.nodes import (
     separate,
     stop_pods,
 )
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import with_data
-from tests.support.shard_files import (
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import with_data
+from tests.support.setups.shard_files import (
     edit_map,
     files_of,
     make_cluster,
     name_wrong_node,
     split_on_one_node,
 )
-from tests.support.situations import add_member, configure, pass_time, reconnect
+from tests.support.setups.situations import add_member, configure, pass_time, reconnect
 from tests.support.waiting import wait_until
 
 FIRST, SECOND, DEAD_POD = "couchdb-0", "couchdb-1", "couchdb-2"

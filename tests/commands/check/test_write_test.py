@@ -7,9 +7,9 @@ and must clean up even if a response is lost or a node dies.
 from couchdiscover.commands.check.write_test import CLUSTER_DB, NODE_LOCAL_DB, TEST_ID_PREFIX
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.nodes import Make, ask, intercept, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.sandbox import Sandbox
 
 
 def contents(sandbox: Sandbox) -> list[object]:

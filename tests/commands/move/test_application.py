@@ -6,11 +6,11 @@ though every document has arrived. docs/design/moves-design.md lists those parts
 
 import pytest
 
-from tests.support.application import INI, Application
-from tests.support.nodes import Make, ask
-from tests.support.runs import form_cluster, start
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.running.runs import form_cluster, start
+from tests.support.setups.application import INI, Application
+from tests.support.setups.nodes import Make, ask
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]

@@ -19,9 +19,9 @@ from couchdiscover.observe.copies.indexes import (
 )
 from couchdiscover.output.log import LOGGER
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import Make, ask, count_documents, intercept, put, send_request
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, count_documents, intercept, put, send_request
+from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 

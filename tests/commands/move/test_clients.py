@@ -1,7 +1,8 @@
 """A move must not lose or undo what clients write, delete or purge while it runs.
 
-These tests use simulated nodes. After each command that exits with 0, ``tests/support/moved.py``
-checks that clients still read everything that CouchDB has acknowledged.
+These tests use simulated nodes. After each command that exits with 0,
+``tests/support/checks/move_promises.py`` checks that clients still read everything that CouchDB has
+acknowledged.
 """
 
 import itertools
@@ -17,12 +18,12 @@ from couchdiscover.commands.move.copied_values import ValuePair
 from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.guard import Guard
-from tests.support.nodes import Make, ask, create_database_on, intercept, put
-from tests.support.places import place
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure, make_cluster, pass_time
+from tests.support.checks.guard import Guard
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, create_database_on, intercept, put
+from tests.support.setups.places import place
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure, make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
 

@@ -19,12 +19,12 @@ import pytest
 import requests
 
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
-from tests.support.guard import random_for
-from tests.support.moves import send_slowly
-from tests.support.nodes import Make, ask, create_database_on, send_request
-from tests.support.processes import Running
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.checks.guard import random_for
+from tests.support.running.processes import Running
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.move_trouble import send_slowly
+from tests.support.setups.nodes import Make, ask, create_database_on, send_request
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

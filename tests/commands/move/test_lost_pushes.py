@@ -4,11 +4,11 @@ import pytest
 
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from couchdiscover_sandbox.http import Request
-from tests.support.copies import paths_by_pod, write
-from tests.support.nodes import Make, intercept, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import paths_by_pod, write
+from tests.support.setups.nodes import Make, intercept, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
 

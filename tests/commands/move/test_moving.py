@@ -16,8 +16,9 @@ from couchdiscover_sandbox.couchdb.documents import Document, edit
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import (
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import (
     DOCUMENTS,
     Make,
     ask,
@@ -31,8 +32,7 @@ from tests.support.nodes import (
     send_request,
     separate,
 )
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 MAP = "/_node/_local/_dbs/orders"
 THREE = {"couchdb-0", "couchdb-1", "couchdb-2"}

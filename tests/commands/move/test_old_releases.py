@@ -13,9 +13,9 @@ from couchdiscover.commands.move import observe
 from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX
 from couchdiscover_sandbox.couchdb.volume import checkpoint_id
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.nodes import Make, ask, intercept, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -16,10 +16,10 @@ from couchdiscover.commands.move.apply.fills import TINY_FILES_PER_BATCH
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from couchdiscover.couch.answers import MOVES_KEY
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.copies import paths_by_pod, write
-from tests.support.nodes import Make, ask, intercept, put
-from tests.support.runs import form_cluster, run, start
-from tests.support.situations import configure
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.documents import paths_by_pod, write
+from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
 OLD, NEW = "couchdb-0", "couchdb-2"

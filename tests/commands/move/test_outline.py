@@ -11,10 +11,10 @@ import pytest
 from couchdiscover.couch.answers import Failure
 from couchdiscover.engine.restarts import EXPECTED_SECONDS, OwnRestarts
 from couchdiscover.engine.verdicts import Wait
-from tests.support.nodes import Make, put
-from tests.support.processes import Result
-from tests.support.runs import call_after_requests, run
-from tests.support.scaling import with_data
+from tests.support.running.processes import Result
+from tests.support.running.runs import call_after_requests, run
+from tests.support.setups.nodes import Make, put
+from tests.support.setups.scaling import with_data
 
 DRAIN = "drain", "--replicas=3"
 REFUSED = "connection refused"

@@ -11,12 +11,12 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.copies import of_copies, paths_by_pod
-from tests.support.nodes import Make, ask, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import add_late_writes, assert_data_on, with_data
-from tests.support.situations import configure
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import of_copies, paths_by_pod
+from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import add_late_writes, assert_data_on, with_data
+from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
 

@@ -22,13 +22,13 @@ from couchdiscover.engine.lock import RENEWAL_CHECK_SECONDS
 from couchdiscover.errors import Incomplete
 from couchdiscover.net.deadline import Deadline
 from couchdiscover_sandbox.http import Request, Wire
-from tests.support.copies import paths_by_pod
-from tests.support.moves import with_databases
-from tests.support.nodes import Make, intercept
-from tests.support.observations import node, observation
-from tests.support.runs import run
-from tests.support.scaling import with_data
-from tests.support.situations import configure
+from tests.support.running.runs import run
+from tests.support.setups.documents import paths_by_pod
+from tests.support.setups.move_trouble import with_databases
+from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.scaling import with_data
+from tests.support.setups.situations import configure
+from tests.support.stubs.observations import node, observation
 
 FIRST, SECOND = "couchdb-0", "couchdb-1"
 LEASE = f"/_node/_local/_config/{LEASE_SECTION}/{LEASE_KEY}"

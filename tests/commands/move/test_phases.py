@@ -15,7 +15,7 @@ from couchdiscover.commands.move.phases import (
 )
 from couchdiscover.couch.answers import edited_map_document, shard_map_of
 from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX, NewCopy, ShardMap
-from tests.support.observations import RANGE, cluster, database, name, names, observation
+from tests.support.stubs.observations import RANGE, cluster, database, name, names, observation
 
 PURGE_LIMIT = 1000
 MOVING = NewCopy(name(0), name(1), removes_source=True, purge_limit=PURGE_LIMIT)

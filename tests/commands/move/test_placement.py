@@ -25,7 +25,7 @@ from couchdiscover.couch.shards import ShardFile, ShardMap
 from couchdiscover.diagnose.finders import NOTABLE_BYTES
 from couchdiscover.diagnose.spread import Domains
 from couchdiscover.kube.topology import Place
-from tests.support.observations import many
+from tests.support.stubs.observations import many
 
 Maps = list[ShardMap]
 Sizes = dict[ShardFile, int]

@@ -20,12 +20,19 @@ from couchdiscover_sandbox.couchdb.volume import File, has_hash
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.moves import NO_SPACE, fill_volume
-from tests.support.nodes import Make, ask, create_database_on, create_documents, intercept, put
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import with_data
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.move_trouble import NO_SPACE, fill_volume
+from tests.support.setups.nodes import (
+    Make,
+    ask,
+    create_database_on,
+    create_documents,
+    intercept,
+    put,
+)
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import with_data
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.copies import paths_by_pod
-from tests.support.examples import ROOT
-from tests.support.nodes import Make, ask, put, send_request
-from tests.support.pages import block_of
-from tests.support.pasting import paste
-from tests.support.runs import form_cluster
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import block_of
+from tests.support.pages.pasting import paste
+from tests.support.running.runs import form_cluster
+from tests.support.setups.documents import paths_by_pod
+from tests.support.setups.nodes import Make, ask, put, send_request
 
 PAGE = "docs/reference/scaling-reference.md"
 FIRST = "couchdb-0"

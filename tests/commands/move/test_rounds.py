@@ -15,13 +15,20 @@ from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from couchdiscover.couch.reader import MOVE_RECORD
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.following import advised, assert_readable, stored_documents, succeed
-from tests.support.nodes import Make, ask, create_database_on, create_large_database, intercept, put
-from tests.support.places import layout
-from tests.support.processes import Result
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure, make_cluster, pass_time
+from tests.support.checks.advice import advised, assert_readable, stored_documents, succeed
+from tests.support.running.processes import Result
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import (
+    Make,
+    ask,
+    create_database_on,
+    create_large_database,
+    intercept,
+    put,
+)
+from tests.support.setups.places import layout
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure, make_cluster, pass_time
 
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
 FINISHED = "Finished the moves"

@@ -11,11 +11,11 @@ import pytest
 from couchdiscover.commands.move.apply import pushes
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.moves import fill_volume, with_databases
-from tests.support.nodes import Make, create_database_on, has_equal_copies, intercept, put
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.move_trouble import fill_volume, with_databases
+from tests.support.setups.nodes import Make, create_database_on, has_equal_copies, intercept, put
+from tests.support.setups.sandbox import Sandbox
 
 BROKEN = Response(500, {"error": "error", "reason": "of the test"})
 EXPIRED = Response(401, {"error": "unauthorized", "reason": "You are not a server admin."})

@@ -7,8 +7,9 @@ has stopped, or that an interrupted drain has left a pod out of the Service.
 import pytest
 
 from couchdiscover_sandbox.http import Request, Wire
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import (
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import (
     Make,
     ask,
     create_database_on,
@@ -17,10 +18,9 @@ from tests.support.nodes import (
     remove_member,
     stop_pods,
 )
-from tests.support.orders import FIRST, NEW, POD, SECOND, local_values, with_orders
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.setups.orders import FIRST, NEW, POD, SECOND, local_values, with_orders
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
 

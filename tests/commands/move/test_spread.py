@@ -6,12 +6,12 @@ zone fails. If a drain cannot avoid narrowing the spread, it must warn.
 
 import pytest
 
-from tests.support.following import assert_readable, succeed
-from tests.support.nodes import Make, ask, create_large_database, put, start_in_order
-from tests.support.places import place, places_of
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure, make_cluster, pass_time, set_zones
+from tests.support.checks.advice import assert_readable, succeed
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, create_large_database, put, start_in_order
+from tests.support.setups.places import place, places_of
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure, make_cluster, pass_time, set_zones
 
 FIRST = {("orders", "first")}
 

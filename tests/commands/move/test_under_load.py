@@ -15,12 +15,12 @@ import pytest
 import requests
 
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
-from tests.support.fork_server import PAUSES
-from tests.support.guard import DRAWS, random_for
-from tests.support.moves import send_slowly
-from tests.support.nodes import Make, ask, put, send_request
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.checks.guard import DRAWS, random_for
+from tests.support.running.fork_server import PAUSES
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.move_trouble import send_slowly
+from tests.support.setups.nodes import Make, ask, put, send_request
+from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 

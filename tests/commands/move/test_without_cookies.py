@@ -6,10 +6,10 @@ Without sessions they must still succeed, and a move must warn that they do not 
 
 import pytest
 
-from tests.support.nodes import Make, create_documents, has_equal_copies
-from tests.support.places import place
-from tests.support.runs import form_cluster, run
-from tests.support.scaling import assert_data_on, with_data
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, create_documents, has_equal_copies
+from tests.support.setups.places import place
+from tests.support.setups.scaling import assert_data_on, with_data
 
 HANDLERS = {"authentication_handlers": "{couch_httpd_auth, default_authentication_handler}"}
 NO_COOKIES = {"chttpd": HANDLERS}

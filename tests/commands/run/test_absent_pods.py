@@ -8,10 +8,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from tests.support.nodes import Make, ask, start_pod, stop_pods
-from tests.support.runs import run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import QUICK, configure, make_cluster
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make, ask, start_pod, stop_pods
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import QUICK, configure, make_cluster
 
 
 def shared(sandbox: Sandbox, pods: Sequence[str]) -> set[tuple[str | None, ...]]:

@@ -36,7 +36,7 @@ from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Apply, Done
 from couchdiscover.output.listing import LONGEST
 from couchdiscover.settings import ClusterState
-from tests.support.observations import (
+from tests.support.stubs.observations import (
     DEAD,
     RANGE,
     cluster,

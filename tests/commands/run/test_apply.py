@@ -18,8 +18,8 @@ from couchdiscover.commands.run.apply import apply_steps
 from couchdiscover.commands.run.creation_lock import CreationLock
 from couchdiscover.engine.steps import Outcome, StepResult
 from couchdiscover.net.address import Address
-from tests.support.observations import DEAD, RANGE, database, name, node, observation
-from tests.support.scripted import Answers, ScriptedNodes, error, rows
+from tests.support.stubs.observations import DEAD, RANGE, database, name, node, observation
+from tests.support.stubs.scripted import Answers, ScriptedNodes, error, rows
 
 POD = "couchdb-0"
 CONFIG, NODES = "/_node/_local/_config", "/_node/_local/_nodes"

@@ -9,7 +9,7 @@ import pytest
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.readiness import decide_readiness
 from couchdiscover.engine.verdicts import Confirm, Refuse
-from tests.support.observations import DEAD, RANGE, database, member, node, observation
+from tests.support.stubs.observations import DEAD, RANGE, database, member, node, observation
 
 OLD_MAP = database("a", "nonode@nohost")
 OLD_FILES = [OLD_MAP.file(RANGE)]

@@ -8,10 +8,10 @@ from couchdiscover.couch.reader import VOLUME_MARKER
 from couchdiscover.engine.runner import TRIES
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.nodes import Make, fail_requests, intercept
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, fail_requests, intercept
+from tests.support.setups.sandbox import Sandbox
 
 POD = "couchdb-0"
 

@@ -8,10 +8,10 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.nodes import Make, ask, assert_ready, finish_setup
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import Scheduler
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.scheduler import Scheduler
+from tests.support.setups.nodes import Make, ask, assert_ready, finish_setup
+from tests.support.setups.sandbox import Sandbox
 
 ENTRIES = "/_node/_local/_config/couchdiscover"
 BUSY = "another request could still be creating databases"

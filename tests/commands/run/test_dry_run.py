@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.nodes import Make, finish_setup
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, finish_setup
+from tests.support.setups.sandbox import Sandbox
 
 
 def steps(ended: Result) -> list[dict[str, object]]:

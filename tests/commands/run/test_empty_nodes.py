@@ -12,8 +12,11 @@ import pytest
 
 from couchdiscover_sandbox.http import Answer, Request, Wire
 from couchdiscover_sandbox.testbed import API, Phase, Proceed
-from tests.support.guard import Guard
-from tests.support.nodes import (
+from tests.support.checks.guard import Guard
+from tests.support.running.processes import PASSWORD
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.scheduler import KILLED, Scheduler, run_together
+from tests.support.setups.nodes import (
     DOCUMENTS,
     Make,
     ask,
@@ -26,11 +29,8 @@ from tests.support.nodes import (
     start_in_order,
     stop_pods,
 )
-from tests.support.processes import PASSWORD
-from tests.support.refills import create_viewed, using_views
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import KILLED, Scheduler, run_together
+from tests.support.setups.refills import create_viewed, using_views
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 POD = "couchdb-2"

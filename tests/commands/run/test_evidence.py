@@ -4,8 +4,8 @@ It must not treat the pods of another Kubernetes cluster as its own, or keep usi
 a Secret after that name has been corrected.
 """
 
-from tests.support.nodes import Make
-from tests.support.runs import call_after_requests, run
+from tests.support.running.runs import call_after_requests, run
+from tests.support.setups.nodes import Make
 
 
 def test_the_pods_of_another_kubernetes_cluster_are_ignored(make_sandbox: Make) -> None:

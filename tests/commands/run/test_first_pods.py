@@ -6,7 +6,9 @@ see no databases, and if it waits too long, a new installation never starts.
 
 import pytest
 
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.running.scheduler import Load, Scheduler
+from tests.support.setups.nodes import (
     Make,
     ask,
     has_equal_copies,
@@ -16,8 +18,6 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.scheduler import Load, Scheduler
 
 pytestmark = pytest.mark.slow
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.copies import write
-from tests.support.nodes import Make, ask, assert_ready, has_equal_copies, intercept, put
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import write
+from tests.support.setups.nodes import Make, ask, assert_ready, has_equal_copies, intercept, put
+from tests.support.setups.sandbox import Sandbox
 
 POD, NEW = "couchdb-2", "the-new-one"
 

@@ -7,10 +7,11 @@ Following the advice in each message must lead to a healthy cluster with all doc
 import pytest
 
 from couchdiscover.commands.run.readiness import PASSED_OVER
-from tests.support.guard import run_and_kill
+from tests.support.checks.guard import run_and_kill
 from tests.support.histories.actions import Actions, parse_settings
 from tests.support.histories.cluster import Cluster, FirstManifest
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     Make,
     ask,
     assert_ready,
@@ -23,9 +24,8 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import add_member, finish_alone
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import add_member, finish_alone
 from tests.support.waiting import wait_until
 
 FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"

@@ -13,8 +13,9 @@ from couchdiscover.engine.verdicts import Confirm, Done, Wait
 from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.http import Request, Wire
 from couchdiscover_sandbox.real import RealNode
-from tests.support.copies import paths_by_pod, write
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import paths_by_pod, write
+from tests.support.setups.nodes import (
     Make,
     ask,
     create_database_on,
@@ -25,8 +26,7 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 POD = "couchdb-2"
 

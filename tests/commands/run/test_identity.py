@@ -6,9 +6,9 @@ joining to the members that clients already use.
 
 import pytest
 
-from tests.support.nodes import Make, ask, finish_setup, pretend_uptime, put, send_request
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, finish_setup, pretend_uptime, put, send_request
+from tests.support.setups.sandbox import Sandbox
 
 UUID = "/_node/_local/_config/couchdb/uuid"
 SECRET = "/_node/_local/_config/chttpd_auth/secret"

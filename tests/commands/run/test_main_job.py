@@ -6,7 +6,8 @@ against a basic failure that the simulated nodes would not show.
 
 import pytest
 
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     MANY_DOCUMENTS,
     Make,
     ask,
@@ -14,8 +15,7 @@ from tests.support.nodes import (
     create_documents,
     has_equal_copies,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 

@@ -17,7 +17,7 @@ from couchdiscover.couch.shards import Copy, VolumeMarker
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Confirm, Done, Stage
 from couchdiscover.kube.topology import Place
-from tests.support.observations import (
+from tests.support.stubs.observations import (
     RANGE,
     SAME,
     cluster,

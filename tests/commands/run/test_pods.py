@@ -8,7 +8,8 @@ ready for clients.
 import pytest
 
 from couchdiscover_sandbox.couchdb.volume import File
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     QUICK,
     Make,
     ask,
@@ -18,8 +19,7 @@ from tests.support.nodes import (
     intercept,
     start_in_order,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 
 def own(sandbox: Sandbox, pod: str, *words: str) -> list[str]:

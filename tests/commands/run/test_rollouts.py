@@ -8,7 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.running.scheduler import run_together
+from tests.support.setups.nodes import (
     QUICK,
     Make,
     ask,
@@ -20,9 +22,7 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import run_together
+from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -10,12 +10,12 @@ from functools import partial
 import pytest
 
 from couchdiscover_sandbox.couchdb.config import hash_password, verify
-from tests.support.in_process import run_here
-from tests.support.nodes import Make, assert_ready
-from tests.support.processes import PASSWORD
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import run_together
+from tests.support.running.in_process import run_here
+from tests.support.running.processes import PASSWORD
+from tests.support.running.runs import form_cluster, run
+from tests.support.running.scheduler import run_together
+from tests.support.setups.nodes import Make, assert_ready
+from tests.support.setups.sandbox import Sandbox
 
 NEW = "c" * 32
 FORMER = {"COUCHDB_FORMER_PASSWORD": PASSWORD}

@@ -11,7 +11,9 @@ from unittest.mock import patch
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import (
+from tests.support.running.processes import PASSWORD
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import (
     ANN,
     USER,
     Make,
@@ -21,9 +23,7 @@ from tests.support.nodes import (
     intercept,
     put,
 )
-from tests.support.processes import PASSWORD
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 

@@ -16,11 +16,11 @@ from couchdiscover.commands.run import plan
 from couchdiscover.commands.run.creation_lock import CreationLock
 from couchdiscover.diagnose.identity import Repair
 from couchdiscover.engine.second_look import SecondLook
-from tests.support.examples import ROOT
-from tests.support.guard import DRAWS, random_for
-from tests.support.nodes import Make
-from tests.support.runs import form_cluster
-from tests.support.scheduler import Sent
+from tests.support.checks.guard import DRAWS, random_for
+from tests.support.manifests.examples import ROOT
+from tests.support.running.runs import form_cluster
+from tests.support.running.scheduler import Sent
+from tests.support.setups.nodes import Make
 from tests.support.starts import (
     CASES,
     Choices,

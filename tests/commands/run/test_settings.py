@@ -23,7 +23,10 @@ from couchdiscover_sandbox.couchdb.config import hash_password
 from couchdiscover_sandbox.http import Request
 from couchdiscover_sandbox.manifests import add
 from couchdiscover_sandbox.real import RealNode
-from tests.support.nodes import (
+from tests.support.running.processes import MAX_SECONDS, Result
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.running.scheduler import run_together
+from tests.support.setups.nodes import (
     Make,
     ask,
     assert_ready,
@@ -35,10 +38,7 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.processes import MAX_SECONDS, Result
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scheduler import run_together
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

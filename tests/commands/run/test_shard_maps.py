@@ -10,11 +10,11 @@ import re
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.nodes import Make, ask, intercept, put, send_request
-from tests.support.orders import with_orders
-from tests.support.refills import clone_databases, count_maps
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, intercept, put, send_request
+from tests.support.setups.orders import with_orders
+from tests.support.setups.refills import clone_databases, count_maps
+from tests.support.setups.sandbox import Sandbox
 
 NEW = "couchdb-3"
 DATABASES = [f"db{number}" for number in range(8)]

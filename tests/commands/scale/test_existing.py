@@ -7,12 +7,12 @@ volumes.
 
 import pytest
 
-from tests.support.following import assert_readable
-from tests.support.markdown import code
-from tests.support.nodes import Make
-from tests.support.runs import run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import make_cluster
+from tests.support.checks.advice import assert_readable
+from tests.support.pages.markdown import code
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import make_cluster
 
 
 def of_helm(make: Make, nodes: int) -> Sandbox:

@@ -11,12 +11,12 @@ import pytest
 
 from couchdiscover_sandbox.http import Request, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.guard import DRAWS, Answer, Guard, Hook, random_for
-from tests.support.nodes import Make, put, stop_pods
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import (
+from tests.support.checks.guard import DRAWS, Answer, Guard, Hook, random_for
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, put, stop_pods
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import (
     add_late_writes,
     add_pending_pods,
     assert_data_on,

@@ -1,7 +1,7 @@
 """Follows the guide and the reference on scaling, with their own commands.
 
 Each test reads the documents at the end, and first shows that a failed step keeps the destructive
-one from happening. kubectl is a stand-in (``tests/support/pasting.py``).
+one from happening. kubectl is a stand-in (``tests/support/pages/pasting.py``).
 """
 
 import json
@@ -12,15 +12,15 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.support.examples import ROOT
-from tests.support.nodes import Make, ask, assert_ready, put, send_request, stop_pods
-from tests.support.old_files import OldFile
-from tests.support.pages import block_of
-from tests.support.pasting import Pasted, paste
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import put_claim
-from tests.support.situations import configure
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import block_of
+from tests.support.pages.old_files import OldFile
+from tests.support.pages.pasting import Pasted, paste
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, assert_ready, put, send_request, stop_pods
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import put_claim
+from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -9,10 +9,10 @@ import pytest
 from couchdiscover.commands.scale.plan import SAFE_PROBE, is_rollback
 from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.nodes import Make, intercept
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import assert_data_on, put_claim, with_data
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import assert_data_on, put_claim, with_data
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 

@@ -6,14 +6,14 @@ not skip work that a failed hook, a killed move or a killed drain has left unfin
 
 import pytest
 
-from tests.support.guard import run_and_kill
-from tests.support.many import add_databases
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import Make, ask, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import add_data, assert_data_on, fail_a_split, with_data
-from tests.support.situations import configure, pass_time
+from tests.support.checks.guard import run_and_kill
+from tests.support.running.many_databases import add_databases
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import add_data, assert_data_on, fail_a_split, with_data
+from tests.support.setups.situations import configure, pass_time
 
 AFTER = ("scale", "--phase=after")
 

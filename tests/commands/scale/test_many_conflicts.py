@@ -11,10 +11,10 @@ from couchdiscover.couch import reader
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request
-from tests.support.nodes import Make, intercept
-from tests.support.runs import run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import with_data
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import with_data
 
 pytestmark = pytest.mark.slow
 

@@ -19,9 +19,9 @@ from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE, Actions
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.histories.scaling.ledger import COUNTER, REVS_LIMIT
-from tests.support.nodes import Make, intercept
-from tests.support.runs import run
-from tests.support.scaling import add_late_writes, assert_data_on, with_data
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.scaling import add_late_writes, assert_data_on, with_data
 
 TWICE_MOVED = "large=1: create a q=2; upgrade 6; add a; before 3"
 REFUSED = "Do not remove the drained pods: cannot copy all writes from"

@@ -9,7 +9,7 @@ import pytest
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.histories.scaling.release import Release
-from tests.support.runs import run
+from tests.support.running.runs import run
 
 pytestmark = pytest.mark.slow
 

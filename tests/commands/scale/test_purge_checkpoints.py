@@ -1,8 +1,8 @@
 """No purge checkpoint may keep the name of a node that has left the cluster.
 
 The checkpoints must be corrected before the member is removed, even if the command is killed or a
-node is unavailable. ``tests/support/purges.py`` also checks after each command that no member was
-removed too early.
+node is unavailable. ``tests/support/checks/purges.py`` also checks after each command that no
+member was removed too early.
 """
 
 from collections import Counter
@@ -14,15 +14,15 @@ import pytest
 from couchdiscover.commands.run import apply
 from couchdiscover.commands.run.repair.apply import purge_checkpoints
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.copies import paths_by_pod
-from tests.support.guard import Guard
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
-from tests.support.pages import block_of
-from tests.support.remedies import PROBLEMS, Operator, filled_in
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import with_data
+from tests.support.checks.guard import Guard
+from tests.support.pages.blocks import block_of
+from tests.support.pages.remedies import PROBLEMS, Operator, filled_in
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import paths_by_pod
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
 PAGE = "docs/reference/problems.md"

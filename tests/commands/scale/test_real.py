@@ -16,9 +16,9 @@ import requests
 
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from couchdiscover_sandbox.real import RealNode
-from tests.support.nodes import Make, ask, put, send_request
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.nodes import Make, ask, put, send_request
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]

@@ -10,7 +10,8 @@ from collections.abc import Callable
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.nodes import (
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import (
     Make,
     ask,
     assert_ready,
@@ -20,10 +21,9 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.places import layout
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import (
+from tests.support.setups.places import layout
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import (
     add_data,
     add_late_writes,
     add_pending_pods,
@@ -31,7 +31,7 @@ from tests.support.scaling import (
     put_claim,
     with_data,
 )
-from tests.support.situations import configure, make_cluster
+from tests.support.setups.situations import configure, make_cluster
 
 BEFORE, AFTER = ("scale", "--phase=before", "--replicas=3"), ("scale", "--phase=after")
 UNREAD = "--remove-unread=couchdb-3"

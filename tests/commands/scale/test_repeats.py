@@ -16,13 +16,13 @@ import pytest
 from couchdiscover_sandbox.couchdb.volume import has_hash
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE
-from tests.support.nodes import Make, ask, put, send_request
-from tests.support.old_files import OldFile
-from tests.support.pasting import paste
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.pages.old_files import OldFile
+from tests.support.pages.pasting import paste
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, put, send_request
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]

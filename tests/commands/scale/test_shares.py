@@ -11,8 +11,10 @@ import pytest
 
 from couchdiscover.couch.reader import SHARE_RECORD
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.guard import run_and_kill
-from tests.support.nodes import (
+from tests.support.checks.guard import run_and_kill
+from tests.support.running.processes import Result
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.nodes import (
     Make,
     ask,
     create_large_database,
@@ -21,11 +23,9 @@ from tests.support.nodes import (
     put,
     remove_member,
 )
-from tests.support.processes import Result
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import add_data, fail_a_split, put_claim
-from tests.support.situations import configure, pass_time, set_zones
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import add_data, fail_a_split, put_claim
+from tests.support.setups.situations import configure, pass_time, set_zones
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 BALANCING = "Balancing the data"

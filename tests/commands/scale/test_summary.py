@@ -11,14 +11,14 @@ import pytest
 
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from tests.cli.test_styles import on_terminal
-from tests.support.moves import dies_when_copies_are_named
-from tests.support.nodes import Make, ask, create_database_on
-from tests.support.places import place
-from tests.support.processes import Result
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.scaling import add_pending_pods, with_data
-from tests.support.situations import configure
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.nodes import Make, ask, create_database_on
+from tests.support.setups.places import place
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import add_pending_pods, with_data
+from tests.support.setups.situations import configure
 
 AS_TEXT = "--output=text"
 COLUMNS = 80

@@ -8,12 +8,12 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.support.examples import ROOT
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
-from tests.support.nodes import Make, assert_ready
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.manifests.examples import ROOT
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, assert_ready
+from tests.support.setups.sandbox import Sandbox
 
 WAYS: tuple[list[str], ...] = [], ["--dry-run"], ["--phase=before"]
 HOST, COOKIE = "couchdb-0.couchdb.default.svc.cluster.local", "COUCHDB_ERLANG_COOKIE"

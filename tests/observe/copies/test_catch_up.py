@@ -12,13 +12,13 @@ import pytest
 
 from couchdiscover.couch.reader import CATCH_UP_RECORD
 from couchdiscover.observe.copies import search
-from tests.support.copies import write
-from tests.support.nodes import Make, intercept, put
-from tests.support.orders import FIRST, POD, file_on
-from tests.support.processes import Result
-from tests.support.refills import clone_databases, find_behind, miss_documents, writing_to
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.documents import write
+from tests.support.setups.nodes import Make, intercept, put
+from tests.support.setups.orders import FIRST, POD, file_on
+from tests.support.setups.refills import clone_databases, find_behind, miss_documents, writing_to
+from tests.support.setups.sandbox import Sandbox
 
 NAMES = [f"db{number:02}" for number in range(60)]
 LAST = NAMES[-1]

@@ -9,8 +9,9 @@ import pytest
 from couchdiscover.observe.copies import search
 from couchdiscover.observe.copies.file_settings import ADMINS_ONLY
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod, write
+from tests.support.setups.nodes import (
     Make,
     ask,
     count_documents,
@@ -22,8 +23,7 @@ from tests.support.nodes import (
     send_request,
     separate,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -16,11 +16,11 @@ from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.growth import Growth
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.fake_nodes import FakeFile, with_files
-from tests.support.nodes import Make, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.stubs.fake_nodes import FakeFile, with_files
+from tests.support.stubs.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
 
 MB = 1_000_000
 TRANSFER = Transfer(FIRST, SECOND)

@@ -14,8 +14,8 @@ from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer
 from couchdiscover.observe.copies.comparison import read_copy
 from couchdiscover.observe.copies.initial_sync import PUSH_DELAY, InitialSync
-from tests.support.fake_nodes import DAMAGED, FakeNodes
-from tests.support.observations import RANGE, database, name, node, observation
+from tests.support.stubs.fake_nodes import DAMAGED, FakeNodes
+from tests.support.stubs.observations import RANGE, database, name, node, observation
 
 MAPS = {title: database(title, 0, 1) for title in ("early", "late")}
 TARGETS = [name(1)]

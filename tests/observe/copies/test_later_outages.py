@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from couchdiscover_sandbox.http import Request, Wire
-from tests.support.copies import write
-from tests.support.nodes import Make, intercept, separate
-from tests.support.orders import FIRST, POD, SECOND, with_orders
-from tests.support.processes import Result
-from tests.support.runs import run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import reconnect
+from tests.support.running.processes import Result
+from tests.support.running.runs import run
+from tests.support.setups.documents import write
+from tests.support.setups.nodes import Make, intercept, separate
+from tests.support.setups.orders import FIRST, POD, SECOND, with_orders
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import reconnect
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ import pytest
 from couchdiscover.cluster.nodes import Config
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.observe.copies.outages import GRACE_SECONDS, Outages
-from tests.support.observations import SAME, member, name, names, observation
+from tests.support.stubs.observations import SAME, member, name, names, observation
 
 
 def second_node(**changes: Any) -> Observation:

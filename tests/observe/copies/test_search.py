@@ -8,11 +8,11 @@ import pytest
 
 from couchdiscover.observe.copies import search
 from couchdiscover_sandbox.http import Request
-from tests.support.copies import write
-from tests.support.nodes import Make, has_equal_copies, intercept, put
-from tests.support.processes import Result
-from tests.support.runs import call_after_requests, form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result
+from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.documents import write
+from tests.support.setups.nodes import Make, has_equal_copies, intercept, put
+from tests.support.setups.sandbox import Sandbox
 
 DATABASES = [f"db{number:02}" for number in range(20)]
 POD, SAMPLE = "couchdb-2", 6

@@ -17,8 +17,8 @@ from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import ShardMap, Transfer, VolumeMarker
 from couchdiscover.observe.copies import search as search_module
 from couchdiscover.observe.copies.search import Depth, Findings, Search, SearchScope
-from tests.support.fake_nodes import DAMAGED, FakeFile, FakeNodes
-from tests.support.observations import RANGE, SAME, database, name, names, node, observation
+from tests.support.stubs.fake_nodes import DAMAGED, FakeFile, FakeNodes
+from tests.support.stubs.observations import RANGE, SAME, database, name, names, node, observation
 
 SHOP = database("shop", 0, 1, 2)
 FIVE = [database(f"db{number}", 0, 1, 2) for number in range(5)]

@@ -13,9 +13,9 @@ from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.outages import Outages
 from couchdiscover.observe.copies.stalls import STALL_SECONDS, Stalls, find_untouched
 from couchdiscover.observe.copies.unreadable_files import UnreadableFiles
-from tests.support.fake_nodes import FakeFile, with_files
-from tests.support.observations import RANGE, database, name, node, observation
-from tests.support.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
+from tests.support.stubs.fake_nodes import FakeFile, with_files
+from tests.support.stubs.observations import RANGE, database, name, node, observation
+from tests.support.stubs.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
 
 MAPS = [database("first", 0, 1), database("last", 0, 1)]
 SOURCES = [Copy(name(0), shard_map.file(RANGE)) for shard_map in MAPS]

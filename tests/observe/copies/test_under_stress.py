@@ -9,8 +9,9 @@ import pytest
 from couchdiscover.observe.copies import watch as copy_watch
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.copies import ANN_ONLY, of_copies, paths_by_pod, write
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod, write
+from tests.support.setups.nodes import (
     Make,
     ask,
     create_database_on,
@@ -19,8 +20,7 @@ from tests.support.nodes import (
     put,
     send_request,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.observe.copies.outages import GRACE_SECONDS
 from couchdiscover.observe.copies.unreadable_files import BROKE_OFF, UnreadableFiles
-from tests.support.fake_nodes import DAMAGED, REFUSED, FakeNodes
-from tests.support.observations import RANGE, database, name, node, observation
+from tests.support.stubs.fake_nodes import DAMAGED, REFUSED, FakeNodes
+from tests.support.stubs.observations import RANGE, database, name, node, observation
 
 SHOP = database("shop", 0, 1)
 PUSH = Transfer.of(SHOP.file(RANGE), name(0), name(1))

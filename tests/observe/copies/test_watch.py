@@ -15,8 +15,8 @@ from couchdiscover.observe.copies import comparison
 from couchdiscover.observe.copies import watch as copy_watch
 from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.states import Facts
-from tests.support.nodes import QUICK, Make, has_equal_copies, put
-from tests.support.runs import form_cluster, run
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import QUICK, Make, has_equal_copies, put
 
 NAMES = [f"db{number}" for number in range(7)]
 

@@ -12,8 +12,8 @@ import requests
 from tests.support.bad_days.cluster import Cluster
 from tests.support.bad_days.journal import Journal
 from tests.support.bad_days.ledger import LOCAL, SECURITY, Ledger, Register, Value, Write
-from tests.support.nodes import USER, send_request
-from tests.support.processes import MAX_SECONDS
+from tests.support.running.processes import MAX_SECONDS
+from tests.support.setups.nodes import USER, send_request
 
 APPLICATION = ("orders", "events")
 """The databases that all clients share. Each client also creates and deletes its own."""

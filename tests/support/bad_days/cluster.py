@@ -23,8 +23,8 @@ from tests.support.bad_days.history import Day, Event, Kind, Settings
 from tests.support.bad_days.journal import Journal
 from tests.support.bad_days.ledger import Ledger
 from tests.support.bad_days.limits import Absence
-from tests.support.processes import Result, check_output
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import Result, check_output
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 RUN = ("run", "--timeout=90s")

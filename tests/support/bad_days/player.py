@@ -15,8 +15,8 @@ from tests.support.bad_days.history import PODS, History
 from tests.support.bad_days.journal import Journal
 from tests.support.bad_days.ledger import Ledger
 from tests.support.bad_days.referee import Referee
-from tests.support.processes import REAL_PASSWORD
-from tests.support.sandbox import Sandbox
+from tests.support.running.processes import REAL_PASSWORD
+from tests.support.setups.sandbox import Sandbox
 
 INI = {"couchdb": {"uuid": "a" * 32}, "chttpd_auth": {"iterations": "10"}}
 """A configured UUID, as in our chart, and password hashes that cost no time."""

@@ -28,8 +28,8 @@ from tests.support.bad_days.limits import (
     excuse_of_warning,
     lasting_excuse,
 )
-from tests.support.nodes import USER, send_request
-from tests.support.processes import MAX_SECONDS
+from tests.support.running.processes import MAX_SECONDS
+from tests.support.setups.nodes import USER, send_request
 
 T = TypeVar("T")
 

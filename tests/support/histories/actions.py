@@ -18,14 +18,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from couchdiscover_sandbox.couchdb.member import NO_NAME
-from tests.support.guard import run_and_kill
+from tests.support.checks.guard import run_and_kill
 from tests.support.histories.clients import Clients
 from tests.support.histories.cluster import PERUSER_SECONDS, Cluster, Template
 from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, Limit, said
 from tests.support.histories.player import parse_settings, pod_of
 from tests.support.histories.referee import Referee
-from tests.support.nodes import DEAD, make_statefulset_old
-from tests.support.processes import Result
+from tests.support.running.processes import Result
+from tests.support.setups.nodes import DEAD, make_statefulset_old
 
 ADVICE_ROUNDS = 6
 """How many times the simulated operator follows a message before giving up."""

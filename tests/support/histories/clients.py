@@ -17,7 +17,7 @@ from couchdiscover_sandbox.couchdb.config import verify
 from couchdiscover_sandbox.couchdb.peruser import USER_PREFIX, database_of
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
-from tests.support.following import Documents
+from tests.support.checks.advice import Documents
 from tests.support.histories.cluster import Cluster
 
 DATABASES = ("a", "b")

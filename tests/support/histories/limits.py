@@ -8,7 +8,7 @@ accepted excuses are those in ``Limit``, each of which quotes docs/reference/lim
 from collections.abc import Collection
 from enum import Enum
 
-from tests.support.processes import Result
+from tests.support.running.processes import Result
 
 
 class Limit(Enum):

@@ -15,13 +15,13 @@ import re
 from contextlib import AbstractContextManager, nullcontext
 from unittest.mock import patch
 
-from tests.support.guard import Guard
+from tests.support.checks.guard import Guard
+from tests.support.checks.promises import Promises
 from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
 from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, WORDS, Limit, names, said
-from tests.support.processes import Result
-from tests.support.promises import Promises
-from tests.support.runs import run
+from tests.support.running.processes import Result
+from tests.support.running.runs import run
 
 SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
 """The limits under which the pods may have different databases."""

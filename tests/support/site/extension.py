@@ -25,7 +25,7 @@ from pygments.formatters import HtmlFormatter
 from pygments.lexers import get_lexer_by_name
 from zensical.extensions.context import ContextPreprocessor
 
-from tests.support.markdown import anchor_of
+from tests.support.pages.markdown import anchor_of
 
 GLOSSARY = "reference/glossary.md"
 

@@ -10,8 +10,8 @@ import shutil
 import tomllib
 from pathlib import Path
 
-from tests.support.examples import ROOT
-from tests.support.markdown import LINK
+from tests.support.manifests.examples import ROOT
+from tests.support.pages.markdown import LINK
 
 
 def with_repository_links(page: Path, docs: Path, repository: str) -> str:

@@ -7,13 +7,13 @@ notices wrong values on a refilled volume.
 
 import pytest
 
-from tests.support.copies import ANN_ONLY
-from tests.support.nodes import Make, ask, put, start_pod, stop_pods
-from tests.support.orders import FIRST, POD, SECOND, file_on, local_values, with_orders
-from tests.support.promises import Promises
-from tests.support.runs import call_after_requests, run
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure
+from tests.support.checks.promises import Promises
+from tests.support.running.runs import call_after_requests, run
+from tests.support.setups.documents import ANN_ONLY
+from tests.support.setups.nodes import Make, ask, put, start_pod, stop_pods
+from tests.support.setups.orders import FIRST, POD, SECOND, file_on, local_values, with_orders
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
 

@@ -10,10 +10,10 @@ import pytest
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.nodes import Make, ask, intercept, put, send_request, start_pod, stop_pods
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.shard_files import start_on_volumes
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, intercept, put, send_request, start_pod, stop_pods
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import start_on_volumes
 
 SHARD_MAP = "/_node/_local/_dbs/orders"
 CONFLICTING = "shard_maps_conflicting"

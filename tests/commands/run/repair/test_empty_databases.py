@@ -9,11 +9,11 @@ import time
 import pytest
 
 from couchdiscover_sandbox.http import Request
-from tests.support.copies import ANN_ONLY, of_copies
-from tests.support.nodes import Make, ask, finish_setup, intercept, put
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
-from tests.support.situations import configure, restart_with_own_name
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.documents import ANN_ONLY, of_copies
+from tests.support.setups.nodes import Make, ask, finish_setup, intercept, put
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.situations import configure, restart_with_own_name
 
 FIRST = "couchdb-0"
 

@@ -11,10 +11,10 @@ import pytest
 from couchdiscover.observe.copies import refill_indexes
 from couchdiscover.observe.copies.indexes import INDEXER_DELAY
 from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.nodes import Make, ask, intercept, put, stop_pods
-from tests.support.orders import FIRST, POD, SECOND, file_on, with_orders
-from tests.support.runs import form_cluster, run, start
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.setups.nodes import Make, ask, intercept, put, stop_pods
+from tests.support.setups.orders import FIRST, POD, SECOND, file_on, with_orders
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 VIEW = {

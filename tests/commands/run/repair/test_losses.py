@@ -8,7 +8,8 @@ or restoring documents by mistake.
 import pytest
 
 from couchdiscover_sandbox.http import Response, Wire
-from tests.support.nodes import (
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import (
     ANN,
     QUICK,
     USER,
@@ -26,9 +27,8 @@ from tests.support.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
-from tests.support.shard_files import users_lost
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.shard_files import users_lost
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

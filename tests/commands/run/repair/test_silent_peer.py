@@ -15,10 +15,10 @@ from couchdiscover.commands.run.repair.apply import pushes
 from couchdiscover_sandbox.couchdb.network import DROP_FROZEN
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.real import RealNode
-from tests.support.copies import paths_by_pod
-from tests.support.nodes import Make, ask, intercept, put
-from tests.support.runs import form_cluster, run
-from tests.support.sandbox import Sandbox
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.documents import paths_by_pod
+from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 PEER, POD, SOURCE = "couchdb-0", "couchdb-1", "couchdb-2"
