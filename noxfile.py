@@ -245,13 +245,13 @@ def pages(session: nox.Session) -> None:
     """Updates the generated parts of the pages: two pictures, the options, and links to code."""
     install_project(session)
     for module in ("architecture", "options_page", "readme_links", "terminal_picture"):
-        session.run("python", "-m", f"tests.support.{module}", env={"PYTHONPATH": str(ROOT)})
+        session.run("python", "-m", f"tools.pages.{module}", env={"PYTHONPATH": str(ROOT)})
 
 
 @nox.session
 def site(session: nox.Session) -> None:
     """Builds the documentation site in build/site, and fails for a broken link or anchor."""
     install_project(session)
-    session.run("python", "-m", "tests.support.site.sources")
-    # With `python -m`, Zensical finds our extension in tests/support.
+    session.run("python", "-m", "tools.site.sources")
+    # With `python -m`, Zensical finds our extension in tools/site.
     session.run("python", "-m", "zensical", "build", "--strict", "--clean")

@@ -10,13 +10,13 @@ import sys
 
 import pytest
 
-from tests.support import readme_links, terminal_picture
 from tests.support.manifests.examples import ROOT
 from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, on_terminal, run
 from tests.support.setups.nodes import Make, create_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
+from tools.pages import readme_links, terminal_picture
 
 USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
 COLOUR = re.compile(r"\x1b\[\d+m")

@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.manifests.examples import ROOT
-from tests.support.site.sources import copy_pages
+from tools.site.sources import copy_pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # only the extra ``dev`` has Zensical
 
 CONFIGURATION = (ROOT / "zensical.toml").read_text()
 PROJECT = tomllib.loads(CONFIGURATION)["project"]
-TERMS = PROJECT["markdown_extensions"]["tests.support.site.extension:LikeGitHub"]["tooltips"]
+TERMS = PROJECT["markdown_extensions"]["tools.site.extension:LikeGitHub"]["tooltips"]
 
 PAGE = """\
 # Title

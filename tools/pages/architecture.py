@@ -1,6 +1,6 @@
 """Draws the picture in docs/design/how-it-works.md: the program's folders and their imports.
 
-``python -m tests.support.architecture`` updates the picture. A test checks that it is up to date.
+``nox -s pages`` updates the picture. A test checks that it is up to date.
 """
 
 import re
