@@ -242,10 +242,10 @@ def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
 
 @nox.session
 def pages(session: nox.Session) -> None:
-    """Updates the generated parts of the pages: two pictures, the options, and links to code."""
+    """Updates the generated parts of the pages: pictures, options, values and links to code."""
     install_project(session)
-    for module in ("architecture", "options_page", "readme_links", "terminal_picture"):
-        session.run("python", "-m", f"tools.pages.{module}", env={"PYTHONPATH": str(ROOT)})
+    for module in sorted(ROOT.glob("tools/pages/*.py")):
+        session.run("python", "-m", f"tools.pages.{module.stem}", env={"PYTHONPATH": str(ROOT)})
 
 
 @nox.session

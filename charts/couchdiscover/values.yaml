@@ -1,16 +1,17 @@
 # The defaults fit the official CouchDB chart in the same release. docs/how-to/own-chart.md says what the hooks do.
 # Such paths are in https://github.com/your.account/couchdiscover.
 
+# The image of couchdiscover, and how it is pulled. See docs/how-to/install.md#build-the-images.
 image: localhost/couchdiscover:1.0.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The StatefulSet that runs CouchDB. Default: RELEASE-couchdb.
+# The StatefulSet that runs CouchDB. Empty means RELEASE-couchdb.
 statefulset: ""
-# Its headless Service. Default: the name of the StatefulSet.
+# The StatefulSet's headless Service. Empty means the name of the StatefulSet.
 service: ""
 # The Secret with the credentials of CouchDB's administrator. couchdiscover finds out which keys to read from the
-# environment variables of CouchDB's container. Default: the name of the StatefulSet.
+# environment variables of CouchDB's container. Empty means the name of the StatefulSet.
 secret: ""
 # The key of the password in this Secret. It is only used in the notes that Helm prints.
 passwordKey: adminPassword
@@ -37,7 +38,7 @@ removeUnread: []
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.
 timeout: 5m
-# More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. docs/reference/options.md lists them.
+# More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. See docs/reference/options.md.
 env: []
 
 # When a CouchDB container restarts, settings that all nodes must share, such as the administrator's password hash, can
@@ -62,6 +63,7 @@ resources:
 # `--reuse-values`.
 moveResources: {}
 
+# For the pods of the hooks and the CronJob.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
