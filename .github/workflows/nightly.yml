@@ -19,6 +19,7 @@ jobs:
       SESSION: ${{ matrix.session }}
       COUCHDISCOVER_SEED: ${{ github.run_number }}
       PYTEST_ADDOPTS: --require-real-nodes
+      TEST_SHELL: zsh # the other workflows paste into bash on real nodes and clusters
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -28,5 +29,6 @@ jobs:
           python-version: "3.13"
       - name: Allow the network namespaces of some tests
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: .ci/install-zsh
       - run: pip install --quiet nox
       - run: nox --session "$SESSION"

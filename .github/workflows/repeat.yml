@@ -28,6 +28,7 @@ jobs:
         with:
           python-version: "3.13"
       - run: |
+          .ci/install-zsh
           python3 -m venv .venv
           .venv/bin/pip install --quiet '.[dev]' ./sandbox
           for _ in 1 2; do yes >/dev/null & done # half of the runner's four cores

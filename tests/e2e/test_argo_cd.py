@@ -16,7 +16,8 @@ from tests.support.cluster.clients import writing_client
 from tests.support.cluster.gitops import Application, read_application
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.pages.blocks import block_of, filled_in, run_commands
+from tests.support.pages.blocks import block_of, filled_in
+from tests.support.pages.guide_reader import cluster_shell
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(3600)]
@@ -31,7 +32,7 @@ PASSWORD = "kubectl -n couchdb get secret"
 UNUSED = "kubectl -n couchdb logs job/db-couchdiscover-before"
 HOOK_LOG = "argocd app logs"
 SYNC = "argocd app sync"
-END_SYNC = "argocd app terminate-op db    #"
+END_SYNC = "argocd app terminate-op db\n"
 REPLACE_SYNC = "argocd app terminate-op db\nargocd"
 RUN_CRON_JOB = "kubectl -n couchdb delete job"
 FIND_POD = "kubectl -n couchdb get pods"
@@ -180,5 +181,5 @@ def delete_and_create(app: Application) -> None:
     assert f"data-{LAST}" in app.follow(HOOK_LOG)
     problems = ROOT / "docs/reference/problems.md"
     set_aside = block_of(problems, "set_aside()") + block_of(problems, "removed=")
-    run_commands(app.namespace, filled_in(set_aside, {"POD": LAST}))
+    cluster_shell(app.namespace).paste(filled_in(set_aside, {"POD": LAST})).check()
     app.follow(SYNC)

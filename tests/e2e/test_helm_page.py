@@ -140,7 +140,7 @@ def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
     # The page says to repeat the second line until the pod has started.
     create, log = block_of(ROOT / INSTALLING, "job=run").splitlines()
     repeated = f"{create}\nfor _ in {{1..120}}; do\n{log}\n[ $? = 0 ] && break; sleep 1; done"
-    assert "The cluster is ready" in terminal.paste(repeated).stdout
+    assert "The cluster is ready" in terminal.paste(repeated).out
     (job,) = (name for name in live_names(namespace, "jobs") if name.startswith("run-"))
     namespace.wait_for_job(job).expect(0)
 

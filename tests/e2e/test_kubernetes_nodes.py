@@ -17,7 +17,7 @@ from tests.support.cluster.clients import writing_client
 from tests.support.cluster.kubectl import REQUEST, Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.blocks import run_block
+from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)

@@ -11,8 +11,8 @@ import pytest
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.blocks import block_of, run_block
-from tests.support.pages.guide_reader import Reader
+from tests.support.pages.blocks import block_of
+from tests.support.pages.guide_reader import Reader, run_block
 from tests.support.waiting import wait_until
 
 GUIDE = "docs/how-to/kubernetes-nodes.md"

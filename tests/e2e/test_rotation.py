@@ -19,7 +19,8 @@ import pytest
 from tests.support.cluster.kubectl import GET, LOG_IN, Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.blocks import block_of, run_block, run_commands
+from tests.support.pages.blocks import block_of
+from tests.support.pages.guide_reader import cluster_shell, run_block
 
 PAGE = "docs/how-to/rotation.md"
 FORWARD = "kubectl port-forward"
@@ -55,7 +56,7 @@ class Operator:
     def paste(self, *starts: str, **variables: str) -> str:
         """Runs blocks in one shell, so that they share their variables."""
         commands = "".join(block_of(ROOT / PAGE, start) for start in starts)
-        output = run_commands(self.namespace, commands, **variables)
+        output = cluster_shell(self.namespace).paste(commands, **variables).check()
         print(output)
         return output
 

@@ -17,7 +17,7 @@ from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease, assert_failed, program
-from tests.support.pages.blocks import run_block
+from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
 ALL = ("secrets", "before", "after")

@@ -6,7 +6,6 @@ first step, because the test already has a cluster, the images and the program.
 
 import re
 import shlex
-import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,7 +14,8 @@ import pytest
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease, options_for
-from tests.support.pages.blocks import block_of, shell
+from tests.support.pages.blocks import block_of
+from tests.support.pages.shell import Shell
 from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/tutorial.md"
@@ -64,11 +64,11 @@ def test_output_that_differs_from_the_page_is_noticed() -> None:
 
 
 @pytest.mark.runs(PAGE, LOSE_VOLUME)
-def test_the_pod_stays_if_its_pvc_cannot_be_deleted() -> None:
-    kubectl = 'kubectl() { echo "$*"; return 1; }'
-    with pytest.raises(subprocess.CalledProcessError) as failure:
-        shell(f"{kubectl}\n{block_of(ROOT / PAGE, LOSE_VOLUME)}", {})
-    assert failure.value.output == "delete pvc data-db-couchdb-2 --wait=false\n"
+@pytest.mark.usefixtures("each_shell")
+def test_the_pod_stays_if_its_pvc_cannot_be_deleted(tmp_path: Path) -> None:
+    shell = Shell(tmp_path, prelude='kubectl() { echo "$*"; return 1; }')
+    pasted = shell.paste(block_of(ROOT / PAGE, LOSE_VOLUME))
+    assert (pasted.code, pasted.out) == (1, "delete pvc data-db-couchdb-2 --wait=false\n")
 
 
 @pytest.mark.runs(
@@ -76,13 +76,12 @@ def test_the_pod_stays_if_its_pvc_cannot_be_deleted() -> None:
     "helm upgrade --install",
     "kubectl get pods",
     "kubectl logs db-couchdb-2 --container couchdiscover --tail",
-    "couchdiscover check --statefulset db-couchdb    # three",
+    "couchdiscover check --statefulset db-couchdb\n",
     "PASSWORD=",
     LOSE_VOLUME,
     "kubectl logs db-couchdb-2 --container couchdiscover\n",
     "curl",
     "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=4",
-    "couchdiscover check --statefulset db-couchdb    # four",
     "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=3",
     "couchdiscover check --statefulset db-couchdb\ncurl",
     "kill",
@@ -96,18 +95,14 @@ def test_each_step_prints_what_the_page_shows(
     blocks = blocks_of((ROOT / PAGE).read_text())
     for block in blocks:
         block_of(ROOT / PAGE, block.commands)  # records that this test runs the block
-    output = tmp_path / "output"
     commands = "".join(f"{block.commands}echo {END_OF_BLOCK}\n" for block in blocks)
     # The only difference to the page: the installation uses the images of this test.
     values = shlex.join(options_for(cluster.values))
     commands = commands.replace("--set couchdiscover.image=couchdiscover:tutorial", values)
 
-    has_succeeded = terminal.run(
-        f"exec >{output} 2>&1; trap 'kill $! 2>/dev/null || true' EXIT\n{commands}"
-    )
-    print(output.read_text())  # pytest shows it if the test has failed
-    assert has_succeeded
-    *printed, _ = output.read_text().split(END_OF_BLOCK)
+    pasted = terminal.paste(commands)
+    print(pasted.out)  # pytest shows it if the test has failed
+    *printed, _ = pasted.check().split(END_OF_BLOCK)
     for block, text in zip(blocks, printed, strict=True):
         assert missing_output(block.shown, text) is None, block.commands
     assert namespace.get("statefulsets")["items"] == []

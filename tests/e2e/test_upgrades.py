@@ -13,7 +13,8 @@ import pytest
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
 from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, assert_failed
-from tests.support.pages.blocks import block_of, run_block, run_commands
+from tests.support.pages.blocks import block_of
+from tests.support.pages.guide_reader import cluster_shell, run_block
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/upgrades.md"
@@ -88,7 +89,7 @@ def recover_from_a_rollback(namespace: Namespace, cluster: ClusterRelease, new: 
     assert cluster.succeed("history", "db").count("\n") == 4, "a heading and three revisions"
     impatient = block_of(ROOT / PAGE, DELETE_PODS).replace("5m", "1s")
     with pytest.raises(CalledProcessError):
-        run_commands(namespace, impatient, NEW_IMAGE=new)
+        cluster_shell(namespace).paste(impatient, NEW_IMAGE=new).check()
     assert namespace.uids(*PODS) == uids
     unforced = cluster.helm("upgrade", "db", str(CLUSTER_CHART), "--reuse-values", "--no-hooks")
     assert_failed(unforced, "conflict")
@@ -112,7 +113,7 @@ def replace_the_volumes(namespace: Namespace, old: str) -> None:
     # If the PVC stays, a new pod would start the old release on the newer files.
     other_name = block_of(ROOT / PAGE, REPLACE_VOLUME).replace("data-", "database-storage-")
     with pytest.raises(CalledProcessError):
-        run_commands(namespace, other_name, POD=LAST)
+        cluster_shell(namespace).paste(other_name, POD=LAST).check()
     assert namespace.uids(*PODS) == uids
 
     paste(namespace, REPLACE_VOLUME, POD=LAST)

@@ -6,6 +6,7 @@ Each shell block is either declared by a test with ``pytest.mark.runs``
 
 import ast
 import re
+import subprocess
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
@@ -17,7 +18,9 @@ import pytest
 from markdown_it import MarkdownIt
 
 from tests.support.manifests.examples import ROOT
+from tests.support.pages.blocks import blocks_named
 from tests.support.pages.markdown import shell_blocks
+from tests.support.pages.shell import SHELLS, find_shell
 
 GUIDES = sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md"))
 READMES = ["README.md", "examples/README.md"]
@@ -57,11 +60,11 @@ def declared_starts() -> dict[str, set[str]]:
 
 @pytest.mark.parametrize("page", GUIDES)
 def test_each_block_is_run_or_listed(page: str) -> None:
-    blocks = shell_blocks((ROOT / page).read_text())
+    text = (ROOT / page).read_text()
     run, listed = declared_starts()[page], NOT_RUN.get(page, {}).keys()
     for start in run | listed:
-        assert sum(block.startswith(start) for block in blocks) == 1, f"not one block: {start}"
-    left = [block for block in blocks if not block.startswith(tuple(run))]
+        assert len(blocks_named(text, start)) == 1, f"not one block: {start}"
+    left = set(shell_blocks(text)).difference(*(blocks_named(text, start) for start in run))
     assert [block for block in left if not block.startswith(tuple(listed))] == []
     assert len(left) == len(listed), "a block that a test runs is still listed"
 
@@ -147,6 +150,54 @@ def hidden_commands(page: str) -> list[str]:
         if block.type in ("fence", "code_block") and block.markup + block.info != "```sh"
         if block.info not in FENCES_FOR_DATA or COMMAND.search(block.content)
     ]
+
+
+QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+COMMENT = re.compile(r"(?:^|(?<=[\s;&|(]))#.*")
+
+NEWER_THAN_BASH_3 = re.compile(
+    r"""
+      \b(?:mapfile|readarray|coproc|globstar|lastpipe|BASHPID|EPOCH\w+|SRANDOM)\b
+    | \b(?:declare|typeset|local)\ -\w*[Aglnu] | \bwait\ -[nfp] | \[\[?\ (?:!\ )?-v\s
+    | \|& | &>> | ;;?& | \{\w+\}[<>]
+    | \$\{\w+(?:\[.\])?(?:[,^]|@\w)   # ${name,,} and ${name@Q}
+    | \$\{\w+\[-\d | \$\{\w+:\d*:-\d  # a negative index or length
+    | \{0\d+\.\. | \{\w+\.\.\w+\.\.    # a range with zeros or a step
+    | [?*+@]\((?!@)                    # a pattern that needs extglob, unlike JSONPath's ?(@.a)
+    """,
+    re.VERBOSE,
+)
+ECHO_OF_A_VALUE = re.compile(r'\becho "\$\{?\w+\}?" *[|>]')
+"""zsh's ``echo`` would expand the backslashes in a value that is saved or passed on."""
+
+
+def unportable(block: str) -> list[str]:
+    """Returns the parts of a block that an interactive zsh or the bash 3.2 of macOS gets wrong."""
+    expanded = QUOTED.sub(lambda text: text[0] if text[0][0] == '"' else "_", block)
+    comments = COMMENT.findall(QUOTED.sub("_", block))
+    return comments + NEWER_THAN_BASH_3.findall(expanded) + ECHO_OF_A_VALUE.findall(block)
+
+
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_blocks_suit_the_shells_of_macos(page: str) -> None:
+    blocks = shell_blocks((ROOT / page).read_text())
+    assert [part for block in blocks for part in unportable(block)] == []
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_each_block_parses(page: str, shell: str) -> None:
+    for block in shell_blocks((ROOT / page).read_text()):
+        words = [find_shell(shell), "-fn", "-c", block]
+        # zsh's exit code is also 1 for a valid block that ends with a negated command.
+        assert subprocess.run(words, capture_output=True, check=False).stderr == b"", block
+
+
+def test_comments_and_newer_constructs_are_found() -> None:
+    wrong = ["a && # b", "# it's", 'echo "$values" >file', "mapfile a", "declare -A a", "a |& b"]
+    wrong += ['echo "${a,,}"', "echo ${a[-1]}", "[[ -v a ]]", "[[ $a == pod-+([0-9]) ]]"]
+    assert [block for block in wrong if not unportable(block)] == []
+    assert not unportable("""echo "a # b" ' # |&' ${#a} ${a#b} ${a:-1} {0..2} $(a)""")
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)

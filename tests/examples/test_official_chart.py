@@ -7,8 +7,8 @@ we can check only if E2E_COUCHDB_CHART names the real official chart.
 import json
 import os
 import re
-import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,6 +18,7 @@ from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART
 from tests.support.pages.blocks import block_of
 from tests.support.pages.markdown import code, rows
+from tests.support.pages.shell import Shell
 
 GUIDE = ROOT / "docs" / "how-to" / "official-chart.md"
 TABLE = rows((ROOT / "docs/reference/official-chart-values.md").read_text(), "| official value |")
@@ -102,8 +103,9 @@ SAFE = {"VOLUMES": "database-storage Retain", "SECRET": "own", "FAILING": "no co
         pytest.param({"FAILING": "create"}, id="the copy is refused"),
     ],
 )
-def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(danger: dict[str, str]) -> None:
-    words = ["bash", "-c", KUBECTL + block_of(GUIDE, "volumes=")]
-    variables = os.environ | SAFE | danger
-    ended = subprocess.run(words, capture_output=True, text=True, check=False, env=variables)
-    assert ("helm uninstall" in ended.stdout) is not bool(danger)
+@pytest.mark.usefixtures("each_shell")
+def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(
+    danger: dict[str, str], tmp_path: Path
+) -> None:
+    pasted = Shell(tmp_path, prelude=KUBECTL).paste(block_of(GUIDE, "volumes="), **SAFE | danger)
+    assert ("helm uninstall" in pasted.out) is not bool(danger)

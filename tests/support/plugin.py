@@ -22,6 +22,7 @@ from tests.support.ids import id_of
 from tests.support.network import INSIDE, run_there
 from tests.support.pages.blocks import blocks_left_out, fetched
 from tests.support.pages.long_pages import only_listed_pages
+from tests.support.pages.shell import CHOICE, SHELLS
 from tests.support.running.in_process import forgetting_databases
 from tests.support.running.processes import PASSWORD, REAL_PASSWORD
 from tests.support.running.runs import close
@@ -157,6 +158,12 @@ def forget_databases() -> Iterator[None]:
     """Lets no test see the databases of earlier tests."""
     with forgetting_databases():
         yield
+
+
+@pytest.fixture(params=SHELLS)
+def each_shell(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs a test that pastes commands once with bash, and once with zsh."""
+    monkeypatch.setenv(CHOICE, request.param)
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,8 @@ The commands are those of the page. For each command of ``kubectl``, the sandbox
 Kubernetes and a CSI driver would do. ``tests/e2e/test_restore.py`` runs the real kubectl.
 """
 
-import subprocess
+import os
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ import yaml
 from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.manifests.examples import EXAMPLES, ROOT
 from tests.support.pages.blocks import block_of
+from tests.support.pages.shell import Shell
 from tests.support.running.processes import Result
 from tests.support.running.runs import run, start
 from tests.support.setups.nodes import Make, ask
@@ -25,23 +27,23 @@ PAGE = "docs/how-to/restore.md"
 CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
 WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
 
-ONLY_RECORD = """
-NAMESPACE=default STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
-kubectl() {
-  case "$*" in
-    *volumeClaimTemplates*) echo data;;
-    *metadata.namespace*) echo default;;
-    *volumeName*) ;;
-    "get pvc"*) seq -f pvc/data-couchdb-%g 0 3;;
-    *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
-    *--dry-run*) seq -f couchdb-%g 0 2;;
-    *) echo kubectl "$@" >&2;;
-  esac
-}
-export -f kubectl
-couchdiscover() { echo couchdiscover "$@" >&2; }
+KUBECTL = """#!/bin/sh
+case "$*" in
+  *volumeClaimTemplates*) echo data;;
+  *metadata.namespace*) echo default;;
+  *volumeName*) ;;
+  "get pvc"*) seq -f pvc/data-couchdb-%g 0 3;;
+  *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
+  *--dry-run*) seq -f couchdb-%g 0 2;;
+  *) echo kubectl "$@" >&2;;
+esac
 """
 """Answers the queries whose output a block uses, and writes all other commands to stderr."""
+
+PRELUDE = """
+NAMESPACE=default STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
+couchdiscover() { echo couchdiscover "$@" >&2; }
+"""
 
 
 def manifests_in(name: str) -> list[Any]:
@@ -51,21 +53,19 @@ def manifests_in(name: str) -> list[Any]:
 class Operator:
     """Types the commands of the page."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox, programs: Path) -> None:
+        (programs / "kubectl").write_text(KUBECTL)
+        (programs / "kubectl").chmod(0o755)
+        path = f"{programs}:{os.environ['PATH']}"
+        self._shell = Shell(EXAMPLES / "restore", {"PATH": path}, PRELUDE)
         self._sandbox = sandbox
         self._snapshots = dict[str, AnyVolume]()
 
     def follow(self, *starts: str) -> None:
         """Runs the blocks that begin with these words."""
-        script = ONLY_RECORD + "".join(block_of(ROOT / PAGE, words) for words in starts)
-        ended = subprocess.run(
-            ["bash", "-ec", script],
-            cwd=EXAMPLES / "restore",
-            text=True,
-            capture_output=True,
-            check=True,
-        )
-        for program, *words in map(str.split, ended.stderr.splitlines()):
+        pasted = self._shell.paste("".join(block_of(ROOT / PAGE, words) for words in starts))
+        pasted.check()
+        for program, *words in map(str.split, pasted.err.splitlines()):
             if program == "couchdiscover":
                 self.couchdiscover(*words)
             else:
@@ -127,9 +127,12 @@ class Operator:
     PAGE, "kubectl create -f", "./replace-pvcs.sh", "couchdiscover adopt --statefulset"
 )
 @pytest.mark.runs(PAGE, "kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
-def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
+@pytest.mark.usefixtures("each_shell")
+def test_both_restores_after_a_scale_up_and_a_scale_down(
+    newest_or_real: Make, tmp_path: Path
+) -> None:
     sandbox = with_data(newest_or_real, 3, ini={"chttpd_auth": {"iterations": "10"}})
-    operator = Operator(sandbox)
+    operator = Operator(sandbox, tmp_path)
     add_a_pod = "scale", "--replicas=4", "--no-rebalance", "--reuse-claims"
     operator.couchdiscover("scale", "--replicas=4")
     operator.couchdiscover("scale", "--replicas=3")

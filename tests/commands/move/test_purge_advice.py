@@ -22,6 +22,7 @@ OLD, NEW = {"value": "old"}, {"value": "new"}
 
 
 @pytest.mark.runs(PAGE, "purges=")
+@pytest.mark.usefixtures("each_shell")
 def test_repeating_the_purges_spares_documents_that_were_created_again(
     newest_or_real: Make,
 ) -> None:

@@ -15,7 +15,7 @@ import pytest
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.old_files import OldFile
-from tests.support.pages.pasting import Pasted, paste
+from tests.support.pages.pasting import PastedWithRuns, paste
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, assert_ready, put, send_request, stop_pods
 from tests.support.setups.sandbox import Sandbox
@@ -45,7 +45,7 @@ FEWER = "couchdiscover scale --statefulset couchdb --replicas 2"
 RENUMBER = "couchdiscover scale --statefulset couchdb --replicas 4 --no-rebalance"
 
 
-def follow(sandbox: Sandbox, start: str, *, page: str = GUIDE, code: int = 0) -> Pasted:
+def follow(sandbox: Sandbox, start: str, *, page: str = GUIDE, code: int = 0) -> PastedWithRuns:
     pasted = paste(sandbox, block_of(ROOT / page, start))
     pasted.runs[-1].expect(code)
     assert bool(pasted.code) == bool(code)
@@ -83,6 +83,7 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance", WITHOUT_FEED)
 @pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
+@pytest.mark.usefixtures("each_shell")
 def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
     sandbox = with_orders(newest_or_real, 3)
     put(sandbox, FIRST, "/_global_changes")
@@ -123,6 +124,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
 
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, UNREAD)
+@pytest.mark.usefixtures("each_shell")
 def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
     sandbox = with_orders(newest_or_real, 4)
     put(sandbox, FIRST, "/single?n=1&q=4")
@@ -139,6 +141,7 @@ def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
 
 @pytest.mark.moves
 @pytest.mark.runs(REFERENCE, FEWER)
+@pytest.mark.usefixtures("each_shell")
 def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
     sandbox = with_orders(newest_or_real, 3)
     follow(sandbox, FEWER, page=REFERENCE, code=6)
@@ -151,6 +154,7 @@ def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
 
 @pytest.mark.moves
 @pytest.mark.runs(REFERENCE, RENUMBER)
+@pytest.mark.usefixtures("each_shell")
 def test_number_pods_from_1(newest_or_real: Make) -> None:
     sandbox = with_orders(newest_or_real, 3)
     assert_stops(sandbox, RENUMBER, page=REFERENCE)
@@ -172,7 +176,7 @@ def test_ranges_are_split(real_sandbox: Make) -> None:
     assert_has_orders(sandbox)
 
 
-@pytest.mark.runs(SHARD_FILES, "admin=", "file=", "user=", "left=", READ, CREATE_COPY)
+@pytest.mark.runs(SHARD_FILES, "admin=", "file=", "user=", "listed()", READ, CREATE_COPY)
 def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make) -> None:
     """The file is on another pod than the one that receives the requests."""
     sandbox = form_cluster(real_sandbox(2))
@@ -195,25 +199,28 @@ def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make)
     (path,) = files_on(sandbox, SECOND, "shop/eu")
     steps = OldFile(sandbox, SECOND, path, "shop/eu")
 
-    def is_deleted_by(*commands: str) -> bool:
-        paste(sandbox, "\n".join([steps.begin, *commands, steps.delete]))
-        return path not in files_on(sandbox, SECOND, "shop/eu")
+    def last_line_after(*commands: str) -> str:
+        out = paste(sandbox, "\n".join([steps.begin, *commands, steps.delete])).out
+        is_kept = path in files_on(sandbox, SECOND, "shop/eu")
+        assert is_kept == ("Nothing was deleted" in out)
+        return out.splitlines()[-1]
 
-    assert not is_deleted_by(), "a shard map lists the file"
+    assert "CouchDB uses the file" in last_line_after()
 
     # Give the database a shard map with other files, as the winner of a conflict would.
     shard_map = ask(sandbox, SECOND, shard_map_path)
     ask(sandbox, SECOND, f"{shard_map_path}?rev={shard_map['_rev']}", "DELETE")
     wait_until(lambda: not any(send_request(sandbox, pod, f"/{shop}").ok for pod in sandbox.pods))
-    assert not is_deleted_by(steps.save()), "there is no database to save into"
+    assert "a request has failed" in last_line_after(steps.save()), "the database is missing"
     wait_until(lambda: not path.endswith(f".{int(sandbox.network.wall())}"))
     assert create_shop() == revisions
-    assert not is_deleted_by(steps.save("nobody:wrong")), "saving has failed"
+    assert "are not saved" in last_line_after(steps.save("nobody:wrong"))
 
     copy = OldFile(sandbox, SECOND, path, "orders-copy")
     keep_a_copy = steps.begin + block_of(ROOT / SHARD_FILES, CREATE_COPY) + copy.begin + copy.save()
     assert paste(sandbox, keep_a_copy).code == 0
-    assert is_deleted_by("missing | grep ^unwanted >line; mv line unwanted.txt", steps.save())
+    leave_out = "missing | grep ^unwanted >line; mv line unwanted.txt"
+    assert last_line_after(leave_out, steps.save()) == '{"ok":true}'
 
     read = paste(sandbox, steps.begin + block_of(ROOT / SHARD_FILES, READ)).out.splitlines()[-1]
     assert json.loads(read)["doc_count"] == 3

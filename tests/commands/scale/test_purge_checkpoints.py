@@ -312,6 +312,7 @@ def test_the_commands_of_the_page_end_the_warning(newest_or_real: Make, tmp_path
 
 @slow
 @pytest.mark.runs(PAGE, LIST, DELETE)
+@pytest.mark.usefixtures("each_shell")
 def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
     newest_or_real: Make, tmp_path: Path
 ) -> None:

@@ -101,7 +101,7 @@ def follow_the_page(sandbox: Sandbox, refusal: Result, user: str = "") -> None:
         unwanted = "missing | grep -v ^late- >kept; mv kept" if user else "missing >"
         assert "?rev=" in paste(sandbox, steps.begin).out
         commands = f"{steps.begin}{unwanted} unwanted.txt\n{steps.save(user)}{steps.delete}"
-        assert paste(sandbox, commands).out.endswith('unused\n{"ok":true}\n')
+        assert paste(sandbox, commands).out.endswith('{"ok":true}\n')
 
 
 def test_pods_that_return_together_join_before_they_are_ready(real_sandbox: Make) -> None:

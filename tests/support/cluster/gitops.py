@@ -16,7 +16,8 @@ import yaml
 
 from tests.support.cluster.kubectl import Json, Namespace
 from tests.support.manifests.examples import EXAMPLES, OUR_IMAGE, ROOT
-from tests.support.pages.blocks import LIKE_A_TERMINAL, block_of
+from tests.support.pages.blocks import block_of
+from tests.support.pages.shell import Pasted, Shell
 from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs" / "how-to" / "gitops.md"
@@ -91,27 +92,22 @@ class Application:
 
     def shell(self, command: str) -> str:
         """Runs a command, and returns its output. Raises AssertionError if it fails."""
-        ended = subprocess.run(
-            ["bash", "-c", command],
-            cwd=self.namespace.folder,
-            env=self.environment,
-            capture_output=True,
-            text=True,
-            timeout=SYNC_SECONDS,
-            check=False,
-        )
-        assert ended.returncode == 0, f"{command}: {ended.stdout[-2000:]}{ended.stderr}"
-        return ended.stdout
+        ended = self._paste(command)
+        assert ended.code == 0, f"{command}: {ended.out[-2000:]}{ended.err}"
+        return ended.out
+
+    def _paste(self, commands: str) -> Pasted:
+        return Shell(self.namespace.folder, dict(self.environment)).paste(commands)
 
     def follow(self, start: str) -> str:
         """Runs the page's block that begins with these words, and returns its output."""
-        return self.shell(LIKE_A_TERMINAL.format(block_of(PAGE, start)))
+        return self.shell(block_of(PAGE, start))
 
     def assert_no_sync_after(self, start: str, failing: str) -> None:
         """Asserts that a block starts no sync if the command that begins with ``failing`` fails."""
         block, last_sync = block_of(PAGE, start), self.operation["startedAt"]
         assert failing in block
-        self.shell(f"! ({block.replace(failing, 'false')})")
+        assert self._paste(block.replace(failing, "false")).code != 0
         assert self.operation["startedAt"] == last_sync
 
     def sync_to(self, phase: str, **values: object) -> str:

@@ -4,13 +4,16 @@ import copy
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import EXAMPLES, ROOT
-from tests.support.pages.blocks import block_of, filled_in, run_commands, same_shell
+from tests.support.manifests.helm import program
+from tests.support.pages.blocks import block_of, filled_in
+from tests.support.pages.shell import Shell
 
 KUBECTL = """#!/bin/bash
 if [[ -n $FAILING && "$*" == *"$FAILING"* ]]; then echo "Planted failure: $*" >&2; exit 1; fi
@@ -23,6 +26,23 @@ fi
 """Wraps kubectl. A command that contains FAILING fails, and AFTER_CREATING plays a controller."""
 
 
+def cluster_shell(namespace: Namespace) -> Shell:
+    """Returns a shell in which kubectl, helm and couchdiscover use the namespace."""
+    # Aliases, because `kill $!` would not reach the child of a function.
+    aliases = f"""
+        alias kubectl='kubectl --namespace={namespace.name}'
+        alias helm='{program()} --namespace={namespace.name}'
+        alias couchdiscover='{sys.executable} -P -m couchdiscover'
+    """
+    ours = {"COUCHDISCOVER_NAMESPACE": namespace.name, "COUCHDISCOVER_VIA": "port-forward"}
+    return Shell(Path.cwd(), os.environ | ours, aliases)
+
+
+def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
+    """Pastes one block into a new shell, and returns its output. Raises CalledProcessError."""
+    return cluster_shell(namespace).paste(block_of(page, start), **variables).check()
+
+
 class Reader:
     """A shell whose kubectl context is the test's namespace, as scripts in the guides expect."""
 
@@ -33,6 +53,8 @@ class Reader:
         shutil.copytree(EXAMPLES, self.clone / "examples", symlinks=True)
         (self.clone / "charts").symlink_to(ROOT / "charts")
         monkeypatch.chdir(self.clone)
+        self._shell = cluster_shell(namespace)
+        self._shell.merges_errors = True
 
         kubeconfig = self.clone / "kubeconfig"
         kubeconfig.write_text(namespace.kubectl("config", "view", "--raw", "--flatten"))
@@ -67,13 +89,9 @@ class Reader:
             block = filled_in(block_of(ROOT / page, start), self.capitals)
             for old, new in self.replacements.items():
                 block = block.replace(old, new)
-            block = f"{same_shell(self.clone)}exec 2>&1\n{block}"  # a terminal also shows the log
-            try:
-                output = run_commands(self.namespace, block, **(self.variables | variables))
-            except subprocess.CalledProcessError as failure:
-                print(f"$ {start} (failed)\n{failure.output}")  # noqa: T201
-                raise
-            print(f"$ {start}\n{output}")  # noqa: T201 - pytest shows it after a failure
+            pasted = self._shell.paste(block, **(self.variables | variables))
+            print(f"$ {start}\n{pasted.out}")  # noqa: T201 - pytest shows it after a failure
+            output = pasted.check()
         return output
 
     def fail(self, page: str, start: str, **variables: str) -> str:

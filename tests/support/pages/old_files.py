@@ -41,4 +41,4 @@ class OldFile:
     @property
     def delete(self) -> str:
         """Step 5."""
-        return block_of(PAGE, "left=")
+        return block_of(PAGE, "listed()")

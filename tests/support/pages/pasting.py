@@ -1,84 +1,56 @@
-"""Runs the commands of a page in bash, against a sandbox instead of a Kubernetes cluster.
+"""Sets up a shell for a sandbox instead of a Kubernetes cluster.
 
-``couchdiscover`` and ``kubectl`` are shell functions that hand their arguments to the test's own
-process, and wait for an exit code. So the command skips its waits on simulated nodes, as with
-``run``, and a stand-in for kubectl can change the sandbox. The shell sees no output of
-couchdiscover, and at most one line of kubectl.
+``couchdiscover`` and ``kubectl`` are stand-ins in the test's own process. So the command skips its
+waits on simulated nodes, as with ``run``, and kubectl can change the sandbox. The shell sees no
+output of couchdiscover, and at most one line of kubectl.
 """
 
 import json
-import os
-import shlex
-import socket
-import subprocess
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.support.pages.blocks import LIKE_A_TERMINAL
+from tests.support.pages.shell import Pasted, Shell, StandIn
 from tests.support.running.processes import Result
 from tests.support.running.runs import run
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import number_pods
 
-FUNCTIONS = r"""
-call() {
-  { printf '%q ' "$@"; echo; } >&"$CALLS"
-  read -r code output <&"$CALLS"
-  [[ -z $output ]] || echo "$output"
-  return "$code"
-}
-couchdiscover() { call couchdiscover "$@"; }
-kubectl() { call kubectl "$@"; }
+COUCH = """
 couch() {
   curl -fsS --user "$LOGIN" -H 'Content-Type: application/json' "$ADDRESS$2" "${@:3}"
 }
 """
-"""``couch`` stands in for that of docs/reference/problems.md, and uses the first pod."""
+"""Stands in for the function of docs/reference/problems.md, and uses the first pod."""
 
 
 @dataclass
-class Pasted:
-    """What has happened to pasted commands."""
+class PastedWithRuns(Pasted):
+    """What has happened to commands that were pasted beside a sandbox."""
 
-    code: int = 0
-    """Not 0 if any line has failed."""
-    out: str = ""
-    runs: list[Result] = field(default_factory=list)
+    runs: list[Result]
     """The results of the calls of couchdiscover."""
 
 
-def paste(sandbox: Sandbox, commands: str) -> Pasted:
-    """Runs commands in an empty folder, as if they were pasted into a terminal."""
-    variables = {
-        "PATH": os.environ["PATH"],
-        "LOGIN": f"{sandbox.deployment.user}:{sandbox.deployment.password}",
-        "ADDRESS": "{}:{}".format(*sandbox.address(sandbox.pods[0])),
+def paste(sandbox: Sandbox, commands: str) -> PastedWithRuns:
+    """Pastes commands into a new shell in an empty folder."""
+    runs = list[Result]()
+
+    def couchdiscover(words: list[str]) -> tuple[int, str]:
+        runs.append(run(sandbox, *words))
+        return runs[-1].code, ""
+
+    stand_ins: dict[str, StandIn] = {
+        "couchdiscover": couchdiscover,
+        "kubectl": lambda words: (0, _kubectl(sandbox, words)),
     }
-    pasted, (ours, theirs) = Pasted(), socket.socketpair()
-    with TemporaryDirectory() as folder, ours, ours.makefile() as calls:
-        output = Path(folder, ".output")
-        with theirs, output.open("w") as stdout:
-            shell = subprocess.Popen(
-                ["bash", "-c", FUNCTIONS + LIKE_A_TERMINAL.format(commands)],
-                cwd=folder,
-                env=variables | {"CALLS": str(theirs.fileno())},
-                stdout=stdout,
-                pass_fds=[theirs.fileno()],
-            )
-        try:
-            for program, *words in map(shlex.split, calls):
-                if program == "kubectl":
-                    reply = f"0 {_kubectl(sandbox, words)}"
-                else:
-                    pasted.runs.append(run(sandbox, *words))
-                    reply = str(pasted.runs[-1].code)
-                ours.sendall(f"{reply}\n".encode())
-        except BaseException:
-            shell.kill()
-            raise
-        pasted.code, pasted.out = shell.wait(), output.read_text()
-    return pasted
+    with TemporaryDirectory() as folder:
+        pasted = Shell(Path(folder), prelude=COUCH, stand_ins=stand_ins).paste(
+            commands,
+            LOGIN=f"{sandbox.deployment.user}:{sandbox.deployment.password}",
+            ADDRESS="{}:{}".format(*sandbox.address(sandbox.pods[0])),
+        )
+    return PastedWithRuns(**vars(pasted), runs=runs)
 
 
 def _kubectl(sandbox: Sandbox, words: list[str]) -> str:

@@ -15,13 +15,14 @@ from typing import Any
 from couchdiscover_sandbox.real import RealNode
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.pages.blocks import block_of, filled_in, same_shell, shell
+from tests.support.pages.blocks import block_of, filled_in
+from tests.support.pages.shell import Shell
 from tests.support.setups.sandbox import Sandbox
 
 PROBLEMS = ROOT / "docs/reference/problems.md"
 
 STAND_INS = f"""
-set +o pipefail # as in a terminal
+set -u
 couchdiscover() {{ '{sys.executable}' -P -m couchdiscover "$@" >&2; }}
 kubectl() {{
   if [ "$1" = exec ]; then CURL_HOME=$PWD/$2 "${{@:6}}"; else echo "$*" >>kubectl.log; fi
@@ -46,6 +47,9 @@ class Operator:
     sandbox: Sandbox
     folder: Path
 
+    def __post_init__(self) -> None:
+        self._shell = Shell(self.folder, prelude=STAND_INS)
+
     def paste(self, start: str, **values: str) -> list[Any]:
         """Runs the block of problems.md that begins with ``start``, and returns CouchDB's
         responses. Raises CalledProcessError if a line fails."""
@@ -60,12 +64,11 @@ class Operator:
             host, port = self.sandbox.address(pod)
             (self.folder / pod).mkdir(exist_ok=True)
             (self.folder / pod / ".curlrc").write_text(f"connect-to localhost:5984:{host}:{port}\n")
-        prelude = f"cd '{self.folder}'\n{same_shell(self.folder)}{STAND_INS}"
         login = self.sandbox.deployment
         variables = {"COUCHDB_USER": login.user, "COUCHDB_PASSWORD": login.password}
         variables |= self.sandbox.environment() | {"no_proxy": "*"}
         couch = block_of(PROBLEMS, "couch() {")
-        return shell(prelude + couch + commands, variables)
+        return self._shell.paste(couch + commands, **variables).check()
 
     @property
     def kubectl_calls(self) -> list[str]:

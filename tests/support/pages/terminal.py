@@ -11,18 +11,19 @@ import yaml
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
 from tests.support.manifests.helm import program
-from tests.support.pages.blocks import LIKE_A_TERMINAL, block_of
+from tests.support.pages.blocks import block_of
+from tests.support.pages.shell import Shell
 
 
-class Terminal:
+class Terminal(Shell):
     """A user's shell in an empty folder. The namespace of its kubeconfig is that of the test."""
 
     def __init__(self, namespace: Namespace, folder: Path) -> None:
-        self.folder = folder / "repository"
+        super().__init__(folder / "repository", merges_errors=True)
         self.folder.mkdir()
         self._programs = folder / "bin"
         self._images = namespace.images
-        self._variables = os.environ | {
+        self.variables = os.environ | {
             "KUBECONFIG": str(folder / "kubeconfig"),
             "RUNNER_TEMP": str(folder),
             "GITHUB_PATH": str(folder / "path"),
@@ -44,18 +45,6 @@ class Terminal:
         self.install(Path(sys.executable).with_name("couchdiscover"))
         (self.folder / "charts").symlink_to(ROOT / "charts")
 
-    def paste(self, commands: str) -> subprocess.CompletedProcess[str]:
-        """Runs all lines, even after one has failed. ``stdout`` includes the errors."""
-        return subprocess.run(
-            ["bash", "-c", LIKE_A_TERMINAL.format(commands)],
-            cwd=self.folder,
-            env=self._variables,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            check=False,
-        )
-
     def follow(self, page: str, start: str, changes: Mapping[str, str] = {}) -> str:
         """Pastes a block of a page, and returns its output. Raises AssertionError if it fails.
 
@@ -63,21 +52,21 @@ class Terminal:
         replacements.
         """
         ended = self.paste(_changed(block_of(ROOT / page, start), changes))
-        assert ended.returncode == 0, ended.stdout
-        return ended.stdout
+        assert ended.code == 0, ended.out
+        return ended.out
 
     def fail(self, page: str, start: str, changes: Mapping[str, str] = {}) -> str:
         """Like ``follow``, but raises AssertionError unless the block fails."""
         ended = self.paste(_changed(block_of(ROOT / page, start), changes))
-        assert ended.returncode != 0, ended.stdout
-        return ended.stdout
+        assert ended.code != 0, ended.out
+        return ended.out
 
     def start(self, commands: str) -> subprocess.Popen[bytes]:
-        """Runs the commands until one fails, and does not wait."""
-        return subprocess.Popen(["bash", "-ec", commands], cwd=self.folder, env=self._variables)
+        """Runs a script until a command fails, as a workflow does, and does not wait."""
+        return subprocess.Popen(["bash", "-ec", commands], cwd=self.folder, env=self.variables)
 
     def run(self, commands: str) -> bool:
-        """Returns whether all commands have succeeded."""
+        """Returns whether all commands of a script have succeeded. Use ``paste`` for a page."""
         return self.start(commands).wait() == 0
 
     def name_images(self, parent: str, ours: str = "") -> None:
