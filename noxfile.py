@@ -250,8 +250,11 @@ def pages(session: nox.Session) -> None:
 
 @nox.session
 def site(session: nox.Session) -> None:
-    """Builds the documentation site in build/site, and fails for a broken link or anchor."""
+    """Builds the documentation site in build/site, and checks its links, loads and search."""
     install_project(session)
     session.run("python", "-m", "tools.site.sources")
     # With `python -m`, Zensical finds our extension in tools/site.
     session.run("python", "-m", "zensical", "build", "--strict", "--clean")
+    session.run("python", "-m", "tools.site.mermaid")
+    tests = ("-q", "-n", "0", "tests/examples/test_built_site.py")
+    session.run("pytest", *tests, env={"BUILT_SITE": str(ROOT / "build" / "site")})

@@ -1,11 +1,13 @@
 """Guards against a site that differs from GitHub, or whose build overlooks a broken page.
 
 The tests build a site of a few small pages, with the project's own configuration.
+test_built_site.py examines the real pages.
 """
 
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -14,12 +16,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.manifests.examples import ROOT
+from tools.site import mermaid
 from tools.site.sources import copy_pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # only the extra ``dev`` has Zensical
 
 CONFIGURATION = (ROOT / "zensical.toml").read_text()
 PROJECT = tomllib.loads(CONFIGURATION)["project"]
+THEME = PROJECT["theme"]["custom_dir"]
 TERMS = PROJECT["markdown_extensions"]["tools.site.extension:LikeGitHub"]["tooltips"]
 
 PAGE = """\
@@ -36,8 +40,14 @@ PAGE = """\
 
 2. See [the examples](../examples/), [a page](../CONTRIBUTING.md#rules) and [below](#a--b-1).
 
-> [!CAUTION]
+> [!WARNING]
 > This deletes data.
+
+3. A step after the warning.
+
+```text
+Deleted.
+```
 
 ## `a` & b
 
@@ -67,6 +77,7 @@ def build(root: Path, page: str) -> subprocess.CompletedProcess[str]:
     (root / "docs/reference/glossary.md").write_text("\n\n".join(glossary))
     (root / "docs/tutorial.md").write_text(page)
     (root / "zensical.toml").write_text(CONFIGURATION)
+    shutil.copytree(ROOT / THEME, root / THEME)
     copy_pages(root)
     command = [sys.executable, "-m", "zensical", "build", "--strict"]
     env = os.environ | {"PYTHONPATH": str(ROOT)}
@@ -78,8 +89,12 @@ def test_a_page_looks_as_on_github_and_has_tooltips(tmp_path: Path) -> None:
     assert ended.returncode == 0, ended.stderr
     html = (tmp_path / "build/site/tutorial/index.html").read_text().partition("<h1")[2]
     tags = " ".join(re.findall(r"<(/?(?:ol|ul|pre|details|table))\b", html))
-    assert tags.startswith("ol pre /pre ul /ul /ol details table /table /details")
-    assert '<div class="admonition danger">' in html
+    assert tags.startswith("ol pre /pre ul /ul /ol ol /ol pre /pre details table /table /details")
+    assert re.search(
+        r'<div class="admonition warning">\s*<p class="admonition-title">Warning', html
+    )
+    assert re.findall(r'<div class="highlight(.*?)"', html) == ["", " output no-copy"]
+    assert '<ol start="3">' in html
     assert '<pre class="mermaid"><code' in html
     assert "a --&gt; b" in html
     assert re.findall(r'<h2 id="(.*?)"', html) == ["a--b", "a--b-1"]
@@ -109,3 +124,9 @@ def test_a_broken_page_fails_the_build(tmp_path: Path, page: str, message: str) 
     ended = build(tmp_path, page)
     assert ended.returncode != 0
     assert message in ended.stdout + ended.stderr
+
+
+def test_a_package_of_mermaid_with_another_checksum_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "mermaid.tgz").write_text("changed")
+    with pytest.raises(SystemExit, match="has the checksum"):
+        mermaid.unpack(tmp_path / "mermaid.tgz", tmp_path)

@@ -38,8 +38,8 @@ TAGS_WITHOUT_TOOLTIPS = {"a", "code", "summary", *HEADINGS}
 LEFTOVER_MARKDOWN = re.compile(r"`|\*\*|\]\(|\| ?:?--|\[[!^]")
 """Signs of a code span, bold text, link, table, alert or footnote that was not recognized."""
 
-ALERT_STYLES = {"caution": "danger", "important": "info"}
-"""The theme's names for the two alerts of GitHub that it does not know."""
+OUTPUT_CLASSES = "highlight output no-copy"
+"""For ``text`` blocks: theme/assets/output.css styles them, and they get no copy button."""
 
 
 class TreeReader(HTMLParser):
@@ -137,10 +137,11 @@ def add_anchors(root: Element) -> None:
         earlier[anchor] += 1
 
 
-def style_alerts(root: Element) -> None:
+def style_warnings(root: Element) -> None:
+    """Turns GitHub's ``> [!WARNING]`` into the theme's box. The pages use no other alert."""
     for alert in root.iterfind(".//div[@class]"):
-        if kind := alert.attrib["class"].partition("markdown-alert-")[2]:
-            alert.set("class", f"admonition {ALERT_STYLES.get(kind, kind)}")
+        if "markdown-alert-warning" in alert.attrib["class"]:
+            alert.set("class", "admonition warning")
             alert[0].set("class", "admonition-title")
 
 
@@ -152,7 +153,9 @@ def style_code(root: Element, md: Markdown) -> None:
             block.set("class", "mermaid")
         else:
             lexer = get_lexer_by_name(language)
-            highlighted = highlight(text_of(block), lexer, HtmlFormatter(wrapcode=True))
+            classes = OUTPUT_CLASSES if language == "text" else "highlight"
+            formatter = HtmlFormatter(wrapcode=True, cssclass=classes)
+            highlighted = highlight(text_of(block), lexer, formatter)
             block.remove(block[0])
             block.tag, block.text = "p", md.htmlStash.store(highlighted)
     for code in root.iter("code"):  # Python-Markdown would write a literal "&lt;" as an entity
@@ -187,7 +190,7 @@ class BuildTree(Treeprocessor):
         add_anchors(root)
         for title in root.findall("h1"):  # so that the navigation, the page and the search agree
             title[:], title.text = [], context.page.title
-        style_alerts(root)
+        style_warnings(root)
         style_code(root, self.md)
         if path != GLOSSARY:
             glossary = Path(project["root_dir"], project["docs_dir"], GLOSSARY).read_text()

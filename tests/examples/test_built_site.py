@@ -1,0 +1,47 @@
+"""Checks the site with its real pages. ``nox -s site`` builds it, and runs these tests."""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.skipif("BUILT_SITE" not in os.environ, reason="`nox -s site` runs it")
+
+SITE = Path(os.environ.get("BUILT_SITE", ""))
+
+LOADED = re.compile(
+    r'<\w[^<>]* (?:src|srcset|data|poster)="([^"]*)"'
+    r'|<link (?![^<>]*rel="(?:canonical|prev|next)")[^<>]*href="([^"]*)"'
+)
+"""The addresses in a page that a browser requests without a click."""
+
+
+def pages() -> dict[Path, str]:
+    found = {path: path.read_text() for path in SITE.rglob("index.html")}
+    assert SITE / "tutorial" / "index.html" in found
+    return found
+
+
+def test_each_page_loads_only_files_of_the_site() -> None:
+    for path, html in pages().items():
+        addresses = ["".join(groups) for groups in LOADED.findall(html)]
+        assert any(address.endswith(".js") for address in addresses)
+        assert [name for name in addresses if not (path.parent / name).is_file()] == [], path
+
+
+def test_no_style_sheet_or_picture_loads_from_another_host() -> None:
+    files = [*SITE.rglob("*.css"), *SITE.rglob("*.svg")]
+    foreign = re.compile(r"""(?:url\(|@import |href=)["']?(?:https?:)?//""")
+    assert files
+    assert [path for path in files if foreign.search(path.read_text())] == []
+
+
+def test_the_script_of_the_theme_needs_no_other_host_and_may_reach_none() -> None:
+    """It would fetch Mermaid for a diagram, and the repository's stars for a "source" element."""
+    with_diagrams = {path for path, html in pages().items() if 'class="mermaid"' in html}
+    assert with_diagrams
+    for path, html in pages().items():
+        assert ("mermaid.tiny.js" in html) == (path in with_diagrams), path
+        assert 'data-md-component="source"' not in html, path
+        assert "content=\"default-src 'self' 'unsafe-inline' data:\"" in html, path
