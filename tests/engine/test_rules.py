@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 import couchdiscover
-from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, create_documents, pretend_uptime
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make, pretend_uptime
+from tests.support.setups.orders import grown, with_orders
 from tests.support.setups.sandbox import Sandbox
 
 PACKAGE = Path(couchdiscover.__file__).parent
@@ -74,33 +75,21 @@ def test_a_public_name_has_one_meaning() -> None:
     assert {name: modules for name, modules in modules_by_name.items() if len(modules) > 1} == {}
 
 
-def with_data(make: Make, nodes: int = 3) -> Sandbox:
-    sandbox = form_cluster(make(nodes))
-    create_documents(sandbox, "couchdb-0", "orders")
-    return sandbox
-
-
-def scaled_up(make: Make) -> Sandbox:
-    sandbox = with_data(make)
-    sandbox.scale(4)
-    return form_cluster(sandbox)
-
-
 def restored(make: Make) -> Sandbox:
-    sandbox = with_data(make)
+    sandbox = with_orders(make)
     sandbox.rename(namespace="restored")
     pretend_uptime(sandbox, sandbox.pods)
     return sandbox
 
 
 def with_a_lost_volume(make: Make) -> Sandbox:
-    sandbox = with_data(make)
+    sandbox = with_orders(make)
     sandbox.lose_volume("couchdb-1")
     return sandbox
 
 
 def drained(make: Make) -> Sandbox:
-    sandbox = with_data(make, 4)
+    sandbox = with_orders(make, 4)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     return sandbox
 
@@ -126,7 +115,7 @@ def not_joined(make: Make) -> Sandbox:
 @pytest.mark.parametrize(
     "situation",
     [
-        scaled_up,
+        grown,
         *(
             pytest.param(situation, marks=pytest.mark.slow)
             for situation in (not_joined, restored, with_a_lost_volume, drained)

@@ -12,12 +12,12 @@ import pytest
 from couchdiscover.commands.move import observe
 from tests.support.checks.guard import DRAWS, run_and_kill
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready, create_documents
+from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready
+from tests.support.setups.orders import with_orders, with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import (
     count,
     edit_map,
-    make_cluster,
     name_wrong_node,
     renamed_beside_empty_pods,
     restore_files_of_deleted,
@@ -27,34 +27,28 @@ from tests.support.setups.shard_files import (
 )
 
 
-def cluster(make: Make, nodes: int = 3) -> Sandbox:
-    sandbox = form_cluster(make(nodes))
-    create_documents(sandbox, "couchdb-0", "orders")
-    return sandbox
-
-
 def scaled_up(make: Make) -> Sandbox:
-    sandbox = cluster(make, 1)
+    sandbox = with_orders(make, 1)
     sandbox.scale(3)
     return sandbox
 
 
 def lost_volume(make: Make) -> Sandbox:
-    sandbox = cluster(make)
+    sandbox = with_orders(make)
     sandbox.network.skip(60)
     sandbox.lose_volume("couchdb-0")
     return sandbox
 
 
 def restarted(make: Make) -> Sandbox:
-    sandbox = cluster(make)
+    sandbox = with_orders(make)
     sandbox.restart("couchdb-1")
     return sandbox
 
 
 def restored(make: Make) -> Sandbox:
     """Restores the volumes under other node names, and in another order."""
-    sandbox = cluster(make)
+    sandbox = with_orders(make)
     sandbox.network.skip(60)
     sandbox.rename(namespace="restored")
     sandbox.shuffle_volumes()
@@ -63,7 +57,7 @@ def restored(make: Make) -> Sandbox:
 
 
 def backup_without_maps(make: Make) -> Sandbox:
-    sandbox = make_cluster(make)
+    sandbox = with_settled_orders(make)
     restored = without_maps(make, sandbox)
     sandbox.close()
     return restored
@@ -76,31 +70,31 @@ def lost_volume_with_split_copies(make: Make) -> Sandbox:
 
 
 def files_of_deleted(make: Make) -> Sandbox:
-    sandbox = make_cluster(make)
+    sandbox = with_settled_orders(make)
     restore_files_of_deleted(sandbox)
     return sandbox
 
 
 def node_removed_from_map(make: Make) -> Sandbox:
-    sandbox = make_cluster(make)
+    sandbox = with_settled_orders(make)
     name_wrong_node(sandbox)
     return sandbox
 
 
 def copy_never_filled(make: Make) -> Sandbox:
-    sandbox = make_cluster(make)
+    sandbox = with_settled_orders(make)
     name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     return sandbox
 
 
 def dead_name_in_map(make: Make) -> Sandbox:
-    sandbox = make_cluster(make)
+    sandbox = with_settled_orders(make)
     edit_map(sandbox, "orders", lambda by_range: {r: [*n, DEAD] for r, n in by_range.items()})
     return sandbox
 
 
 def larger(make: Make) -> Sandbox:
-    sandbox = cluster(make)
+    sandbox = with_orders(make)
     sandbox.scale(4)
     return form_cluster(sandbox)
 

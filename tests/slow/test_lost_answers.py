@@ -12,7 +12,8 @@ from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.checks.guard import DRAWS
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, create_documents, finish_setup, put
+from tests.support.setups.nodes import Make, finish_setup, put
+from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import renamed_beside_empty_pods, users_lost
 
@@ -20,33 +21,26 @@ MOST_CASES = 10 * DRAWS
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
 
 
-def complete(make_sandbox: Make) -> Sandbox:
-    sandbox = form_cluster(make_sandbox(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.network.skip(60)
-    return sandbox
-
-
 def scaled_up(make_sandbox: Make) -> Sandbox:
-    sandbox = complete(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.scale(4)
     return sandbox
 
 
 def lost_volume(make_sandbox: Make) -> Sandbox:
-    sandbox = complete(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.lose_volume("couchdb-1")
     return sandbox
 
 
 def restarted(make_sandbox: Make) -> Sandbox:
-    sandbox = complete(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.restart("couchdb-1")
     return sandbox
 
 
 def renamed(make_sandbox: Make) -> Sandbox:
-    sandbox = complete(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.rename(namespace="restored")
     sandbox.network.skip(60)
     return sandbox
@@ -73,7 +67,7 @@ def drained(make_sandbox: Make) -> Sandbox:
 
 def clone(make_sandbox: Make) -> Sandbox:
     """It has met its original."""
-    twin = complete(make_sandbox).clone_into("stage")
+    twin = with_settled_orders(make_sandbox).clone_into("stage")
     twin.network.skip(60)
     return twin
 
@@ -81,12 +75,12 @@ def clone(make_sandbox: Make) -> Sandbox:
 CASES: list[tuple[Callable[[Make], Sandbox], str, str | None]] = [
     (lambda make_sandbox: make_sandbox(3), "run", None),
     (lambda make_sandbox: make_sandbox(3), "plan", None),
-    (complete, "run", None),
-    (complete, "run", "couchdb-1"),
-    (complete, "plan", None),
-    (complete, "check", None),
-    (complete, "check --wait", None),
-    (complete, "adopt", None),
+    (with_settled_orders, "run", None),
+    (with_settled_orders, "run", "couchdb-1"),
+    (with_settled_orders, "plan", None),
+    (with_settled_orders, "check", None),
+    (with_settled_orders, "check --wait", None),
+    (with_settled_orders, "adopt", None),
     (scaled_up, "run", "couchdb-3"),
     (scaled_up, "plan", None),
     (scaled_up, "check", None),

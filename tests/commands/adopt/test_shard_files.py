@@ -22,6 +22,7 @@ from tests.support.setups.nodes import (
     put,
     send_request,
 )
+from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import (
     HIGH,
@@ -30,7 +31,6 @@ from tests.support.setups.shard_files import (
     count,
     edit_map,
     files_of,
-    make_cluster,
     name_owners,
     name_wrong_node,
     restore_files_of_deleted,
@@ -144,7 +144,7 @@ def _named_files(sandbox: Sandbox, pod: str) -> list[str]:
 @pytest.mark.parametrize("state", ["running", "stopped", "failed"])
 def test_shards_are_being_split(make_sandbox: Make, state: str) -> None:
     """The database stays where it is. All other databases can be moved."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     (path,) = {path for pod in sandbox.pods for path in files_of(sandbox, pod, "big")}
     jobs = {"jobs": [{"id": "001-a", "source": path, "job_state": state}]}
@@ -173,7 +173,7 @@ def test_a_split_half_has_lost_its_documents(
     make_sandbox: Make, documents: int, purged: bool
 ) -> None:
     """The documents are still in the unsplit file that the split has left behind."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     for number in range(DOCUMENTS):
         put(sandbox, "couchdb-0", f"/big/d{number}", {})
@@ -195,7 +195,7 @@ def test_a_split_half_has_lost_its_documents(
 
 def test_whole_files_that_a_split_has_left(make_sandbox: Make) -> None:
     """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     revisions = {
         name: ask(sandbox, "couchdb-0", f"/big/{name}", "PUT", {})["rev"]
@@ -219,7 +219,7 @@ def test_whole_files_that_a_split_has_left(make_sandbox: Make) -> None:
 
 
 def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
-    sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
+    sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     for command in ("run", "check"):
         ended = run(sandbox, command)
         ended.expect(3, reason="files_unmapped")
@@ -235,7 +235,7 @@ def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
 
 def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
     """The old files are not reused, even if the shard maps are lost, so purges stay in effect."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
     for owners in ([old], [old, new], [new]):
         name_owners(sandbox, "orders", owners)
@@ -254,7 +254,7 @@ def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
 
 
 def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox: Make) -> None:
-    sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
+    sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     for pod in sandbox.pods:
         for path in [path for path in files_of(sandbox, pod, "orders") if LOW in path]:
             del sandbox.node(pod).volume.shards[path]
@@ -266,7 +266,7 @@ def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox: Make) -> No
 
 
 def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     restore_files_of_deleted(sandbox)
     ended = run(sandbox, "check")
     ended.expect(0)
@@ -283,7 +283,7 @@ def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> Non
 
 def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Make) -> None:
     """A purge raises the update sequence, although it leaves CouchDB no change to replicate."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
     ask(sandbox, "couchdb-0", "/orders/_purge", "POST", {"d0": [revision]})
     sandbox.network.skip(60)
@@ -299,7 +299,7 @@ def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Mak
 def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: bool) -> None:
     """A node that was away still has the files, and a client has written a document there. If the
     database was not created again, `check` reports the files without a warning."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop("couchdb-2")
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
     sandbox.network.skip(60)
@@ -325,7 +325,7 @@ def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: boo
 
 def test_shard_maps_are_older_than_the_files(make_sandbox: Make) -> None:
     """The database was deleted and created again between the two backups."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     volumes = {pod: sandbox.volume(pod) for pod in sandbox.pods}
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
     sandbox.network.skip(60)
@@ -343,7 +343,7 @@ def test_shard_maps_are_older_than_the_files(make_sandbox: Make) -> None:
 
 
 def test_a_script_removed_a_running_node_from_the_maps(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox)
     ended = run(sandbox, "check")
     ended.expect(3, reason="files_unmapped")
@@ -358,7 +358,7 @@ def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: 
 
     The node could have lost its volume before the database was created.
     """
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     if had_loss:
         sandbox.lose_volume("couchdb-2")
         form_cluster(sandbox)
@@ -379,7 +379,7 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(
     make_sandbox: Make, copies: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """We cannot tell which documents are right, so a person must save those in the other files."""
-    sandbox = make_cluster(make_sandbox, 4)
+    sandbox = with_settled_orders(make_sandbox, 4)
     pods = sandbox.pods[:copies]
     name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in pods})
     for number in range(DOCUMENTS):
@@ -407,7 +407,7 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(
 
 
 def test_documents_were_purged_from_a_copy_that_was_never_filled(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     revision = ask(sandbox, "couchdb-0", f"/{name}/purged", "PUT", {})["rev"]
     ask(sandbox, "couchdb-0", f"/{name}/_purge", "POST", {"purged": [revision]})
@@ -417,7 +417,7 @@ def test_documents_were_purged_from_a_copy_that_was_never_filled(make_sandbox: M
 @pytest.mark.parametrize("command", ["run", "check --wait", "adopt"])
 def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: str) -> None:
     """While it is away, its copy could have the documents."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     sandbox.stop("couchdb-2")
     call_after_requests(sandbox, "_membership", lambda: sandbox.start("couchdb-2"), times=8)
@@ -464,7 +464,7 @@ def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> 
 
 def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox: Make) -> None:
     """If a database had moved to the lost volume, its earlier file is still not used."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(60)
@@ -481,7 +481,7 @@ def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> No
 
     Only a person can choose to use the file from before the move.
     """
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
     renamed = start_on_volumes(make_sandbox, volumes, [0, 1, None])
@@ -497,7 +497,7 @@ def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
     The purges explain the difference, although each split copy records only the purges of its own
     range.
     """
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
     names = [f"d{number}" for number in range(DOCUMENTS)]
     for name in names:
@@ -514,7 +514,7 @@ def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
 @pytest.mark.release
 def test_thousands_of_old_files(make_sandbox: Make) -> None:
     """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     for number in range(3000):
         path = f"shards/{WHOLE}/orders.{number:010}"
@@ -527,7 +527,7 @@ def test_thousands_of_old_files(make_sandbox: Make) -> None:
 
 
 def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     deleted = False
 
@@ -545,7 +545,7 @@ def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox: Make) ->
 def test_a_name_that_no_node_has(make_sandbox: Make) -> None:
     """Only ``rebalance`` and ``drain`` remove it. A database without another copy blocks only
     itself."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     edit_map(sandbox, "orders", lambda by_range: {r: [*n, DEAD] for r, n in by_range.items()})
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-1"].name})
     for path in files_of(sandbox, "couchdb-1", name):
@@ -561,7 +561,7 @@ def test_a_name_that_no_node_has(make_sandbox: Make) -> None:
 
 
 def test_volumes_whose_pods_are_numbered_from_1(make_sandbox: Make) -> None:
-    old = make_cluster(make_sandbox)
+    old = with_settled_orders(make_sandbox)
     alone = create_database_on(old, {old.nodes["couchdb-1"].name})
     put(old, "couchdb-0", f"/{alone}/a", {})
     old.network.skip(60)
@@ -578,7 +578,7 @@ def test_volumes_whose_pods_are_numbered_from_1(make_sandbox: Make) -> None:
 
 
 def test_a_lost_answer_does_not_mean_that_databases_were_deleted(make_sandbox: Make) -> None:
-    sandbox = without_maps(make_sandbox, make_cluster(make_sandbox))
+    sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     path, error = "/_node/_local/_dbs/_all_docs", {"error": "timeout", "reason": "test"}
     lost = list[str]()
 

@@ -32,19 +32,18 @@ from tests.support.setups.nodes import (
     ask,
     create_database_on,
     create_documents,
-    has_equal_copies,
     intercept,
     put,
     remove_member,
     separate,
     stop_pods,
 )
+from tests.support.setups.orders import with_replicated_orders, with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 from tests.support.setups.shard_files import (
     edit_map,
     files_of,
-    make_cluster,
     name_wrong_node,
     split_on_one_node,
 )
@@ -81,19 +80,11 @@ def names(sandbox: Sandbox, *pods: str) -> set[str]:
     return {sandbox.nodes[pod].name for pod in pods}
 
 
-def with_orders(make: Make) -> Sandbox:
-    """Like ``make_cluster``, but also for real nodes."""
-    sandbox = form_cluster(make(3))
-    create_documents(sandbox, FIRST, "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)
-    return sandbox
-
-
 # --- the usual answers ---
 
 
 def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real: Make) -> None:
-    sandbox = with_orders(newest_or_real)
+    sandbox = with_replicated_orders(newest_or_real)
     assert run(sandbox, "check").json["unavailable_pods"] == []
     single = create_database_on(sandbox, names(sandbox, DEAD_POD))
     sandbox.stop(DEAD_POD)
@@ -107,7 +98,7 @@ def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real: Make) 
 
 
 def test_a_single_copy_on_another_pod_does_not_matter(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     create_database_on(sandbox, names(sandbox, SECOND))
     stop_pods(sandbox, DEAD_POD)
     assert check(sandbox)["message"] == YES
@@ -126,7 +117,7 @@ def test_the_halves_of_a_split_copy_stand_for_the_whole(make_sandbox: Make, stop
 
 @pytest.mark.parametrize("state", ["unnoticed", "refilling", "closed"])
 def test_a_copy_on_a_new_volume_does_not_count(make_sandbox: Make, state: str) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
     for number in range(3):
         put(sandbox, FIRST, f"/{pair}/d{number}", {})
@@ -144,7 +135,7 @@ def test_a_copy_on_a_new_volume_does_not_count(make_sandbox: Make, state: str) -
 
 def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_real: Make) -> None:
     """Both new copies can be equal, because they lack the same documents."""
-    sandbox = with_orders(newest_or_real)
+    sandbox = with_replicated_orders(newest_or_real)
     for pod in (FIRST, SECOND):
         sandbox.stop(pod)
         sandbox.wipe(pod)
@@ -162,7 +153,7 @@ def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_rea
 
 
 def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(SECOND)
     put(sandbox, FIRST, "/orders/missed", {})
     sandbox.pause_replication(SECOND)
@@ -176,7 +167,7 @@ def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> Non
 
 @pytest.mark.slow
 def test_two_copies_that_a_run_has_found_behind_do_not_count(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     separate(sandbox, DEAD_POD)
     put(sandbox, DEAD_POD, "/orders/missed", {})
     for pod in (FIRST, SECOND):
@@ -198,14 +189,14 @@ def test_a_single_other_copy_could_have_missed_writes(newest_or_real: Make) -> N
 
 
 def test_a_node_in_maintenance_mode_does_not_count(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     configure(sandbox, [SECOND], "couchdb/maintenance_mode", "true")
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "Only 1 of 3 members")
 
 
 def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     shard_map = ask(sandbox, FIRST, SHARD_MAP)
     source, target = sandbox.nodes[DEAD_POD].name, sandbox.nodes[SECOND].name
     moves = {range_: [source, target, True, 1000] for range_ in shard_map["by_range"]}
@@ -219,7 +210,7 @@ def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> N
 
 
 def test_missing_files_do_not_count(newest_or_real: Make) -> None:
-    sandbox = with_orders(newest_or_real)
+    sandbox = with_replicated_orders(newest_or_real)
     sandbox.stop(DEAD_POD)
     for pod in (FIRST, SECOND):
         if isinstance(node := sandbox.nodes[pod], RealNode):
@@ -232,7 +223,7 @@ def test_missing_files_do_not_count(newest_or_real: Make) -> None:
 
 
 def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
     paths = [*files_of(sandbox, FIRST, "orders")]
@@ -249,7 +240,7 @@ def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_san
 
 @pytest.mark.parametrize("damaged", [[SECOND], [FIRST, SECOND]], ids=["one", "both"])
 def test_unreadable_copies_do_not_count(make_sandbox: Make, damaged: list[str]) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
 
     def fail(pod: str, request: Request) -> Response | None:
@@ -281,13 +272,13 @@ def test_only_all_copies_reads_beyond_the_sample(
 
 
 def test_a_check_for_serving_reads_too_little(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     assert check(sandbox, "--for=serving")["ranges_elsewhere"] == "unknown"
 
 
 def test_unavailable_pods_do_not_vouch_for_each_other(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox, 5)
+    sandbox = with_settled_orders(make_sandbox, 5)
     ask(sandbox, FIRST, "/orders", "DELETE")
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
     stop_pods(sandbox, SECOND, DEAD_POD)
@@ -296,7 +287,7 @@ def test_unavailable_pods_do_not_vouch_for_each_other(make_sandbox: Make) -> Non
 
 
 def test_a_member_outside_the_statefulset_does_not_count(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox, 4)
+    sandbox = with_settled_orders(make_sandbox, 4)
     outside = make_sandbox(1, statefulset="zone-b", beside=sandbox).nodes["zone-b-0"].name
     add_member(sandbox, FIRST, outside)
     pass_time(sandbox)
@@ -310,7 +301,7 @@ def test_a_member_outside_the_statefulset_does_not_count(make_sandbox: Make) -> 
 
 
 def test_the_only_responding_node_has_missed_a_database(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(FIRST)
     put(sandbox, SECOND, "/missed")
     stop_pods(sandbox, SECOND, DEAD_POD)
@@ -319,7 +310,7 @@ def test_the_only_responding_node_has_missed_a_database(make_sandbox: Make) -> N
 
 
 def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     path, file = files_of(sandbox, FIRST, "orders").popitem()
     sandbox.node(FIRST).volume.shards[path.replace("orders", "unmapped")] = file.copy()
@@ -327,7 +318,7 @@ def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox: Make)
 
 
 def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     separate(sandbox, DEAD_POD)
     for pod in (FIRST, DEAD_POD):
         put(sandbox, pod, SHARD_MAP, ask(sandbox, pod, SHARD_MAP) | {"edited": pod})
@@ -338,7 +329,7 @@ def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
 
 
 def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     remove_member(sandbox, FIRST, sandbox.nodes[DEAD_POD].name)
     pass_time(sandbox)
@@ -346,14 +337,14 @@ def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
 
 
 def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     name_wrong_node(sandbox)
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "list unknown nodes")
 
 
 def test_no_node_responds(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     stop_pods(sandbox, *sandbox.pods)
     assert_unknown(sandbox, "No responding node")
     assert "ranges" not in run(sandbox, "check", "--output=text").out
@@ -378,7 +369,7 @@ def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox:
 
 
 def test_volumes_that_run_has_never_marked_are_named_as_the_cause(make_sandbox: Make) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     for pod in sandbox.pods:
         del sandbox.node(pod).dbs.local["couchdiscover"]
     sandbox.stop(DEAD_POD)
@@ -414,7 +405,7 @@ def test_an_unfinished_move_is_named_and_can_end_on_a_new_volume(make_sandbox: M
     ],
 )
 def test_yes_although_clients_create_databases(make_sandbox: Make, path: str) -> None:
-    sandbox, numbers = make_cluster(make_sandbox), count()
+    sandbox, numbers = with_settled_orders(make_sandbox), count()
     sandbox.stop(DEAD_POD)
 
     def create(_pod: str, request: Request) -> None:
@@ -427,7 +418,7 @@ def test_yes_although_clients_create_databases(make_sandbox: Make, path: str) ->
 
 
 def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox: Make) -> None:
-    sandbox, done = with_orders(real_sandbox), threading.Event()
+    sandbox, done = with_replicated_orders(real_sandbox), threading.Event()
     sandbox.stop(DEAD_POD, kill=True)
 
     def create_databases() -> None:
@@ -474,7 +465,7 @@ def test_an_old_database_that_arrives_late_is_not_taken_for_a_new_one(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, clock: str, with_map: bool
 ) -> None:
     """Only the dead pod has its documents. ``clock`` is that of the node that has created it."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     with monkeypatch.context() as patch:
         wall = sandbox.network.wall
         patch.setattr(sandbox.network, "wall", lambda: wall() + (3600 if clock == "ahead" else 0))
@@ -489,7 +480,7 @@ def test_old_files_that_are_created_again_between_two_listings_do_not_count(
     make_sandbox: Make,
 ) -> None:
     """A new database makes the check list the files a second time."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     pass_time(sandbox)
     sandbox.stop(DEAD_POD)
     volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
@@ -510,7 +501,7 @@ def test_old_files_that_are_created_again_between_two_listings_do_not_count(
 def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(
     make_sandbox: Make, copies: int, answer: str
 ) -> None:
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
 
     def create() -> None:  # with three ranges, each node is listed for some
@@ -558,7 +549,7 @@ def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox: Make) -> 
 def test_a_member_that_has_left_without_a_whole_drain_still_counts(
     make_sandbox: Make, state: str
 ) -> None:
-    sandbox = make_cluster(make_sandbox, 3 if state.startswith("empty") else 4)
+    sandbox = with_settled_orders(make_sandbox, 3 if state.startswith("empty") else 4)
     sandbox.scale(4)
     form_cluster(sandbox)
     if state.startswith("cordoned"):

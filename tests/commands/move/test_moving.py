@@ -32,6 +32,7 @@ from tests.support.setups.nodes import (
     send_request,
     separate,
 )
+from tests.support.setups.orders import grown
 from tests.support.setups.sandbox import Sandbox
 
 MAP = "/_node/_local/_dbs/orders"
@@ -44,14 +45,6 @@ pytestmark = pytest.mark.slow  # each takes seconds. test_clock.py has a drain f
 def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs each test twice: couchdiscover copies small files itself, and CouchDB the others."""
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", request.param)
-
-
-def grown(make: Make, **options: object) -> Sandbox:
-    """Three nodes with data, and one that joined later."""
-    sandbox = form_cluster(make(3, **options))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.scale(4)
-    return form_cluster(sandbox)
 
 
 def holders(sandbox: Sandbox) -> set[str]:

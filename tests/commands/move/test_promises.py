@@ -31,6 +31,7 @@ from tests.support.setups.nodes import (
     intercept,
     put,
 )
+from tests.support.setups.orders import grown
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 from tests.support.waiting import wait_until
@@ -39,14 +40,6 @@ pytestmark = pytest.mark.slow
 
 LEASE = "/_node/_local/_config/couchdiscover/moving"
 CANCEL = "/_node/_local/_config/couchdiscover/cancel"
-
-
-def grown(make: Make) -> Sandbox:
-    """Three nodes with data, and one that joined later."""
-    sandbox = form_cluster(make(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.scale(4)
-    return form_cluster(sandbox)
 
 
 def store(sandbox: Sandbox, key: str, value: str) -> None:

@@ -18,7 +18,7 @@ from tests.support.setups.nodes import (
     remove_member,
     stop_pods,
 )
-from tests.support.setups.orders import FIRST, NEW, POD, SECOND, local_values, with_orders
+from tests.support.setups.orders import FIRST, NEW, POD, SECOND, local_values, with_local_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 
@@ -42,7 +42,7 @@ def stop_at(sandbox: Sandbox, path: str, *words: str) -> None:
 
 
 def with_users(make: Make, nodes: int) -> Sandbox:
-    sandbox = with_orders(make, nodes)
+    sandbox = with_local_documents(make, nodes)
     configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
     put(sandbox, FIRST, "/_users/org.couchdb.user:ann", {})
     return sandbox
@@ -64,7 +64,7 @@ def test_an_added_copy_gets_the_newest_local_documents(make_sandbox: Make, is_ki
 
 
 def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/orders/_local/cursor", {"at": 7, "_rev": "0-6"})
     sandbox.stop(FIRST)
     put(sandbox, SECOND, "/orders/_local/cursor", {"at": 1})
@@ -138,7 +138,7 @@ def test_the_next_run_restarts_peruser_after_a_kill(make_sandbox: Make, command:
 
 @pytest.mark.parametrize("function", ["old", "new"])
 def test_a_validation_that_changes_during_the_fill(make_sandbox: Make, function: str) -> None:
-    sandbox, path = with_orders(make_sandbox, 2), "/orders/_design/rules"
+    sandbox, path = with_local_documents(make_sandbox, 2), "/orders/_design/rules"
     put(sandbox, FIRST, path, {"validate_doc_update": "old"})
     design = ask(sandbox, FIRST, path) | {"validate_doc_update": function}
     call_after_requests(sandbox, "/_bulk_docs", lambda: sandbox.ask(FIRST, "PUT", path, design), 0)
@@ -147,7 +147,7 @@ def test_a_validation_that_changes_during_the_fill(make_sandbox: Make, function:
 
 
 def kill_drain_at_nolb(make: Make) -> Sandbox:
-    sandbox = with_orders(make, 4)
+    sandbox = with_local_documents(make, 4)
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     intercept(sandbox, lambda *_: Wire(reset=True) if sandbox.node(NEW).maintenance else None)
     run(sandbox, "drain", "--replicas=3", "--timeout=45s").expect(4)
@@ -181,7 +181,7 @@ def test_a_refill_enables_peruser_again(make_sandbox: Make) -> None:
 
 
 def test_a_repeated_adoption_starts_the_replications(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/_replicator/backup", {})
     sandbox.rename(namespace="restored")
     sandbox.network.skip(60)

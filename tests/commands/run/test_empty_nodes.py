@@ -14,21 +14,20 @@ from couchdiscover_sandbox.http import Answer, Request, Wire
 from couchdiscover_sandbox.testbed import API, Phase, Proceed
 from tests.support.checks.guard import Guard
 from tests.support.running.processes import PASSWORD
-from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.runs import run, start
 from tests.support.running.scheduler import KILLED, Scheduler, run_together
 from tests.support.setups.nodes import (
     DOCUMENTS,
     Make,
     ask,
-    create_documents,
     fail_requests,
-    has_equal_copies,
     intercept,
     make_statefulset_old,
     send_request,
     start_in_order,
     stop_pods,
 )
+from tests.support.setups.orders import with_replicated_orders
 from tests.support.setups.refills import create_viewed, using_views
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
@@ -65,13 +64,6 @@ def new_nodes(make: Make, size: int) -> Sandbox:
     return sandbox
 
 
-def with_orders(make: Make, size: int = 3) -> Sandbox:
-    sandbox = form_cluster(make(size))
-    create_documents(sandbox, "couchdb-0", "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"))
-    return sandbox
-
-
 # --- a kill and a restart at every step ---
 
 
@@ -85,14 +77,14 @@ def first_installation(make: Make) -> Sandbox:
 
 
 def scale_up(make: Make) -> Sandbox:
-    sandbox = with_orders(make, 2)
+    sandbox = with_replicated_orders(make, 2)
     sandbox.scale(3)
     start_like_the_chart(sandbox, POD, empty=True)
     return sandbox
 
 
 def lost_volume(make: Make) -> Sandbox:
-    sandbox = with_orders(make)
+    sandbox = with_replicated_orders(make)
     start_like_the_chart(sandbox, POD, empty=True)
     return sandbox
 
@@ -312,7 +304,7 @@ def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make)
 
 
 def test_a_new_pod_joins_while_a_member_is_down(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     sandbox.scale(4)
     start_like_the_chart(sandbox, "couchdb-3", empty=True)
     sandbox.stop("couchdb-1")
@@ -338,7 +330,7 @@ def with_marked_old_volume(sandbox: Sandbox, pod: str) -> None:
 
 
 def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     with_marked_old_volume(sandbox, POD)
     intercept(sandbox, fail_requests(POD, path=MODE))
     run(sandbox, QUICK, pod=POD).expect(4)
@@ -349,7 +341,7 @@ def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make)
 
 
 def test_a_closed_member_does_not_become_ready_without_kubernetes(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     with_marked_old_volume(sandbox, POD)
     intercept(sandbox, fail_requests(API, path="/", status=503))
     login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
@@ -361,7 +353,7 @@ def test_a_closed_member_does_not_become_ready_without_kubernetes(make_sandbox: 
 
 
 def test_a_restored_volume_with_the_mark_is_opened_before_adoption(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     sandbox.rename(namespace="other")
     with_marked_old_volume(sandbox, POD)
     intercept(sandbox, fail_requests(POD, path=MODE))
@@ -387,7 +379,7 @@ def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox: Make) -> None:
 def test_a_lost_volume_stays_closed_until_its_peers_return(
     make_sandbox: Make, phase: Phase
 ) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     make_statefulset_old(sandbox)
     for peer in ("couchdb-0", "couchdb-1"):
         sandbox.stop(peer)
@@ -436,7 +428,7 @@ def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(
 def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(
     make_sandbox: Make,
 ) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     stop_pods(sandbox, "couchdb-0", "couchdb-1")
     start_like_the_chart(sandbox, POD, empty=True)
     run(sandbox, QUICK).expect(4)
@@ -444,7 +436,7 @@ def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(
 
 
 def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_replicated_orders(make_sandbox)
     sandbox.rotate(password="another-password")
     start_like_the_chart(sandbox, POD, empty=True)
     sandbox.network.skip(60)
@@ -461,7 +453,7 @@ def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox:
 
 
 def replaced_after_its_run(make: Make) -> Sandbox:
-    sandbox = with_orders(make)
+    sandbox = with_replicated_orders(make)
     with_marked_old_volume(sandbox, POD)
     return sandbox
 

@@ -6,7 +6,7 @@ against a basic failure that the simulated nodes would not show.
 
 import pytest
 
-from tests.support.running.runs import form_cluster, run
+from tests.support.running.runs import run
 from tests.support.setups.nodes import (
     MANY_DOCUMENTS,
     Make,
@@ -15,15 +15,9 @@ from tests.support.setups.nodes import (
     create_documents,
     has_equal_copies,
 )
+from tests.support.setups.orders import with_replicated_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
-
-
-def form_cluster_with_documents(make: Make) -> Sandbox:
-    sandbox = form_cluster(make(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)
-    return sandbox
 
 
 def assert_whole(sandbox: Sandbox) -> None:
@@ -49,7 +43,7 @@ def test_new_nodes_are_joined_and_replicate_documents(real_sandbox: Make) -> Non
 @pytest.mark.slow  # test_run.py has it on simulated nodes for the usual tests
 @pytest.mark.in_ci
 def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox: Make) -> None:
-    sandbox = form_cluster_with_documents(real_sandbox)
+    sandbox = with_replicated_orders(real_sandbox)
     sandbox.scale(4)
     ended = run(sandbox, pod="couchdb-3")
     ended.expect(0)
@@ -61,7 +55,7 @@ def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox: Make) -> Non
 @pytest.mark.in_ci
 def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox: Make) -> None:
     """A restarted container has another password hash and UUID."""
-    sandbox = form_cluster_with_documents(real_sandbox)
+    sandbox = with_replicated_orders(real_sandbox)
     uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
     for pod in reversed(sandbox.pods):
         sandbox.restart(pod)
@@ -72,7 +66,7 @@ def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox: 
 
 
 def test_a_lost_volume_is_refilled_before_run_ends(real_sandbox: Make) -> None:
-    sandbox = form_cluster_with_documents(real_sandbox)
+    sandbox = with_replicated_orders(real_sandbox)
     sandbox.lose_volume("couchdb-1")
     ended = run(sandbox)
     ended.expect(0)

@@ -12,7 +12,7 @@ import pytest
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, intercept, put, send_request
-from tests.support.setups.orders import with_orders
+from tests.support.setups.orders import with_local_documents
 from tests.support.setups.refills import clone_databases, count_maps
 from tests.support.setups.sandbox import Sandbox
 
@@ -163,7 +163,7 @@ def test_a_new_real_node_beside_many_databases(real_sandbox: Make) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("pod", ["couchdb-3", None])
 def test_an_empty_node_gets_stalled_shard_maps(make_sandbox: Make, pod: str | None) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     sandbox.slow_down_maps(1e6)
     sandbox.scale(4)
     assert "copy_shard_maps" in run(sandbox, "--timeout=30s", pod=pod).expect(0).step_kinds

@@ -60,7 +60,7 @@ def assert_stops(sandbox: Sandbox, start: str, *, page: str = GUIDE) -> None:
     assert pasted.code != 0
 
 
-def with_orders(make: Make, nodes: int) -> Sandbox:
+def with_large_orders(make: Make, nodes: int) -> Sandbox:
     sandbox = form_cluster(make(nodes))
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
@@ -85,7 +85,7 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 @pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
 @pytest.mark.usefixtures("each_shell")
 def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
-    sandbox = with_orders(newest_or_real, 3)
+    sandbox = with_large_orders(newest_or_real, 3)
     put(sandbox, FIRST, "/_global_changes")
     follow(sandbox, PLAN_UP, code=3)
     follow(sandbox, UP)
@@ -126,7 +126,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
 @pytest.mark.runs(GUIDE, UNREAD)
 @pytest.mark.usefixtures("each_shell")
 def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
-    sandbox = with_orders(newest_or_real, 4)
+    sandbox = with_large_orders(newest_or_real, 4)
     put(sandbox, FIRST, "/single?n=1&q=4")
     stop_pods(sandbox, "couchdb-3")
     (refused,) = follow(sandbox, UNREAD, code=3).runs
@@ -143,7 +143,7 @@ def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
 @pytest.mark.runs(REFERENCE, FEWER)
 @pytest.mark.usefixtures("each_shell")
 def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
-    sandbox = with_orders(newest_or_real, 3)
+    sandbox = with_large_orders(newest_or_real, 3)
     follow(sandbox, FEWER, page=REFERENCE, code=6)
     assert sandbox.replicas == 3
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -156,7 +156,7 @@ def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
 @pytest.mark.runs(REFERENCE, RENUMBER)
 @pytest.mark.usefixtures("each_shell")
 def test_number_pods_from_1(newest_or_real: Make) -> None:
-    sandbox = with_orders(newest_or_real, 3)
+    sandbox = with_large_orders(newest_or_real, 3)
     assert_stops(sandbox, RENUMBER, page=REFERENCE)
     assert FIRST in sandbox.pods
     follow(sandbox, RENUMBER, page=REFERENCE)
@@ -166,7 +166,7 @@ def test_number_pods_from_1(newest_or_real: Make) -> None:
 
 @pytest.mark.runs(GUIDE, SPLIT)
 def test_ranges_are_split(real_sandbox: Make) -> None:
-    sandbox = with_orders(real_sandbox, 2)
+    sandbox = with_large_orders(real_sandbox, 2)
     assert_stops(sandbox, SPLIT)
     assert ask(sandbox, FIRST, "/_reshard")["total"] == 0
     follow(sandbox, SPLIT)

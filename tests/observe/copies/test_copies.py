@@ -23,6 +23,7 @@ from tests.support.setups.nodes import (
     send_request,
     separate,
 )
+from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
@@ -31,9 +32,7 @@ pytestmark = pytest.mark.slow
 
 def behind(make: Make) -> Sandbox:
     """couchdb-2 was away while documents were written, and CouchDB does not bring them."""
-    sandbox = form_cluster(make(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.network.skip(60)
+    sandbox = with_settled_orders(make)
     sandbox.stop("couchdb-2")
     write(sandbox, "orders", range(100, 140))
     sandbox.pause_replication("couchdb-2")

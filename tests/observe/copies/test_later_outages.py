@@ -13,7 +13,7 @@ from tests.support.running.processes import Result
 from tests.support.running.runs import run
 from tests.support.setups.documents import write
 from tests.support.setups.nodes import Make, intercept, separate
-from tests.support.setups.orders import FIRST, POD, SECOND, with_orders
+from tests.support.setups.orders import FIRST, POD, SECOND, with_local_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import reconnect
 
@@ -30,7 +30,7 @@ class Scenario:
     """A refilled node that is still in maintenance mode, and the events that can follow."""
 
     def __init__(self, make: Make) -> None:
-        self.sandbox: Sandbox = with_orders(make)
+        self.sandbox: Sandbox = with_local_documents(make)
         self.is_silent = False
         self.sandbox.pause_replication(POD)
         self.sandbox.lose_volume(POD)

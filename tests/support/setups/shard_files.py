@@ -26,17 +26,10 @@ from tests.support.setups.nodes import (
     put,
     send_request,
 )
+from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 
 WHOLE, LOW, HIGH = "00000000-ffffffff", "00000000-7fffffff", "80000000-ffffffff"
-
-
-def make_cluster(make: Make, nodes: int = 3) -> Sandbox:
-    """Returns a cluster with documents in ``orders``."""
-    sandbox = form_cluster(make(nodes))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.network.skip(60)
-    return sandbox
 
 
 def count(sandbox: Sandbox, database: str = "orders") -> set[Any]:
@@ -95,7 +88,7 @@ def split(sandbox: Sandbox, database: str, pod: str, *, keep: bool = False) -> N
 
 def split_on_one_node(make: Make) -> Sandbox:
     """Returns a cluster in which only couchdb-2 has split its copy of ``big``."""
-    sandbox = make_cluster(make)
+    sandbox = with_settled_orders(make)
     put(sandbox, "couchdb-0", "/big?q=1")
     for number in range(DOCUMENTS):
         put(sandbox, "couchdb-0", f"/big/d{number}", {})

@@ -11,7 +11,14 @@ from tests.support.checks.promises import Promises
 from tests.support.running.runs import call_after_requests, run
 from tests.support.setups.documents import ANN_ONLY
 from tests.support.setups.nodes import Make, ask, put, start_pod, stop_pods
-from tests.support.setups.orders import FIRST, POD, SECOND, file_on, local_values, with_orders
+from tests.support.setups.orders import (
+    FIRST,
+    POD,
+    SECOND,
+    file_on,
+    local_values,
+    with_local_documents,
+)
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 
@@ -19,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 
 def refill_while_a_peer_is_down(make: Make) -> Sandbox:
-    sandbox = with_orders(make)
+    sandbox = with_local_documents(make)
     stop_pods(sandbox, FIRST)
     sandbox.lose_volume(POD)
     run(sandbox, pod=POD).expect(0, "Verified: 1 node and 5 shard copies")
@@ -46,7 +53,7 @@ def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox: Mak
 
 
 def test_what_was_skipped_is_named_once(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/orders/_purged_infos_limit", 7)
     stop_pods(sandbox, FIRST)
     sandbox.lose_volume(POD)
@@ -78,7 +85,7 @@ def test_a_job_that_has_waited_meanwhile_brings_nothing_back(make_sandbox: Make)
 def test_the_check_behind_all_tests_objects_to_a_wrong_value(
     make_sandbox: Make, fault: str
 ) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/orders/_security", ANN_ONLY)
     sandbox.lose_volume(POD)
     promises = Promises(sandbox, ["run"], POD)
@@ -95,7 +102,7 @@ def test_the_check_behind_all_tests_objects_to_a_wrong_value(
 
 
 def test_a_warning_excuses_only_its_own_subject(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/other?q=1")
     # With three different values, including the new file's default, CouchDB's vote has no result.
     file_on(sandbox, FIRST, "other").settings["_security"] = ANN_ONLY

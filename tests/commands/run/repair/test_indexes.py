@@ -13,7 +13,7 @@ from couchdiscover.observe.copies.indexes import INDEXER_DELAY
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.nodes import Make, ask, intercept, put, stop_pods
-from tests.support.setups.orders import FIRST, POD, SECOND, file_on, with_orders
+from tests.support.setups.orders import FIRST, POD, SECOND, file_on, with_local_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
@@ -31,7 +31,7 @@ Build = Callable[[int], tuple[int, int] | None]
 
 
 def lose_indexed_volume(make: Make, build: Build) -> Sandbox:
-    sandbox = with_orders(make)
+    sandbox = with_local_documents(make)
     put(sandbox, FIRST, "/orders/_design/app", VIEW)
     file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app", "purge_seq": 0})
     path = next(path for path in sandbox.node(FIRST).volume.shards if "/orders." in path)
@@ -110,7 +110,7 @@ def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> 
 
 @pytest.mark.slow
 def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
-    sandbox = with_orders(make_sandbox)
+    sandbox = with_local_documents(make_sandbox)
     sandbox.lose_volume(POD)
     paths = {request.path for request in run(sandbox, pod=POD).expect(0).requests}
     assert paths.isdisjoint(["/_active_tasks", "/orders/_all_docs"])

@@ -27,19 +27,12 @@ from tests.support.setups.nodes import (
     start_pod,
     stop_pods,
 )
+from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import users_lost
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-
-def make_cluster(make: Make, nodes: int = 3, **options: object) -> Sandbox:
-    """Returns a cluster with the same documents in each copy of ``orders``."""
-    sandbox = form_cluster(make(nodes, **options))
-    create_documents(sandbox, "couchdb-1", "orders")
-    sandbox.network.skip(60)
-    return sandbox
 
 
 def assert_recovered(sandbox: Sandbox) -> None:
@@ -55,7 +48,7 @@ def assert_recovered(sandbox: Sandbox) -> None:
 @pytest.mark.parametrize("pods", [[None], ["couchdb-2", "couchdb-1", "couchdb-0"]])
 def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | None]) -> None:
     """Also if all volumes are lost one by one, as in a rollout with a broken StorageClass."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     for pod in pods:
         sandbox.lose_volume(pod or "couchdb-0")
         ended = run(sandbox, pod=pod)
@@ -100,7 +93,7 @@ def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real: Mak
 
 def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None:
     """The first pod cannot open databases whose copies are on other pods."""
-    sandbox = make_cluster(make_sandbox, 4, ini={"cluster": {"n": "2"}})
+    sandbox = with_settled_orders(make_sandbox, 4, ini={"cluster": {"n": "2"}})
     stop_pods(sandbox, *sandbox.pods)
     for pod in sandbox.pods:
         start_pod(sandbox, pod)
@@ -118,7 +111,7 @@ def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
     make_sandbox: Make, answer: Response | Wire
 ) -> None:
     """It cannot see the cluster at first. Once the other pods answer, it joins them."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     stop_pods(sandbox, *sandbox.pods[1:])
     sandbox.wipe("couchdb-0")
     for pod in sandbox.pods[1:]:
@@ -138,7 +131,7 @@ def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
 
 def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox: Make) -> None:
     """Its shard map is an older revision than the cluster's, and its documents are gone."""
-    sandbox = make_cluster(make_sandbox)
+    sandbox = with_settled_orders(make_sandbox)
     volume, name = sandbox.volume("couchdb-2"), sandbox.nodes["couchdb-2"].name
     sandbox.scale(2)
     remove_member(sandbox, "couchdb-0", name)
@@ -156,7 +149,7 @@ def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox: Ma
 
 def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox: Make) -> None:
     """CouchDB 3.3 and 3.4 still send it shard maps, so it looks finished but has no data."""
-    sandbox = make_cluster(make_sandbox, version="3.4.3")
+    sandbox = with_settled_orders(make_sandbox, version="3.4.3")
     sandbox.stop("couchdb-2")
     remove_member(sandbox, "couchdb-0", sandbox.nodes["couchdb-2"].name)
     sandbox.lose_volume("couchdb-2")
