@@ -220,6 +220,37 @@ def test_no_sentence_has_a_destructive_command(page: str) -> None:
     assert destructive_spans((ROOT / page).read_text()) == []
 
 
+MAX_WIDTH = 80
+"""How many characters fit into the site's column. Readers overlook what they must scroll to."""
+
+ADDRESS_OF_RELEASE = re.compile(r"oci://ghcr\.io/|git\+https://")
+"""``.ci/set-owner`` inserts these long addresses, and does not wrap the lines again."""
+
+NOT_YET_WRAPPED = {
+    "compose.md",
+    "gitops.md",
+    "helm.md",
+    "kubernetes-nodes.md",
+    "moving-data.md",
+    "official-chart.md",
+    "one-to-three.md",
+    "problems.md",
+    "restore.md",
+    "troubleshooting.md",
+    "tutorial.md",
+    "upgrades.md",
+    "volumes.md",
+}
+"""Pages that are about to be rewritten. Remove each page then, and this set with the last one."""
+
+
+@pytest.mark.parametrize("page", [p for p in GUIDES if Path(p).name not in NOT_YET_WRAPPED])
+def test_commands_fit_into_the_column(page: str) -> None:
+    lines = "".join(shell_blocks((ROOT / page).read_text())).splitlines()
+    wide = [line for line in lines if len(line) > MAX_WIDTH]
+    assert [line for line in wide if not ADDRESS_OF_RELEASE.search(line)] == []
+
+
 def test_a_sentence_may_name_a_destructive_command_but_not_give_it() -> None:
     assert destructive_spans("Run `kubectl -n prod delete pvc data-couchdb-3`.")
     assert destructive_spans("* Then `helm uninstall db`.")
