@@ -35,7 +35,7 @@ def with_settled_orders(make: Make, nodes: int = 3, **options: object) -> Sandbo
 
 def grown(make: Make, **options: object) -> Sandbox:
     """Returns three nodes with ``orders``, and a fourth node that has joined later."""
-    sandbox = with_orders(make, **options)
+    sandbox = with_orders(make, 3, **options)
     sandbox.scale(4)
     return form_cluster(sandbox)
 
