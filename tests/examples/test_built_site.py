@@ -1,10 +1,14 @@
 """Checks the site with its real pages. ``nox -s site`` builds it, and runs these tests."""
 
+import json
 import os
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.support.manifests.examples import ROOT
 
 pytestmark = pytest.mark.skipif("BUILT_SITE" not in os.environ, reason="`nox -s site` runs it")
 
@@ -45,3 +49,39 @@ def test_the_script_of_the_theme_needs_no_other_host_and_may_reach_none() -> Non
         assert ("mermaid.tiny.js" in html) == (path in with_diagrams), path
         assert 'data-md-component="source"' not in html, path
         assert "content=\"default-src 'self' 'unsafe-inline' data:\"" in html, path
+
+
+PAGES_TO_FIND = {
+    "add a node": "how-to/moving-data",
+    "argocd": "how-to/gitops",
+    "backup": "how-to/restore",
+    "change password": "how-to/rotation",
+    "CrashLoopBackOff": "how-to/troubleshooting",
+    "disk full": "how-to/volumes",
+    "docker compose": "how-to/compose",
+    "downgrade": "how-to/upgrades",
+    "forgot admin password": "how-to/rotation",
+    "helm values": "reference/chart-values",
+    "memory limit": "reference/chart-values",
+    "node drain": "how-to/kubernetes-nodes",
+    "out of memory": "how-to/troubleshooting",
+    "pod pending": "how-to/troubleshooting",
+    "prometheus": "how-to/helm",
+    "rbac": "reference/kubernetes-access",
+    "remove node": "how-to/moving-data",
+    "reset password": "how-to/rotation",
+    "restore snapshot": "how-to/restore",
+    "rollback": "how-to/upgrades",
+    "uninstall": "how-to/helm",
+}
+"""The page that an operator needs, by the words that they would type."""
+
+
+@pytest.mark.parametrize(("query", "page"), PAGES_TO_FIND.items(), ids=list(PAGES_TO_FIND))
+def test_the_search_shows_the_right_page_among_the_first_three(query: str, page: str) -> None:
+    """It runs the site's own search. If it fails, put the query's words into a heading."""
+    if page == "how-to/volumes" and not (SITE / page).exists():
+        pytest.skip("This page is not written yet. Remove these lines when it is.")
+    script = ROOT / "tests" / "support" / "pages" / "search.js"
+    first = json.loads(subprocess.check_output(["node", script, SITE, query]))[:3]
+    assert f"{page}/" in [address.partition("#")[0] for address in first], first

@@ -39,7 +39,10 @@ LEFTOVER_MARKDOWN = re.compile(r"`|\*\*|\]\(|\| ?:?--|\[[!^]")
 """Signs of a code span, bold text, link, table, alert or footnote that was not recognized."""
 
 OUTPUT_CLASSES = "highlight output no-copy"
-"""For ``text`` blocks: theme/assets/output.css styles them, and they get no copy button."""
+"""For ``text`` blocks: theme/assets/pages.css styles them, and they get no copy button."""
+
+WIDER_LABELS = '%%{init: {"flowchart": {"wrappingWidth": 190}}}%%\n'
+"""By default, Mermaid wraps a label as short as "3. couchdiscover run" into three lines."""
 
 
 class TreeReader(HTMLParser):
@@ -151,6 +154,7 @@ def style_code(root: Element, md: Markdown) -> None:
         language = block[0].get("class", "text").removeprefix("language-")
         if language == "mermaid":
             block.set("class", "mermaid")
+            block[0].text = WIDER_LABELS + text_of(block)
         else:
             lexer = get_lexer_by_name(language)
             classes = OUTPUT_CLASSES if language == "text" else "highlight"
