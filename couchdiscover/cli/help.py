@@ -52,7 +52,7 @@ class Command(TyperCommand):
 
 
 class Program(TyperGroup):
-    """The top-level command, whose ``-h`` lists the subcommands."""
+    """The top-level command or ``volume``, whose ``-h`` lists the subcommands."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Notes which help is wanted, and parses the arguments."""
@@ -65,7 +65,8 @@ class Program(TyperGroup):
             super().format_help(ctx, formatter)
             return
         rows = [(name, _summary(command.help)) for name, command in self.commands.items()]
-        _write_short_help(self, ctx, formatter, "Commands (the default is `run`)", rows)
+        title = "Commands" if ctx.parent else "Commands (the default is `run`)"
+        _write_short_help(self, ctx, formatter, title, rows)
         formatter.write_text(f"Run `{ctx.command_path} COMMAND -h` for the options of a command.")
 
 

@@ -97,6 +97,17 @@ def option(
     )
 
 
+def names(text: str, metavar: str, *, is_required: bool = True) -> inspect.Parameter:
+    """Defines the arguments of a ``volume`` command, which set ``Settings.names``."""
+    info = typer.Argument(help=text, metavar=metavar, callback=parsers.names, show_default=False)
+    return inspect.Parameter(
+        "names",
+        inspect.Parameter.KEYWORD_ONLY,
+        default=inspect.Parameter.empty if is_required else None,
+        annotation=Annotated[list[str] | None, info],
+    )
+
+
 COMMON = (
     option(
         "statefulset",
@@ -370,4 +381,30 @@ COUCHDB_VERSION = option(
     envvar=None,
     metavar="TAG",
     panel=HOOKS,
+)
+YES = option("yes", "Carry out the plan without asking", envvar=None)
+DELETE = option(
+    "delete", "Destroy the volumes and their data, instead of keeping them", envvar=None
+)
+GIVE_UP_DATA = option(
+    "accept_data_loss",
+    "Go on even if the other nodes are not known to have all data of these pods",
+    envvar=None,
+    panel=RISKS,
+)
+INDEX_TEMPLATE = option(
+    "index_template",
+    "If the StatefulSet has several volumeClaimTemplates: the one with the view indexes, whose "
+    "PVCs are replaced too, or `none`",
+    parser=parsers.name,
+    metavar="NAME",
+    panel=KUBERNETES,
+)
+STORAGE_CLASS = option(
+    "storage_class",
+    "StorageClass of the new PVCs",
+    parser=parsers.name,
+    metavar="NAME",
+    show_default="that of the StatefulSet's template, otherwise the default class",
+    panel=KUBERNETES,
 )

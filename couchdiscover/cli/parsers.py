@@ -54,6 +54,14 @@ def name(text: str) -> str:
     return text
 
 
+def names(values: Sequence[str] | None) -> list[str]:
+    """Validates the names of Kubernetes objects. Their order matters, so none may be repeated."""
+    given = [name(value) for value in values or ()]
+    if repeated := [each for each in given if given.count(each) > 1]:
+        raise typer.BadParameter(f"{repeated[0]} is repeated.")
+    return given
+
+
 def statefulset(text: str) -> str:
     """Returns the name of a StatefulSet from ``NAME``, or from kubectl's ``KIND/NAME``."""
     kind, slash, rest = text.partition("/")

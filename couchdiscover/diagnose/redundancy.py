@@ -30,7 +30,9 @@ from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
 
-from couchdiscover.cluster.nodes import Node
+from msgspec.structs import replace
+
+from couchdiscover.cluster.nodes import Node, UnavailableNode
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import count_copies
@@ -57,6 +59,17 @@ def judge_unavailable_pods(observation: Observation) -> list[UnavailableReport]:
     """Returns the answer for each unavailable pod, in the order of the pods."""
     pods = [pod for pod in observation.topology.pod_names if pod in observation.unavailable]
     return [_judge_pod(observation, pod) for pod in pods]
+
+
+def judge_loss_of(observation: Observation, pods: Collection[str]) -> list[UnavailableReport]:
+    """Returns the answers for these pods, as if all of them were unavailable together."""
+    leaving = dict.fromkeys(pods, UnavailableNode("to answer"))
+    without_them = replace(
+        observation,
+        nodes=tuple(node for node in observation.nodes if node.pod not in pods),
+        unavailable={**leaving, **observation.unavailable},
+    )
+    return [_judge_pod(without_them, pod) for pod in pods]
 
 
 def _judge_pod(observation: Observation, pod: str) -> UnavailableReport:

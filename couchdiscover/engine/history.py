@@ -19,7 +19,7 @@ from couchdiscover.diagnose.problems import FoundProblem
 from couchdiscover.engine.steps import Step
 from couchdiscover.engine.verdicts import Done
 from couchdiscover.kube.topology import Topology
-from couchdiscover.output.report import PlanSummary
+from couchdiscover.output.report import PlanSummary, VolumeReport
 from couchdiscover.settings import CommandName
 
 
@@ -58,6 +58,8 @@ class History(Struct):
     summary: PlanSummary | None = None
     """What the planned steps would achieve, if they change the number of pods or move shard
     copies."""
+    volumes: Sequence[VolumeReport] | None = None
+    """What ``volume list`` has found."""
     attempts: dict[Step, Attempts] = {}
     """The steps that were tried, ordered by their latest attempt."""
     warnings: list[str] = []
@@ -69,7 +71,7 @@ class History(Struct):
     success: Done[Step] | None = None
     """The final verdict, if the command has succeeded."""
     needs_whole_message: bool = False
-    """Whether the final message must not be shortened, because it lists PVCs to delete."""
+    """Whether the final message must not be shortened, because it lists PVCs or volumes."""
 
     @property
     def verified(self) -> Sequence[str]:

@@ -28,7 +28,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 from pykube.objects import NamespacedAPIObject
 
-from couchdiscover.errors import ApiUnavailable, CouchdiscoverError, Denied, NotReadyYet
+from couchdiscover.errors import (
+    ApiUnavailable,
+    CouchdiscoverError,
+    Denied,
+    InvalidConfig,
+    NotReadyYet,
+)
 from couchdiscover.kube import objects
 from couchdiscover.kube.access import read_access
 from couchdiscover.kube.objects import DataKind, Json, parse
@@ -45,6 +51,9 @@ DENIAL_SECONDS = 10.0
 A new API server, a rotated token or a new RoleBinding can cause one briefly. A longer time would
 delay the error about a real lack of permission.
 """
+
+_METHODS = {"get": "get", "list": "get", "create": "post", "patch": "patch", "delete": "delete"}
+"""The HTTP method for each verb of a Role."""
 
 
 class _EndpointSlice(NamespacedAPIObject):  # type: ignore[misc]
@@ -71,6 +80,12 @@ class Conflict(NotReadyYet):
     """A write failed because the object already exists or has changed (409). Read it again."""
 
 
+class OverQuota(NotReadyYet):
+    """A ResourceQuota has no room for a new object (403), until other objects are gone."""
+
+    retry_after = 1.0
+
+
 class Forbidden(Denied):
     """The API server denies a request (401 or 403), and we have stopped trying."""
 
@@ -94,7 +109,7 @@ class _Request(Struct, frozen=True):
     subject: str
     """The object in words, such as "statefulsets/couchdb in namespace db"."""
     kind: str
-    """The ``kind`` that the response must have."""
+    """The ``kind`` that the response must have, or "" for any."""
     retry_403: bool
     """Whether a 403 is treated as temporary at first. A 401 is treated that way regardless."""
 
@@ -108,13 +123,26 @@ class _Unexpected(Exception):
     A ``status`` of 200 means the latter: the request succeeded, but its body is something else.
     """
 
-    def __init__(self, status: int) -> None:
+    def __init__(self, status: int, objection: str = "") -> None:
         super().__init__(status)
         self.status = status
+        self.objection = objection
+        """The server's explanation. It can quote the request, so only ``_require_success`` keeps
+        it, whose requests contain no secret."""
 
 
 class _AnyObject(Struct):
     kind: str
+    message: object = ""
+
+
+def _require_success(answer: requests.Response, **_options: object) -> None:
+    """A response hook like ``_require_object``, which allows any body, and keeps an objection."""
+    if answer.status_code not in (200, 201):
+        objection = ""
+        with suppress(msgspec.MsgspecError, UnicodeError):
+            objection = str(msgspec.json.decode(answer.content, type=_AnyObject).message)
+        raise _Unexpected(answer.status_code, objection)
 
 
 def _require_object(answer: requests.Response, **_options: object) -> None:
@@ -132,7 +160,7 @@ def _require_object(answer: requests.Response, **_options: object) -> None:
 
 
 class Kube:
-    """A client for the Kubernetes API. Only ``set_replicas`` and ``create_data`` write.
+    """A client for the Kubernetes API. Only ``set_replicas``, ``create_data`` and ``call`` write.
 
     The methods raise NotReadyYet if an object or the API is unavailable, and Forbidden if access
     remains denied. The constructor raises InvalidConfig or Denied if it finds no usable
@@ -245,6 +273,40 @@ class Kube:
             return False
         return True
 
+    def call(
+        self,
+        verb: str,
+        version: str,
+        namespace: str,
+        path: str,
+        body: Json | None = None,
+        **parameters: str | None,
+    ) -> Json:
+        """Sends any request that contains no secret, for ``storage.py``. A 403 is final.
+
+        ``verb`` is one of ``_METHODS``, ``version`` an ``apiVersion``, and ``path`` for example
+        "pods/couchdb-0". ``namespace`` is "" for an object that has none. A log is returned as
+        ``{"text": …}``. Also raises Conflict, OverQuota, and InvalidConfig for an invalid body.
+        """
+        media_type = "application/merge-patch+json" if verb == "patch" else "application/json"
+
+        def send() -> Json:
+            answer = getattr(self._client, _METHODS[verb])(
+                version=version,
+                namespace=namespace or None,
+                url=path,
+                params=parameters,
+                headers={"Content-Type": media_type},
+                data=None if body is None else msgspec.json.encode(body),
+                hooks={"response": [_require_success]},
+            )
+            if path.endswith("/log"):
+                return {"kind": "Log", "text": answer.text}
+            return msgspec.json.decode(answer.content, type=Json)
+
+        subject = f"{path} in namespace {namespace}" if namespace else path
+        return self._send(_Request(verb, subject, kind="", retry_403=False), send)
+
     def _list(self, resource: type[NamespacedAPIObject], namespace: str | None) -> Json:
         query = resource.objects(self._client, namespace=namespace or pykube.all)
         place = f"namespace {namespace}" if namespace else "all namespaces"
@@ -277,7 +339,7 @@ class Kube:
         try:
             content = query()
             # `_require_object` has let only a 200 or 201 through, so we report either as 200.
-            if content["kind"] != request.kind:
+            if "kind" not in content or request.kind not in ("", content["kind"]):
                 raise _Unexpected(200)  # noqa: TRY301
         except Exception as error:  # noqa: BLE001 - an answer may be wrong in any way
             cause = f"status {error.status}" if isinstance(error, _Unexpected) else explain(error)
@@ -296,8 +358,12 @@ class Kube:
         match error:
             case _Unexpected(status=404):
                 return Missing(f"Cannot find {request.subject}. Create it, or correct its name.")
-            case _Unexpected(status=409) if request.verb in ("patch", "create"):
+            case _Unexpected(status=409) if request.verb in ("patch", "create", "delete"):
                 return Conflict(f"Cannot {request}: it has just been changed.")
+            case _Unexpected(status=400 | 422, objection=objection) if objection:
+                return InvalidConfig(f"Kubernetes refuses to {request}: {objection}")
+            case _Unexpected(status=403, objection=objection) if "exceeded quota" in objection:
+                return OverQuota(f"Cannot {request}: {objection}.")
             case _Unexpected(status=401):
                 return self._unauthorized(request)
             case _Unexpected(status=403):

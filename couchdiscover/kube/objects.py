@@ -65,6 +65,7 @@ class Metadata(Object):
 
     name: str = ""
     namespace: str = ""
+    uid: str = ""
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
     generation: int = 0
@@ -81,6 +82,7 @@ class Reference(Object):
     kind: str = ""
     namespace: str = ""
     name: str = ""
+    uid: str = ""
     key: str = ""
     field_path: str = ""
     optional: bool = False
@@ -162,10 +164,17 @@ class PodSpec(Object):
 
 
 class Template(Object):
-    """A pod template or a volumeClaimTemplate."""
+    """A pod template."""
 
     metadata: Metadata = Metadata()
     spec: PodSpec = PodSpec()
+
+
+class ClaimTemplate(Object):
+    """A volumeClaimTemplate."""
+
+    metadata: Metadata = Metadata()
+    spec: Json = {}
 
 
 class Conditions(Object):
@@ -270,6 +279,7 @@ class PvcStatus(Object):
     """The status of a PersistentVolumeClaim, whose phase is Pending until a volume is bound."""
 
     phase: str = ""
+    capacity: dict[str, str] = {}
 
 
 class Pvc(Object):
@@ -283,6 +293,12 @@ class Pvc(Object):
     def is_empty(self) -> bool:
         """Whether the PVC has no volume yet, and asks for no particular volume or snapshot."""
         return self.status.phase == "Pending" and self.spec == PvcSpec()
+
+    @property
+    def snapshot(self) -> str:
+        """The name of the snapshot that the PVC was made from, or ""."""
+        source = self.spec.data_source
+        return source.name if source and source.kind == "VolumeSnapshot" else ""
 
     @property
     def is_being_deleted(self) -> bool:
@@ -335,16 +351,23 @@ class UpdateStrategy(Object):
     rolling_update: Json = {}
 
 
+class Selector(Object):
+    """The labels by which a StatefulSet finds its pods, and which it also gives to their PVCs."""
+
+    match_labels: dict[str, str] = {}
+
+
 class Spec(Object):
     """The specification of a StatefulSet."""
 
     replicas: int = 1
     service_name: str = ""
+    selector: Selector = Selector()
     pod_management_policy: str = "OrderedReady"
     ordinals: Ordinals = Ordinals()
     template: Template = Template()
     update_strategy: UpdateStrategy = UpdateStrategy()
-    volume_claim_templates: list[Template] = []
+    volume_claim_templates: list[ClaimTemplate] = []
     persistent_volume_claim_retention_policy: RetentionPolicy = RetentionPolicy()
 
 

@@ -27,11 +27,13 @@ KINDS = {
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
     "HorizontalPodAutoscaler": ("autoscaling/v2", "horizontalpodautoscalers"),
     "Job": ("batch/v1", "jobs"),
+    "PersistentVolume": ("v1", "persistentvolumes"),
     "PersistentVolumeClaim": ("v1", "persistentvolumeclaims"),
     "Pod": ("v1", "pods"),
     "Secret": ("v1", "secrets"),
     "Service": ("v1", "services"),
     "StatefulSet": ("apps/v1", "statefulsets"),
+    "VolumeSnapshot": ("snapshot.storage.k8s.io/v1", "volumesnapshots"),
 }
 """Maps each kind that is served to its ``apiVersion`` and to its plural name in URL paths."""
 
@@ -196,7 +198,7 @@ class KubernetesApi:
         if name is None:
             return Response(200, self._list(kind, namespace, request.query))
         try:
-            return Response(200, self.get(kind, namespace, name))
+            return Response(200, self.get(kind, namespace or "", name))
         except KeyError:
             resource = f"{plural}.{group}" if group else plural
             raise target.status(404, "NotFound", f'{resource} "{name}" not found') from None

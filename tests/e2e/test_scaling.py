@@ -114,7 +114,7 @@ def test_a_rollback_and_the_pvcs(namespace: Namespace, release: Release) -> None
     pvc = "database-storage-db-couchdb-3"
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
-    assert f"delete these unused PVCs: {pvc}." in log
+    assert f"prune` for these unused PVCs: {pvc}." in log
 
     onto_old_pvc = release.upgrade("--set=couchdb.clusterSize=4")
     assert_failed(onto_old_pvc, f"old volumes: {pvc}")

@@ -121,7 +121,7 @@ def assert_the_hook_reports_the_drain(namespace: Namespace) -> None:
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
     last_line = namespace.wait_for_job("db-couchdiscover-before").message
-    assert "delete these unused PVCs: data-db-couchdb-3." in last_line
+    assert "prune` for these unused PVCs: data-db-couchdb-3." in last_line
 
 
 def install_again_on_the_old_volumes(

@@ -23,18 +23,20 @@ def draw() -> str:
     program = typer.main.get_command(app)
     assert isinstance(program, TyperGroup)
     commands = {name: command for name, command in program.commands.items() if name != "demo"}
+    volume = commands.pop("volume")
+    assert isinstance(volume, TyperGroup)
+    commands |= {f"volume\N{NO-BREAK SPACE}{name}": each for name, each in volume.commands.items()}
     # Rows are keyed by all their cells, because an option's meaning can differ between commands.
     groups = defaultdict[str, dict[tuple[str, str, str], list[str]]](dict)
     for name, command in commands.items():
-        for option in command.params:
-            assert isinstance(option, TyperOption)
+        for option in (each for each in command.params if isinstance(each, TyperOption)):
             cells = _usage(option), option.help or "", _default(option)
             groups[option.rich_help_panel or "Usual options"].setdefault(cells, []).append(name)
     text = ""
     for group, rows in groups.items():
         text += f"\n## {group}\n\n{HEAD}"
         for (usage, meaning, default), names in rows.items():
-            used_by = "all" if len(names) == len(commands) else " ".join(names)
+            used_by = "all" if len(names) == len(commands) else ", ".join(names)
             text += f"| {usage} | {used_by} | {meaning} | {default} |\n"
     return f"{text}\n"
 

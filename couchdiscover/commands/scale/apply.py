@@ -1,4 +1,4 @@
-"""Sets a StatefulSet's replicas, the only change that couchdiscover makes in Kubernetes."""
+"""Sets a StatefulSet's replicas, the only change that ``scale`` makes in Kubernetes."""
 
 from couchdiscover.commands.scale.plan import changed_meanwhile
 from couchdiscover.commands.scale.steps import Change, SetReplicas

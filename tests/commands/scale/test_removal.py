@@ -124,7 +124,7 @@ def test_pods_that_need_no_drain(
     prepare(sandbox)
     ended = run(sandbox, *BEFORE)
     ended.expect(0, steps=steps)
-    assert ("delete these unused PVCs: data-couchdb-3" in ended.last_line) == names_claim
+    assert ("prune` for these unused PVCs: data-couchdb-3" in ended.last_line) == names_claim
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
     assert_ready(sandbox)

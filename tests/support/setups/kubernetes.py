@@ -37,6 +37,8 @@ class KubernetesApi(kubernetes.KubernetesApi):
         self.allow("*", "*")
         self.controllers: dict[tuple[str, str], Callable[[int], None]] = {}
         """The function that scales each StatefulSet, by namespace and name."""
+        self.extension: Callable[[Request], Response | None] = lambda _: None
+        """Gets each request first, and can answer it (``storage.py``)."""
 
     def allow(
         self,
@@ -98,6 +100,8 @@ class KubernetesApi(kubernetes.KubernetesApi):
     def respond(self, request: Request) -> Response:
         """Returns the requested object. Raises StatusError."""
         self._user(request)
+        if response := self.extension(request):
+            return response
         if request.method == "PATCH" and (path := _SCALE.fullmatch(request.path)):
             return self._scale(request, *path.groups())
         if request.method == "POST" and (path := _CREATE.fullmatch(request.path)):

@@ -1,0 +1,166 @@
+"""What Kubernetes has for one StatefulSet, and the notes that ``volume`` leaves there. No I/O.
+
+Two kinds of notes are annotations:
+
+* On a volume, ``KEPT`` says which command has taken it from its pod, and when.
+* On the StatefulSet, a ``Task`` says which PVCs a ``replace`` or ``restore`` set out to take away.
+  A new PVC has the same name as the old one, so without it, a repeated command could not tell them
+  apart, and would take the new volume away, too.
+"""
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime, timedelta
+
+import msgspec
+from msgspec import Struct
+
+from couchdiscover.errors import InvalidConfig
+from couchdiscover.kube.objects import Pvc
+from couchdiscover.kube.statefulset import StatefulSet
+from couchdiscover.kube.storage import PersistentVolume, Pod
+
+KEPT = "couchdiscover/kept"
+"""The annotation of a kept volume, with a value such as "replace 2026-05-04T10:00:00Z"."""
+
+FORMER_PVC = "couchdiscover/former-pvc"
+"""The annotation by which a repeated ``attach`` finds the volume of a PVC that it has deleted."""
+
+RESTORE_TASK, REPLACE_TASK = "couchdiscover/restore", "couchdiscover/replace-"
+"""The annotations with a ``Task``. The second is followed by a pod's ordinal."""
+
+REPETITION = timedelta(hours=1)
+"""For how long after its end the same command counts as a repetition, and not as a new wish."""
+
+DATA_FOLDER, DATA_TEMPLATE = "/opt/couchdb/data", "data"
+"""Where the official image stores its data, and what our chart and examples call that volume."""
+
+
+class Task(Struct, frozen=True):
+    """A ``replace`` of one pod, or a ``restore``. The field names are the stored format."""
+
+    began: datetime
+    old: dict[str, str]
+    """The PVCs to take away: for each UID, the name of its volume, or "" if it had none."""
+    snapshots: tuple[str, ...] = ()
+    generation: int = 0
+    """For a restore, ``Inventory.stopped_generation``. It grows if the pods are started again."""
+    ended: datetime | None = None
+
+
+class Inventory(Struct, frozen=True):
+    """One reading of the StatefulSet, the pods and PVCs in its namespace, and all volumes."""
+
+    namespace: str
+    name: str
+    statefulset: StatefulSet | None
+    """None if it does not exist."""
+    pods: Mapping[str, Pod]
+    pvcs: Mapping[str, Pvc]
+    volumes: Mapping[str, PersistentVolume]
+    """Empty if we may not read them, which only ``list`` and ``prune --delete`` tolerate."""
+    now: datetime
+
+    def require_statefulset(self) -> StatefulSet:
+        """Returns the StatefulSet. Raises InvalidConfig if it does not exist."""
+        if self.statefulset is None:
+            raise InvalidConfig(
+                f"Cannot find StatefulSet {self.name} in namespace {self.namespace}. Check "
+                "--statefulset and --namespace."
+            )
+        return self.statefulset
+
+    @property
+    def replicas(self) -> int:
+        """The number of pods that should run."""
+        return self.statefulset.spec.replicas if self.statefulset else 0
+
+    @property
+    def stopped_generation(self) -> int:
+        """The generation that the StatefulSet has at 0 replicas, if nothing else changes first."""
+        generation = self.statefulset.metadata.generation if self.statefulset else 0
+        return generation + 1 if self.replicas else generation
+
+    def pod_at(self, position: int) -> str:
+        """Returns the name of the first pod for 0, that of the second for 1, and so on."""
+        start = self.statefulset.spec.ordinals.start if self.statefulset else 0
+        return f"{self.name}-{start + position}"
+
+    @property
+    def expected_pods(self) -> list[str]:
+        """The pods that should run."""
+        return [*map(self.pod_at, range(self.replicas))]
+
+    @property
+    def templates(self) -> list[str]:
+        """The names of the volumeClaimTemplates, as far as we can know them."""
+        if self.statefulset is None:
+            return [DATA_TEMPLATE]
+        return [each.metadata.name for each in self.statefulset.spec.volume_claim_templates]
+
+    def data_template(self, container: str | None) -> str:
+        """Returns the template for CouchDB's data. Raises InvalidConfig if that is unclear."""
+        if len(self.templates) == 1:
+            return self.templates[0]
+        statefulset = self.require_statefulset()
+        mounts = statefulset.volumes(statefulset.container(container))
+        above = [path for path in mounts if f"{DATA_FOLDER}/".startswith(f"{path.rstrip('/')}/")]
+        template = mounts[max(above, key=len)].pvc_template if above else DATA_TEMPLATE
+        if template not in self.templates:
+            raise InvalidConfig(
+                f"StatefulSet {self.name} has no volumeClaimTemplate for {DATA_FOLDER}, and none "
+                f"that is called {DATA_TEMPLATE}. Check --statefulset."
+            )
+        return template
+
+    def pod_of(self, pvc: str) -> str:
+        """Returns the pod that would use a PVC with this name, or "" if none of ours would."""
+        templates = "|".join(map(re.escape, self.templates))
+        found = re.fullmatch(rf"(?:{templates})-({re.escape(self.name)}-(?:0|[1-9]\d*))", pvc)
+        return found[1] if found else ""
+
+    @property
+    def own_pvcs(self) -> list[Pvc]:
+        """The StatefulSet's PVCs, whether or not their pods exist."""
+        return [pvc for name, pvc in self.pvcs.items() if self.pod_of(name)]
+
+    def pvc_with(self, volume: PersistentVolume) -> Pvc | None:
+        """Returns the PVC in our namespace that is bound to a volume, if there is one."""
+        pvc = self.pvcs.get(volume.spec.claim_ref.name)
+        return pvc if pvc and pvc.metadata.uid == volume.spec.claim_ref.uid else None
+
+    @property
+    def kept(self) -> dict[str, PersistentVolume]:
+        """The volumes that our pods have had, and that now have no PVC, by name."""
+        return {
+            name: volume
+            for name, volume in self.volumes.items()
+            if volume.spec.claim_ref.namespace == self.namespace
+            and self.pod_of(volume.spec.claim_ref.name)
+            and volume.status.phase != "Bound"
+            and self.pvc_with(volume) is None
+        }
+
+    def task(self, annotation: str) -> Task | None:
+        """Returns the task that the present command would repeat, if there is one."""
+        text = self.statefulset.metadata.annotations.get(annotation, "") if self.statefulset else ""
+        with suppress(msgspec.MsgspecError, TypeError):  # absent, or edited by hand
+            task = msgspec.json.decode(text, type=Task)
+            return task if task.ended is None or self.now - task.ended < REPETITION else None
+        return None
+
+
+def stamp(time: datetime) -> str:
+    """Formats a time in UTC as Kubernetes does."""
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def note_of(volume: PersistentVolume) -> str:
+    """Returns a volume's annotation ``KEPT``, or ""."""
+    return volume.metadata.annotations.get(KEPT, "")
+
+
+def keeper_of(volume: PersistentVolume) -> str:
+    """Returns the command that has kept a volume, such as "replace", or ""."""
+    return note_of(volume).partition(" ")[0]

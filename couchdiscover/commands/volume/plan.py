@@ -1,0 +1,532 @@
+"""Decides which steps each ``volume`` command takes, or raises the error that refuses it. No I/O.
+
+Every plan follows the same order: keep a volume, and only then delete its PVC. It leaves out what
+is done already, so that a repeated command continues where the last one was stopped.
+"""
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+import msgspec
+from msgspec import Struct
+
+from couchdiscover.commands.volume import steps
+from couchdiscover.commands.volume.inventory import (
+    FORMER_PVC,
+    REPLACE_TASK,
+    RESTORE_TASK,
+    Inventory,
+    Task,
+    keeper_of,
+    note_of,
+    stamp,
+)
+from couchdiscover.commands.volume.steps import VolumeStep
+from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
+from couchdiscover.kube.objects import ClaimTemplate, Json, Pvc
+from couchdiscover.kube.statefulset import OWN_LABEL
+from couchdiscover.kube.storage import PersistentVolume, Snapshot
+from couchdiscover.output.listing import join_names
+from couchdiscover.output.report import VolumeReport
+from couchdiscover.settings import Settings
+
+
+class Plan(Struct, frozen=True):
+    """What a command will do."""
+
+    steps: Sequence[VolumeStep]
+    kept: Sequence[str] = ()
+    """The volumes that ``attach`` needs to undo it."""
+    tasks: Mapping[str, Task] = {}
+    """The tasks that it begins or continues, by annotation."""
+    pods: Sequence[str] = ()
+    """The pods whose volumes it changes."""
+
+
+# --- list and prune ---
+
+
+def report_volumes(inventory: Inventory, drained: Collection[str]) -> list[VolumeReport]:
+    """Returns the rows of ``volume list``. ``drained`` is as for ``plan_prune``."""
+    rows = []
+    for pvc in inventory.own_pvcs:
+        name = pvc.metadata.name
+        pod = inventory.pod_of(name)
+        if pod in inventory.expected_pods or pod in inventory.pods:
+            need = "yes", "its pod uses it"
+        elif inventory.replicas == 0:
+            need = "yes", "the cluster is stopped"
+        elif pvc.metadata.uid in drained:
+            need = "no", "its pod was drained"
+        else:
+            need = "unknown", "no drain was recorded"
+        volume, size = pvc.spec.volume_name or None, pvc.status.capacity.get("storage")
+        rows.append(VolumeReport(pod, name, volume, size, *need))
+    for name, kept in inventory.kept.items():
+        note = note_of(kept)
+        need = "no" if keeper_of(kept) == "prune" else "unknown", f"kept by {note or 'Kubernetes'}"
+        if not kept.is_retained:
+            need = "no", "being destroyed"
+        pod, size = inventory.pod_of(kept.spec.claim_ref.name), kept.spec.capacity.get("storage")
+        rows.append(VolumeReport(pod, None, name, size, *need))
+    return sorted(rows, key=lambda row: (len(row.pod), row.pod, row.pvc is None, row.reason))
+
+
+def spare_pvcs(inventory: Inventory) -> list[Pvc]:
+    """Returns the PVCs of the pods that a scale-down has removed. A stopped cluster has none."""
+    taken = {*inventory.expected_pods, *inventory.pods}
+    pvcs = inventory.own_pvcs if inventory.replicas else []
+    return [pvc for pvc in pvcs if inventory.pod_of(pvc.metadata.name) not in taken]
+
+
+def plan_prune(inventory: Inventory, settings: Settings, drained: Collection[str]) -> Plan:
+    """Plans ``prune``. ``drained`` are the UIDs of the PVCs for which the nodes have evidence."""
+    if settings.names:
+        return Plan([_destroy(inventory, volume) for volume in _named_kept(inventory, settings)])
+    pvcs = [pvc for pvc in spare_pvcs(inventory) if pvc.metadata.uid in drained]
+    keeps = _keep(inventory, pvcs, f"prune {stamp(inventory.now)}")
+    removal: list[VolumeStep] = [*keeps, *_delete(inventory, pvcs)]
+    if not settings.delete:
+        return Plan(removal, kept=[step.volume for step in keeps])
+    # A volume is first kept as usual, so that a run which is stopped can be repeated or undone.
+    volumes = [inventory.volumes[step.volume] for step in keeps]
+    volumes += [v for v in inventory.kept.values() if keeper_of(v) == "prune" and v.is_retained]
+    return Plan([*removal, *(_destroy(inventory, volume) for volume in volumes)])
+
+
+def _named_kept(inventory: Inventory, settings: Settings) -> list[PersistentVolume]:
+    """Returns the kept volumes that the user has named, without those that are gone already."""
+    present = [
+        name for name in settings.names if name in inventory.volumes or name in inventory.pvcs
+    ]
+    if others := [name for name in present if name not in inventory.kept]:
+        raise Unsafe(
+            f"These are not kept volumes of StatefulSet {inventory.name}: {join_names(others)}. "
+            "Name only volumes that `couchdiscover volume list` shows without a PVC."
+        )
+    return [inventory.kept[name] for name in present]
+
+
+def _destroy(inventory: Inventory, volume: PersistentVolume) -> steps.DestroyVolume:
+    owner = volume.spec.claim_ref
+    if not owner.uid:  # Kubernetes would ignore the policy, and give the volume to the next PVC
+        raise Unsafe(
+            f"Volume {volume.metadata.name} is reserved for PVC {owner.name}. Finish the "
+            "`couchdiscover volume attach` that has reserved it."
+        )
+    return steps.DestroyVolume(inventory.pod_of(owner.name), volume.metadata.name, owner.uid)
+
+
+# --- replace ---
+
+
+def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
+    """Plans ``replace``. The StatefulSet creates the new PVCs, when it creates the pods again."""
+    inventory.require_statefulset()
+    templates = _replaced_templates(inventory, settings)
+    tasks, keeps, old_pvcs = dict[str, Task](), list[VolumeStep](), list[Pvc]()
+    for pod in settings.names:
+        names = [f"{template}-{pod}" for template in templates]
+        pvcs = [inventory.pvcs[name] for name in names if name in inventory.pvcs]
+        annotation = REPLACE_TASK + pod.rpartition("-")[2]
+        earlier = inventory.task(annotation)
+        if inventory.pod_of(names[0]) != pod or not (pvcs or earlier):
+            raise InvalidConfig(
+                f"StatefulSet {inventory.name} has no pod {pod} with a PVC. Run `couchdiscover "
+                "volume list` to see its pods."
+            )
+        task = tasks[annotation] = earlier or Task(inventory.now, _volumes_by_uid(pvcs))
+        remaining = [pvc for pvc in pvcs if pvc.metadata.uid in task.old]
+        keeps += _keep(inventory, remaining, f"replace {stamp(task.began)}")
+        old_pvcs += remaining
+    changes = [*keeps, *_delete(inventory, old_pvcs), *_delete_pods(inventory, old_pvcs)]
+    pods = [*dict.fromkeys(inventory.pod_of(pvc.metadata.name) for pvc in old_pvcs)]
+    return Plan([*write_tasks(inventory, tasks), *changes], _kept_by(inventory, tasks), tasks, pods)
+
+
+def _replaced_templates(inventory: Inventory, settings: Settings) -> list[str]:
+    """Returns the template for the data, and the one for view indexes if they are separate.
+
+    CouchDB keeps an index that is newer than its data, so that views would silently lack documents.
+    """
+    data, index = inventory.data_template(settings.container), settings.index_template
+    if index == "none" or (index is None and inventory.templates == [data]):
+        return [data]
+    if index is None or index == data or index not in inventory.templates:
+        raise InvalidConfig(
+            f"StatefulSet {inventory.name} has these volumeClaimTemplates: "
+            f"{join_names(inventory.templates)}. Old view indexes must not stay, so set "
+            f"--index-template to the one with the indexes, or to `none` if they are in {data}."
+        )
+    return [data, index]
+
+
+# --- restore ---
+
+
+def plan_restore(
+    inventory: Inventory, settings: Settings, snapshots: Mapping[str, Snapshot | None]
+) -> Plan:
+    """Plans ``restore``. ``snapshots`` has an entry for each name, None if it does not exist."""
+    templates = _replaced_templates(inventory, settings)
+    creations = [
+        _create_from_snapshot(inventory, settings, templates[0], position, snapshots[name])
+        for position, name in enumerate(settings.names)
+    ]
+    sources = {step.pvc: step.source for step in creations}
+    # This includes pods that were added after the backup, which could repeat newer deletions.
+    present = [
+        pvc
+        for pvc in inventory.own_pvcs
+        if pvc.metadata.name.removesuffix(f"-{inventory.pod_of(pvc.metadata.name)}") in templates
+    ]
+    task = _earlier_restore(inventory, settings) or Task(
+        inventory.now, _volumes_by_uid(present), settings.names, inventory.stopped_generation
+    )
+    is_old = task.old if inventory.statefulset else ()
+    restored = {
+        pvc.metadata.name
+        for pvc in present
+        if pvc.metadata.uid not in is_old
+        and pvc.snapshot == sources.get(pvc.metadata.name)
+        and not pvc.metadata.deletion_timestamp
+    }
+    old_pvcs = [pvc for pvc in present if pvc.metadata.name not in restored]
+    pods = [step.pod for step in creations]
+    creations = [step for step in creations if step.pvc not in restored]
+    if inventory.statefulset is None:
+        if old_pvcs:
+            raise _occupied(inventory, old_pvcs[0])
+        return Plan(creations, pods=pods)
+    tasks = {RESTORE_TASK: task}
+    changes: list[VolumeStep] = [
+        *write_tasks(inventory, tasks, forget_others=True),
+        *_keep(inventory, old_pvcs, f"restore {stamp(task.began)}"),
+        *_stop(inventory, present, restored),
+        *_delete(inventory, old_pvcs),
+        *creations,
+    ]
+    return Plan(changes, _kept_by(inventory, tasks), tasks, pods)
+
+
+def _earlier_restore(inventory: Inventory, settings: Settings) -> Task | None:
+    """Returns the restore that this one continues, provided that no pod has started since.
+
+    If one has, an unfinished restore begins anew, and one that has just ended raises Incomplete.
+    """
+    task = inventory.task(RESTORE_TASK)
+    if task is None or task.snapshots != settings.names:
+        return None
+    if task.generation == inventory.stopped_generation:
+        return task
+    if task.ended:
+        raise Incomplete(
+            f"These snapshots were restored at {stamp(task.ended)}, and pods may have used the new "
+            f"volumes since. To restore them again, first {forget(inventory, RESTORE_TASK)}."
+        )
+    return None
+
+
+def _create_from_snapshot(
+    inventory: Inventory, settings: Settings, template: str, position: int, found: Snapshot | None
+) -> steps.CreatePvc:
+    name, pod = settings.names[position], inventory.pod_at(position)
+    if found is None or found.metadata.deletion_timestamp:
+        raise InvalidConfig(
+            f"Cannot find VolumeSnapshot {name} in namespace {inventory.namespace}. Check the "
+            "names with `kubectl get volumesnapshot`."
+        )
+    if not found.status.ready_to_use:
+        raise Incomplete(f"VolumeSnapshot {name} is not ready. Wait for it, or use another backup.")
+    spec = {"accessModes": ["ReadWriteOnce"], **_template(inventory, template).spec}
+    for field in ("dataSourceRef", "selector", "volumeName"):
+        spec.pop(field, None)
+    spec["dataSource"] = {
+        "apiGroup": "snapshot.storage.k8s.io",
+        "kind": "VolumeSnapshot",
+        "name": name,
+    }
+    if found.status.restore_size not in ("", "0"):
+        spec["resources"] = {"requests": {"storage": found.status.restore_size}}
+    elif "resources" not in spec:
+        raise Incomplete(
+            f"VolumeSnapshot {name} does not tell its size. Create the StatefulSet with 0 replicas "
+            "first, whose template then sets the size."
+        )
+    if settings.storage_class:
+        spec["storageClassName"] = settings.storage_class
+    return _create(inventory, f"{template}-{pod}", name, spec)
+
+
+# --- attach ---
+
+
+class _Attachment(Struct, frozen=True):
+    """A volume that the user has named, and where it goes."""
+
+    volume: PersistentVolume
+    pvc: str
+    """The name of the StatefulSet's PVC that gets it."""
+    former: Pvc | None
+    """The PVC under another name that has it now."""
+    displaced: Pvc | None
+    """The PVC that has the wanted name now, and has to make room."""
+
+
+def plan_attach(inventory: Inventory, settings: Settings) -> Plan:
+    """Plans ``attach``."""
+    wanted = [_attachment(inventory, settings, at) for at in range(len(settings.names))]
+    _require_whole_set(inventory, wanted)
+    displaced = [each.displaced for each in wanted if each.displaced]
+    formers = [each.former for each in wanted if each.former]
+    deletions = _delete(inventory, formers)
+    volumes = {each.volume.metadata.name for each in wanted}
+    others = [pvc for pvc in displaced if pvc.spec.volume_name not in volumes]
+    keeps = _keep(inventory, others, f"attach {stamp(inventory.now)}")
+    pending = [each for each in wanted if each.displaced or not _is_attached(inventory, each)]
+    stops = _needs_stop(inventory, pending)
+    changes = [
+        *(write_tasks(inventory, {}, forget_others=True) if pending else ()),
+        *keeps,
+        *(_stop(inventory, displaced) if stops else ()),
+        *(_reserve(inventory, each) for each in pending),
+        *_delete(inventory, displaced),
+        *(() if stops else _delete_pods(inventory, displaced)),
+        *(_create_for_volume(inventory, each) for each in pending),
+        *deletions,
+    ]
+    all_pods = [*dict.fromkeys(inventory.pod_of(each.pvc) for each in wanted)]
+    return Plan(changes, kept=[step.volume for step in keeps], pods=all_pods)
+
+
+def _needs_stop(inventory: Inventory, pending: Sequence[_Attachment]) -> bool:
+    """Whether all pods must stop, because the cluster as a whole goes back to other data.
+
+    A pod that still ran on its volume would pass that data on to those that have got theirs.
+    """
+    pods = {inventory.pod_of(each.pvc) for each in pending if each.displaced}
+    undoes_restore = any(keeper_of(each.volume) == "restore" for each in pending)
+    return undoes_restore or len(pods) > 1 or (bool(pods) and inventory.replicas <= 1)
+
+
+def _attachment(inventory: Inventory, settings: Settings, position: int) -> _Attachment:
+    """Finds the volume for one argument, and the PVC that gets it."""
+    name = settings.names[position]
+    volume = _find_volume(inventory, name)
+    owner, holder = volume.spec.claim_ref, inventory.pvc_with(volume)
+    if volume.status.phase == "Bound" and owner.namespace != inventory.namespace:
+        raise Unsafe(
+            f"Volume {volume.metadata.name} belongs to PVC {owner.name} in namespace "
+            f"{owner.namespace}. Name a volume of this namespace, or one without a PVC."
+        )
+    if volume.metadata.deletion_timestamp or not (holder or volume.is_retained):
+        raise Unsafe(f"Volume {volume.metadata.name} is being destroyed. Restore a backup instead.")
+    by_position = f"{inventory.data_template(settings.container)}-{inventory.pod_at(position)}"
+    target = owner.name if inventory.pod_of(owner.name) else by_position
+    displaced = inventory.pvcs.get(target)
+    if displaced and _will_have(displaced, volume):
+        displaced = None
+    # Only a volume that returns to its own pod may push another one aside.
+    if displaced and (owner.namespace, owner.name) != (inventory.namespace, target):
+        raise _occupied(inventory, displaced)
+    former = inventory.pvcs.get(name, holder)
+    if former and former.metadata.name == target:
+        former = None
+    return _Attachment(volume, target, former, displaced)
+
+
+def _will_have(pvc: Pvc, volume: PersistentVolume) -> bool:
+    """Whether a PVC asks for this volume, and is neither being deleted nor has lost it."""
+    is_usable = not pvc.metadata.deletion_timestamp and pvc.status.phase != "Lost"
+    return is_usable and pvc.spec.volume_name == volume.metadata.name
+
+
+def _find_volume(inventory: Inventory, name: str) -> PersistentVolume:
+    """Returns the volume with this name, or that of the PVC which has or had this name."""
+    if pvc := inventory.pvcs.get(name):
+        found = _volumes_of(inventory, [pvc])
+    elif name in inventory.volumes:
+        found = [inventory.volumes[name]]
+    else:
+        found = [
+            volume
+            for volume in inventory.volumes.values()
+            if volume.metadata.annotations.get(FORMER_PVC) == f"{inventory.namespace}/{name}"
+            and inventory.pod_of(volume.spec.claim_ref.name)
+        ]
+    if len(found) != 1:
+        raise InvalidConfig(
+            f"{name} is neither a volume, nor a PVC with a volume in namespace "
+            f"{inventory.namespace}. Check the names with `kubectl get pv,pvc`."
+        )
+    return found[0]
+
+
+def _require_whole_set(inventory: Inventory, wanted: Sequence[_Attachment]) -> None:
+    """Refuses volumes that compete for a pod, or only some of those from before a restore."""
+    targets = [each.pvc for each in wanted]
+    names = [*targets, *(each.volume.metadata.name for each in wanted)]
+    if repeated := [name for name in names if names.count(name) > 1]:
+        raise InvalidConfig(f"Two of the names lead to {repeated[0]}. Remove one of them.")
+    restores = {note_of(each.volume) for each in wanted if keeper_of(each.volume) == "restore"}
+    siblings = (volume for volume in inventory.kept.values() if note_of(volume) in restores)
+    if missing := [v.metadata.name for v in siblings if v.spec.claim_ref.name not in targets]:
+        raise Unsafe(
+            "The volumes from before a restore must return together, or the cluster would mix old "
+            f"and new data. Add these: {join_names(missing, ' ', shown=len(missing))}."
+        )
+
+
+def _is_attached(inventory: Inventory, attachment: _Attachment) -> bool:
+    holder = inventory.pvc_with(attachment.volume)
+    return bool(
+        holder and holder.metadata.name == attachment.pvc and holder.status.phase == "Bound"
+    )
+
+
+def _reserve(inventory: Inventory, each: _Attachment) -> steps.ReserveVolume:
+    holder = inventory.pvc_with(each.volume)
+    # A repeated run must not free the volume again, because its new PVC would then count as lost.
+    is_new_owner = holder and holder.metadata.name == each.pvc and holder is not each.displaced
+    return steps.ReserveVolume(
+        inventory.pod_of(each.pvc),
+        each.volume.metadata.name,
+        each.pvc,
+        owner_uid="" if is_new_owner else each.volume.spec.claim_ref.uid,
+        former_pvc=f"{inventory.namespace}/{each.former.metadata.name}" if each.former else None,
+    )
+
+
+def _create_for_volume(inventory: Inventory, each: _Attachment) -> steps.CreatePvc:
+    name, volume = each.volume.metadata.name, each.volume.spec
+    spec = {
+        "volumeName": name,
+        "accessModes": volume.access_modes,
+        "storageClassName": volume.storage_class_name,
+        "volumeAttributesClassName": volume.volume_attributes_class_name,
+        "volumeMode": volume.volume_mode,
+        "resources": {"requests": volume.capacity},
+    }
+    return _create(inventory, each.pvc, name, spec)
+
+
+# --- shared by the commands ---
+
+
+def write_tasks(
+    inventory: Inventory, tasks: Mapping[str, Task], *, forget_others: bool = False
+) -> list[steps.WriteTasks]:
+    """Returns the step that stores tasks on the StatefulSet, unless they are there already."""
+    present = inventory.statefulset.metadata.annotations if inventory.statefulset else {}
+    ours = re.compile(rf"{RESTORE_TASK}|{REPLACE_TASK}\d+")
+    wanted: dict[str, str | None] = dict.fromkeys(
+        filter(ours.fullmatch, present if forget_others else ())
+    )
+    wanted |= {key: msgspec.json.encode(task).decode() for key, task in tasks.items()}
+    changes = tuple((key, text) for key, text in wanted.items() if present.get(key) != text)
+    return [steps.WriteTasks("", inventory.name, changes)] if changes else []
+
+
+def forget(inventory: Inventory, annotation: str) -> str:
+    """Returns the advice after which the next command no longer counts as a repetition."""
+    return f"run `kubectl annotate -n {inventory.namespace} sts {inventory.name} {annotation}-`"
+
+
+def _volumes_of(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[PersistentVolume]:
+    """Returns the volumes that these PVCs name, as far as they exist."""
+    return [volume for pvc in pvcs if (volume := inventory.volumes.get(pvc.spec.volume_name))]
+
+
+def _volumes_by_uid(pvcs: Iterable[Pvc]) -> dict[str, str]:
+    return {pvc.metadata.uid: pvc.spec.volume_name for pvc in pvcs}
+
+
+def _kept_by(inventory: Inventory, tasks: Mapping[str, Task]) -> list[str]:
+    return [
+        name for task in tasks.values() for name in task.old.values() if name in inventory.volumes
+    ]
+
+
+def _keep(inventory: Inventory, pvcs: Iterable[Pvc], note: str) -> list[steps.KeepVolume]:
+    """Returns the steps that keep the volumes of these PVCs.
+
+    That also protects their snapshots, which some storage systems delete together with a volume
+    (longhorn/longhorn#4083).
+    """
+    return [
+        steps.KeepVolume(inventory.pod_of(volume.spec.claim_ref.name), volume.metadata.name, note)
+        for pvc in pvcs
+        for volume in _volumes_of(inventory, [pvc])
+        if inventory.pvc_with(volume) is pvc
+    ]
+
+
+def _delete(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[steps.DeletePvc]:
+    """Returns the steps that delete PVCs. Raises Unsafe if any pod but their own uses one."""
+    deletions = []
+    for pvc in pvcs:
+        name = pvc.metadata.name
+        own = inventory.pod_of(name) if inventory.statefulset else ""
+        if users := [
+            user for user, pod in inventory.pods.items() if name in pod.pvcs and user != own
+        ]:
+            raise Unsafe(
+                f"Pod {users[0]} still uses PVC {name}, and two nodes on one volume would destroy "
+                "its files. Remove that pod, and run the command again."
+            )
+        deletions.append(steps.DeletePvc(own, name, pvc.metadata.uid))
+    return deletions
+
+
+def _delete_pods(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[steps.DeletePod]:
+    names = dict.fromkeys(inventory.pod_of(pvc.metadata.name) for pvc in pvcs)
+    return [
+        steps.DeletePod(n, inventory.pods[n].metadata.uid) for n in names if n in inventory.pods
+    ]
+
+
+def _stop(
+    inventory: Inventory, replaced: Collection[Pvc], spared: Collection[str] = ()
+) -> list[steps.StopPods]:
+    """Returns the step that stops all pods, unless they are gone.
+
+    Raises Unsafe if Kubernetes would then delete a PVC whose volume we have not kept: one that is
+    not ``replaced``, or whose name is in ``spared``.
+    """
+    statefulset = inventory.statefulset
+    if statefulset is None or not (inventory.replicas or statefulset.created_count):
+        return []
+    if statefulset.deletes_pvcs and (spared or any(p not in replaced for p in inventory.own_pvcs)):
+        raise Unsafe(
+            "The pods have to stop, and Kubernetes would then delete PVCs that should stay. Set "
+            "`whenScaled: Retain` in the StatefulSet's persistentVolumeClaimRetentionPolicy first."
+        )
+    return [steps.StopPods("", inventory.name)]
+
+
+def _template(inventory: Inventory, name: str) -> ClaimTemplate:
+    templates = inventory.statefulset.spec.volume_claim_templates if inventory.statefulset else ()
+    return next((each for each in templates if each.metadata.name == name), ClaimTemplate())
+
+
+def _create(inventory: Inventory, name: str, source: str, spec: Json) -> steps.CreatePvc:
+    """Returns the step that creates a PVC, with the labels that the StatefulSet would give it."""
+    pod = inventory.pod_of(name)
+    template = _template(inventory, name.removesuffix(f"-{pod}")).metadata
+    selector = inventory.statefulset.spec.selector.match_labels if inventory.statefulset else {}
+    labels = {**template.labels, **selector, OWN_LABEL: inventory.name}
+    metadata = {"name": name, "labels": labels, "annotations": template.annotations}
+    pvc = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
+    return steps.CreatePvc(pod, name, source, "dataSource" in spec, msgspec.json.encode(pvc))
+
+
+def _occupied(inventory: Inventory, pvc: Pvc) -> Unsafe:
+    """Returns the error for a PVC that is in the way, and that no plan takes away unasked."""
+    name = pvc.metadata.name
+    advice = "Check --statefulset and --namespace, or create the StatefulSet with 0 replicas first."
+    if inventory.statefulset:
+        advice = (
+            "If that is the right StatefulSet, scale it to 0, and run `couchdiscover volume "
+            f"replace {inventory.pod_of(name)} --accept-data-loss` first."
+        )
+    return Unsafe(f"PVC {name} exists already, and could have data. {advice}")

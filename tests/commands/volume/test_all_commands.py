@@ -1,0 +1,234 @@
+"""What the ``volume`` commands have in common: they ask first, and survive being killed."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import count
+from unittest.mock import patch
+
+import pytest
+
+from couchdiscover_sandbox.http import Answer, Request, Response
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.running.runs import run
+from tests.support.running.scheduler import Killed
+from tests.support.setups.nodes import Make, has_equal_copies
+from tests.support.setups.storage import PV, PVC, Storage
+from tests.support.setups.volumes import (
+    PODS,
+    SNAPSHOTS,
+    ids_in,
+    scaled_down,
+    volume,
+    with_backup,
+    with_storage,
+)
+
+
+@dataclass(frozen=True)
+class Case:
+    """A cluster, and the command to run on it."""
+
+    storage: Storage
+    words: tuple[str, ...]
+
+
+def replacing(make: Make) -> Case:
+    return Case(with_storage(make), ("replace", PODS[1]))
+
+
+def undoing_replace(make: Make) -> Case:
+    storage = with_storage(make)
+    old = storage.volume_of(PODS[1])
+    volume(storage, "replace", PODS[1]).expect(0)
+    return Case(storage, ("attach", old))
+
+
+def restoring(make: Make) -> Case:
+    return Case(with_backup(make), ("restore", *SNAPSHOTS))
+
+
+def undoing_restore(make: Make) -> Case:
+    storage = with_backup(make)
+    old = [*map(storage.volume_of, PODS)]
+    volume(storage, "restore", *SNAPSHOTS).expect(0)
+    storage.settle(replicas=3)
+    return Case(storage, ("attach", *old))
+
+
+def renaming(make: Make) -> Case:
+    storage = with_storage(make)
+    storage.settle(replicas=0)
+    return Case(storage, ("attach", *storage.names(PVC), "-s", "new"))
+
+
+def pruning(make: Make) -> Case:
+    return Case(scaled_down(make), ("prune",))
+
+
+def destroying(make: Make) -> Case:
+    return Case(scaled_down(make), ("prune", "--delete"))
+
+
+Setup = Callable[[Make], Case]
+SETUPS = [replacing, undoing_replace, restoring, undoing_restore, renaming, pruning, destroying]
+each_case = pytest.mark.parametrize("setup", SETUPS)
+
+
+def outcome(case: Case) -> object:
+    """Returns which volumes exist and who has them, and what clients read once the pods run."""
+    storage, documents = case.storage, None
+    pvcs = {
+        pvc["metadata"]["name"]: pvc["spec"]["volumeName"] for pvc in storage.sandbox.api.find(PVC)
+    }
+    volumes = storage.names(PV), storage.destroyed, storage.sandbox.replicas
+    if "new" not in case.words:
+        storage.settle(replicas=3)
+        storage.sandbox.network.skip(60)
+        documents = ids_in(storage), has_equal_copies(storage.sandbox, "orders")
+    return pvcs, volumes, documents
+
+
+def is_killed(case: Case, number: int, counts: Callable[[Request], bool]) -> bool:
+    """Runs the command, and kills it after a request has taken effect, unless it ends before."""
+    seen = 0
+
+    def kill(_pod: str, request: Request, proceed: Proceed) -> Answer:
+        nonlocal seen
+        if seen <= number:
+            answer, seen = proceed(), seen + counts(request)
+        if seen > number:
+            raise Killed
+        return answer
+
+    case.storage.sandbox.intercept = kill
+    try:
+        volume(case.storage, *case.words).expect(0)
+    except Killed:
+        return True
+    finally:
+        case.storage.sandbox.intercept = None
+    return False
+
+
+def is_change(request: Request) -> bool:
+    is_rehearsal = "dryRun" in request.query or b'"All"' in request.body
+    return request.path.startswith("/api") and request.is_write and not is_rehearsal
+
+
+@each_case
+@pytest.mark.parametrize(
+    ("counts", "waits"),
+    [
+        pytest.param(is_change, True, id="writes, repeated later"),
+        pytest.param(
+            lambda _: True, False, id="requests, repeated at once", marks=pytest.mark.slow
+        ),
+    ],
+)
+def test_a_killed_command_ends_the_same_way_when_it_is_repeated(
+    make_sandbox: Make, setup: Setup, counts: Callable[[Request], bool], waits: bool
+) -> None:
+    outcomes = []
+    for number in count():
+        case = setup(make_sandbox)
+        was_killed = is_killed(case, number, counts)
+        if waits:
+            case.storage.settle()
+        volume(case.storage, *case.words).expect(0)
+        outcomes.append(outcome(case))
+        case.storage.sandbox.close()
+        if not was_killed:
+            break
+    assert len(outcomes) > 2
+    assert outcomes == [outcomes[-1]] * len(outcomes)
+
+
+@each_case
+def test_lost_responses_and_failures_change_nothing_in_the_result(
+    make_sandbox: Make, setup: Setup
+) -> None:
+    plain, troubled, numbers = setup(make_sandbox), setup(make_sandbox), count()
+
+    def lose_response(_pod: str, request: Request, proceed: Proceed) -> Answer:
+        answer = proceed()
+        is_lost = is_change(request) or (request.path.startswith("/api") and next(numbers) % 9 == 8)
+        return Response(503, {}) if is_lost else answer
+
+    troubled.storage.sandbox.intercept = lose_response
+    for case in (plain, troubled):
+        volume(case.storage, *case.words).expect(0)
+    assert outcome(troubled) == outcome(plain)
+
+
+@each_case
+def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox: Make, setup: Setup) -> None:
+    case = setup(make_sandbox)
+    requests = case.storage.sandbox.api.requests
+    requests.clear()
+    planned = volume(case.storage, *case.words, "--dry-run").expect(3, "default of context sandbox")
+    assert {request.method for request in requests} == {"GET"}
+    done = volume(case.storage, *case.words).expect(0).json["steps"]
+    kinds = [step["step"] for step in planned.json["steps"]]
+    assert kinds == [step["step"] for step in done][: len(kinds)]
+
+
+@each_case
+def test_each_missing_permission_shows_before_any_change(make_sandbox: Make, setup: Setup) -> None:
+    model, case = setup(make_sandbox), setup(make_sandbox)
+    model.storage.writes.clear()
+    volume(model.storage, *model.words).expect(0)
+    verbs = {"PATCH": "patch", "POST": "create", "DELETE": "delete"}
+    needed = {tuple(write.partition("/")[0].split()) for write in model.storage.writes}
+    api, before = case.storage.sandbox.api, ([*case.storage.writes], case.storage.sandbox.replicas)
+    for method, resource in needed:
+        api.forbid(verbs[method], resource)
+        volume(case.storage, *case.words).expect(5, f"cannot {verbs[method]} {resource}")
+        api.allow("*", "*")
+    assert len(needed) > 1
+    assert (case.storage.writes, case.storage.sandbox.replicas) == before
+
+
+@contextmanager
+def typing(text: str) -> Iterator[None]:
+    reading, writing = os.pipe()
+    os.write(writing, text.encode())
+    os.close(writing)
+    with os.fdopen(reading) as keyboard, patch("sys.stdin", keyboard):
+        yield
+
+
+@pytest.mark.parametrize(
+    ("answer", "code"), [("y\n", 0), ("YES\n", 0), ("\n", 3), ("no\n", 3), ("", 2)]
+)
+def test_it_shows_the_place_and_the_plan_and_asks(
+    make_sandbox: Make, answer: str, code: int
+) -> None:
+    storage = with_storage(make_sandbox)
+    with typing(answer):
+        result = run(storage.sandbox, "volume", "replace", PODS[1], "--log-level", "ERROR")
+    assert result.code == code
+    assert bool(storage.writes) == (code == 0)
+    shown = result.err.partition("Carry out this plan? [y/N]")[0]
+    assert "StatefulSet couchdb in namespace default of context sandbox" in shown
+    assert "  Delete PVC data-couchdb-1.\n" in shown
+
+
+def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox: Make) -> None:
+    storage = scaled_down(make_sandbox)
+    with patch("couchdiscover.commands.volume.command._confirm") as confirm:
+        confirm.side_effect = lambda *_, **__: storage.settle(replicas=4)
+        volume(storage, "prune", "--delete")
+    assert storage.writes == []
+    assert len(storage.names(PVC)) == 4
+
+
+def test_run_imports_none_of_this() -> None:
+    imports = "sys, couchdiscover.cli.main, couchdiscover.commands.run.command"
+    code = f"import {imports}; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert "couchdiscover.kube.client" in modules
+    assert not [name for name in modules if "commands.volume" in name or "kube.storage" in name]

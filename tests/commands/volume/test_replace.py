@@ -1,0 +1,187 @@
+"""``volume replace`` gives pods empty volumes, if that loses nothing or the user insists."""
+
+import json
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from couchdiscover_sandbox.http import Request
+from tests.support.running.runs import run
+from tests.support.setups.nodes import Make, create_database_on, has_equal_copies, intercept, put
+from tests.support.setups.storage import PV, PVC, Storage
+from tests.support.setups.volumes import PODS, ids_in, undo, volume, with_storage
+
+POD = PODS[1]
+
+
+def with_only_copy(make: Make) -> tuple[Storage, str]:
+    """Returns a cluster, and a database with one document that only ``POD`` stores."""
+    storage = with_storage(make)
+    database = create_database_on(storage.sandbox, {storage.sandbox.node(POD).name})
+    put(storage.sandbox, POD, f"/{database}/only", {})
+    return storage, database
+
+
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_a_pod_is_refilled_and_its_old_volume_is_kept(make_sandbox: Make, is_dead: bool) -> None:
+    storage = with_storage(make_sandbox)
+    old, documents = storage.volume_of(POD), ids_in(storage)
+    if is_dead:
+        storage.sandbox.stop(POD)
+
+    result = volume(storage, "replace", POD).expect(0, f"volume attach {old} -n default -s couchdb")
+
+    assert f"The other nodes have all ranges of {POD}." in result.err
+    assert "in namespace default of context sandbox:" in result.err
+    assert storage.volume_of(POD) != old
+    assert old in storage.disks
+    assert not storage.destroyed
+    assert has_equal_copies(storage.sandbox, "orders")
+    assert ids_in(storage, pod=POD) == documents
+
+
+def test_an_only_copy_needs_consent_and_attach_brings_it_back(make_sandbox: Make) -> None:
+    storage, database = with_only_copy(make_sandbox)
+
+    volume(storage, "replace", POD).expect(6, f"depend on {POD}: {database}", "--accept-data-loss")
+    assert storage.writes == []
+
+    result = volume(storage, "replace", POD, "--accept-data-loss").expect(0)
+    assert ids_in(storage, database) == set()
+    undo(storage, result).expect(0, f"These pods have the volumes now: {POD}.")
+    assert ids_in(storage, database) == {"only"}
+    assert not any("/scale" in request.path for request in storage.sandbox.api.requests)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "pods", "down"),
+    [(3, PODS[1:], []), (3, [POD], PODS[2:]), (2, [POD], []), (1, PODS[:1], []), (3, [POD], PODS)],
+)
+def test_anything_but_yes_is_refused(
+    make_sandbox: Make, nodes: int, pods: list[str], down: list[str]
+) -> None:
+    storage = with_storage(make_sandbox, nodes)
+    for pod in down:
+        storage.sandbox.stop(pod)
+    volume(storage, "replace", *pods).expect(6, "Nothing was changed", "--accept-data-loss")
+    assert storage.writes == []
+
+
+def test_all_pvcs_are_deleted_before_the_first_pod(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    documents = ids_in(storage)
+    volume(storage, "replace", *PODS[1:], "--accept-data-loss").expect(0)
+    deleted = [write.split()[1].partition("/")[0] for write in storage.writes if "DELETE" in write]
+    assert deleted == ["persistentvolumeclaims"] * 2 + ["pods"] * 2
+    assert has_equal_copies(storage.sandbox, "orders")
+    assert ids_in(storage) == documents
+
+
+def test_a_repetition_changes_nothing_until_an_hour_has_passed(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    volume(storage, "replace", POD).expect(0)
+    new, writes = storage.volume_of(POD), [*storage.writes]
+
+    repeated = volume(storage, "replace", POD).expect(0)
+
+    assert storage.writes == writes
+    assert "sts couchdb couchdiscover/replace-1-`" in repeated.json["warnings"][0]
+    statefulset = storage.get("StatefulSet", "couchdb") or {}
+    task = json.loads(statefulset["metadata"]["annotations"]["couchdiscover/replace-1"])
+    task["ended"] = (datetime.now(UTC) - timedelta(minutes=61)).isoformat()
+    notes = {"couchdiscover/replace-1": json.dumps(task)}
+    storage.edit("StatefulSet", "couchdb", {"metadata": {"annotations": notes}})
+    volume(storage, "replace", POD).expect(0, f"attach {new}")
+    assert storage.volume_of(POD) != new
+
+
+def test_after_an_undo_the_same_command_replaces_again(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(POD)
+    undo(storage, volume(storage, "replace", POD).expect(0)).expect(0)
+    assert storage.volume_of(POD) == old
+    volume(storage, "replace", POD).expect(0, f"attach {old}")
+    assert storage.volume_of(POD) != old
+
+
+def test_a_pvc_whose_volume_is_gone_is_replaced_once(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    storage.sandbox.stop(POD)
+    storage.sandbox.api.remove(PV, "", storage.volume_of(POD))
+    assert "undo" not in volume(storage, "replace", POD).expect(0).last_line
+    new = storage.volume_of(POD)
+    volume(storage, "replace", POD).expect(0)
+    assert storage.volume_of(POD) == new
+
+
+def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(POD)
+    storage.stuck.add(POD)
+    volume(storage, "replace", POD, "--timeout", "10s").expect(4, "machine is dead")
+    storage.stuck.clear()
+    volume(storage, "attach", old).expect(0)
+    assert storage.volume_of(POD) == old
+    assert not storage.destroyed
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_refill_in_the_pod_outlasts_the_timeout_unless_it_starts_again(
+    make_sandbox: Make, crashes: bool
+) -> None:
+    storage = with_storage(make_sandbox)
+    sandbox, began = storage.sandbox, storage.sandbox.network.now()
+
+    def refill(_pod: str, _request: Request) -> None:
+        minutes = int(sandbox.network.now() - began) // 60
+        if minutes < 3:
+            line = f"2026-05-04T10:00:00Z INFO    Refilling: {3 - minutes} databases left."
+            storage.inits[POD] = (minutes if crashes else 0, line)
+        elif storage.inits.pop(POD, None):
+            sandbox.start(POD)
+
+    intercept(sandbox, refill)
+    result = volume(storage, "replace", POD, "--timeout", "30s").expect(4 if crashes else 0)
+    assert f"{POD} says: Refilling: 2 databases left" in result.err
+
+
+def test_the_pvc_of_a_removed_pod_needs_consent_and_no_refill(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox, 4)
+    old = storage.volume_of("couchdb-3")
+    storage.settle(replicas=3)
+    volume(storage, "replace", "couchdb-3").expect(6, "it is not running")
+    volume(storage, "replace", "couchdb-3", "--accept-data-loss").expect(0, "will start with empty")
+    assert "data-couchdb-3" not in storage.names(PVC)
+    assert old in storage.disks
+
+
+@pytest.mark.parametrize("pod", ["couchdb-7", "other-1", "couchdb-01", "data-couchdb-1"])
+def test_an_unknown_pod_is_refused(make_sandbox: Make, pod: str) -> None:
+    storage = with_storage(make_sandbox)
+    volume(storage, "replace", POD, pod).expect(2, f"has no pod {pod}")
+    assert storage.writes == []
+
+
+def test_a_pvc_that_another_pod_uses_is_refused(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    storage.add_pod("backup", f"data-{POD}")
+    volume(storage, "replace", POD).expect(6, "Pod backup still uses")
+    assert storage.writes == []
+
+
+@pytest.mark.parametrize(("index", "stays"), [("views", ["logs"]), ("none", ["views", "logs"])])
+def test_separate_indexes_go_with_the_data(
+    make_sandbox: Make, index: str, stays: list[str]
+) -> None:
+    templates = ("data", "views", "logs")
+    storage = with_storage(make_sandbox, templates=templates)
+    old = {template: storage.volume_of(POD, template) for template in templates}
+    for wrong in ([], ["--index-template", "data"], ["--index-template", "view"]):
+        volume(storage, "replace", POD, *wrong).expect(2, "--index-template")
+
+    result = volume(storage, "replace", POD, "--index-template", index).expect(0)
+
+    assert [name for name in templates if storage.volume_of(POD, name) == old[name]] == stays
+    undo(storage, result).expect(0)
+    assert {template: storage.volume_of(POD, template) for template in templates} == old
+    run(storage.sandbox, "check", "--all-copies").expect(0)
