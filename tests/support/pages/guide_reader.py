@@ -25,14 +25,22 @@ fi
 """
 """Wraps kubectl. A command that contains FAILING fails, and AFTER_CREATING plays a controller."""
 
+COUCHDISCOVER = f"""#!/bin/sh
+[ "$1" = volume ] || exec {sys.executable} -P -m couchdiscover "$@"
+yes | {sys.executable} -P -m couchdiscover "$@" && ${{AFTER_CREATING:-true}} >&2
+"""
+"""Wraps couchdiscover for a reader who agrees to each plan of ``volume``."""
+
 
 def cluster_shell(namespace: Namespace) -> Shell:
     """Returns a shell in which kubectl, helm and couchdiscover use the namespace."""
     # Aliases, because `kill $!` would not reach the child of a function.
+    couchdiscover = namespace.folder / "couchdiscover.sh"
+    couchdiscover.write_text(COUCHDISCOVER)
     aliases = f"""
         alias kubectl='kubectl --namespace={namespace.name}'
         alias helm='{program()} --namespace={namespace.name}'
-        alias couchdiscover='{sys.executable} -P -m couchdiscover'
+        alias couchdiscover='sh {couchdiscover}'
     """
     ours = {"COUCHDISCOVER_NAMESPACE": namespace.name, "COUCHDISCOVER_VIA": "port-forward"}
     return Shell(Path.cwd(), os.environ | ours, aliases)

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
 from tests.support.manifests.helm import program
 from tests.support.pages.blocks import block_of
+from tests.support.pages.guide_reader import COUCHDISCOVER
 from tests.support.pages.shell import Shell
 
 
@@ -42,7 +42,8 @@ class Terminal(Shell):
     def install_helm_and_couchdiscover(self) -> None:
         """Puts both programs into PATH, and links our charts into the folder, as in a clone."""
         self.install(Path(program()))
-        self.install(Path(sys.executable).with_name("couchdiscover"))
+        (self._programs / "couchdiscover").write_text(COUCHDISCOVER)
+        (self._programs / "couchdiscover").chmod(0o755)
         (self.folder / "charts").symlink_to(ROOT / "charts")
 
     def follow(self, page: str, start: str, changes: Mapping[str, str] = {}) -> str:
