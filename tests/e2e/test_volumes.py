@@ -1,0 +1,128 @@
+"""Follows docs/how-to/volumes.md against the real controllers of PVCs and volumes.
+
+``volume restore`` is in ``test_restore.py``, and handing PVCs over is in ``test_migrations.py``.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.cluster.kubectl import Namespace
+from tests.support.manifests.helm import ClusterRelease
+from tests.support.pages.guide_reader import Reader
+
+PAGE = "docs/how-to/volumes.md"
+LIST, REPLACE = "couchdiscover volume list", "couchdiscover volume replace db-couchdb-1"
+PRUNE, PRUNE_ALL = (
+    "couchdiscover volume prune --statefulset",
+    "couchdiscover volume prune --delete --",
+)
+ATTACH, DESTROY = "couchdiscover volume attach", 'couchdiscover volume prune --delete "'
+REMOVE = "couchdiscover volume replace db-couchdb-3"
+DISK, RECREATE = "kubectl exec", "kubectl get storageclass"
+FIRST, POD, LAST = "db-couchdb-0", "db-couchdb-1", "db-couchdb-3"
+DOCUMENTS = 200
+
+
+def install_with_orders(namespace: Namespace, cluster: ClusterRelease, *values: str) -> None:
+    cluster.succeed(*cluster.installation(*values))
+    write(namespace, "/orders")
+
+
+def write(namespace: Namespace, database: str, options: str = "") -> None:
+    assert namespace.ask(FIRST, database + options, "PUT")["ok"]
+    namespace.ask(FIRST, f"{database}/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})
+
+
+def count(namespace: Namespace, database: str) -> int:
+    return len(namespace.ask(FIRST, f"{database}/_all_docs")["rows"])
+
+
+def volume_of(namespace: Namespace, pod: str) -> str:
+    return str(namespace.get("pvc", f"data-{pod}")["spec"]["volumeName"])
+
+
+def policy_of(namespace: Namespace, volume: str) -> str:
+    """Returns a volume's reclaim policy. One that is gone must have had the policy Delete."""
+    field = "--output=jsonpath={.spec.persistentVolumeReclaimPolicy}"
+    return namespace.kubectl("get", "pv", volume, "--ignore-not-found", field) or "Delete"
+
+
+@contextmanager
+def second_class(namespace: Namespace) -> Iterator[str]:
+    """Copies the default StorageClass. If it has no provisioner, each machine gives up a volume."""
+    name, default = namespace.name, namespace.get("storageclass")["items"][0]
+    namespace.kubectl(
+        "create", "--filename=-", text=json.dumps(default | {"metadata": {"name": name}})
+    )
+    free = (pv for pv in namespace.get("pv")["items"] if "claimRef" not in pv["spec"])
+    by_machine = {json.dumps(pv["spec"].get("nodeAffinity")): pv["metadata"]["name"] for pv in free}
+    for volume in by_machine.values():
+        namespace.kubectl(
+            "patch", "pv", volume, "-p", json.dumps({"spec": {"storageClassName": name}})
+        )
+    try:
+        yield name
+    finally:
+        namespace.kubectl("delete", "storageclass", name)
+
+
+@pytest.mark.runs(PAGE, LIST, REPLACE, ATTACH, DESTROY, DISK, RECREATE)
+def test_a_volume_is_replaced_brought_back_and_moved_to_another_class(
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
+) -> None:
+    install_with_orders(namespace, cluster)
+    write(namespace, "/single", "?n=1&q=3")
+    old = volume_of(namespace, POD)
+    assert "/opt/couchdb/data" in reader.follow(PAGE, DISK)
+    assert f"These databases depend on {POD}: single." in reader.fail(PAGE, REPLACE)
+
+    reader.replacements = {REPLACE: f"{REPLACE} --accept-data-loss"}
+    assert f"volume attach {old} " in reader.follow(PAGE, REPLACE)
+    reader.replacements = {}
+    assert namespace.count_own_documents(POD, "orders") == DOCUMENTS > count(namespace, "/single")
+    assert re.search(rf"{POD} +- +{old} .* kept by replace", reader.follow(PAGE, LIST))
+
+    reader.follow(PAGE, ATTACH, VOLUME=old)
+    assert volume_of(namespace, POD) == old
+    assert count(namespace, "/single") == DOCUMENTS
+
+    namespace.ask(FIRST, "/single", "DELETE")
+    with second_class(namespace) as name:
+        reader.follow(PAGE, RECREATE, CLASS=name, SIZE="12Gi")
+        assert f"The other nodes have all ranges of {POD}." in reader.follow(PAGE, REPLACE)
+    new = namespace.get("pvc", f"data-{POD}")["spec"]
+    assert (new["storageClassName"], new["resources"]["requests"]["storage"]) == (name, "12Gi")
+    assert namespace.count_own_documents(POD, "orders") == DOCUMENTS
+
+    assert "This only finishes the replacement" in reader.follow(PAGE, REPLACE)
+    assert volume_of(namespace, POD) == new["volumeName"]
+    assert policy_of(namespace, old) == "Retain"
+    reader.follow(PAGE, DESTROY, VOLUME=old)
+    assert policy_of(namespace, old) == "Delete"
+
+
+@pytest.mark.runs(PAGE, PRUNE, PRUNE_ALL, REMOVE)
+def test_only_a_pvc_that_the_drain_hook_has_emptied_is_pruned(
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
+) -> None:
+    install_with_orders(namespace, cluster, "replicas=4")
+    old = volume_of(namespace, LAST)
+    cluster.upgrade("replicas=3")
+    assert re.search(rf"data-{LAST} .* no: its pod was drained", reader.follow(PAGE, LIST))
+    assert f"volume attach {old} " in reader.follow(PAGE, PRUNE)
+    assert (len(namespace.get("pvc")["items"]), policy_of(namespace, old)) == (3, "Retain")
+    reader.follow(PAGE, PRUNE_ALL)
+    assert policy_of(namespace, old) == "Delete"
+
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    pvc = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec}
+    namespace.kubectl(
+        "create", "-f", "-", text=json.dumps(pvc | {"metadata": {"name": f"data-{LAST}"}})
+    )
+    assert "There is nothing to prune." in reader.follow(PAGE, PRUNE_ALL)
+    reader.follow(PAGE, REMOVE)
+    assert (len(namespace.get("pvc")["items"]), count(namespace, "/orders")) == (3, DOCUMENTS)
