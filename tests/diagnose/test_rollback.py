@@ -34,6 +34,7 @@ from tests.support.setups.nodes import (
 )
 from tests.support.setups.releases import real_releases
 from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.storage import Storage
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -55,7 +56,8 @@ GO_BACK = (
 TAKE_SNAPSHOTS = "kubectl create"
 RESTART_PODS = "kubectl get pvc"
 PREPARE_VOLUMES = "kubectl get pod"
-REPLACE_VOLUME = "couchdiscover check --statefulset db-couchdb --all-copies"
+REPLACE_VOLUME = "couchdiscover volume replace"
+REPLACE_ONE_OF_TWO = "couchdiscover check --statefulset db-couchdb --all-copies"
 
 Release = str | Path
 Ini = dict[str, dict[str, str]]
@@ -309,24 +311,23 @@ def follow(
     tests/e2e/test_upgrades.py runs the same blocks with the real Helm and kubectl.
     """
     block = block_of(ROOT / PAGE, start).replace("\\\n", "").replace("db-couchdb", "couchdb")
-    for command in block.replace("$POD", pod).split("&&"):
+    for command in block.replace("${POD:?}", pod).split("&&"):
         match shlex.split(command):
+            case ["couchdiscover", "volume", "replace", name, *_] if sandbox.is_real:
+                sandbox.stop(name)  # only simulated nodes can have PVCs
+                sandbox.lose_volume(name)
+                sandbox.upgrade(name, release)
+                sandbox.start(name)
+                run(sandbox, pod=name).expect(0)
+            case ["couchdiscover", "volume", *words]:
+                if run(sandbox, "volume", *words, "--yes").code != 0:
+                    return False
             case ["couchdiscover", *words]:
                 if run(sandbox, *words).code != 0:
                     return False
             case ["kubectl", "get", "pod", name]:
                 if name not in sandbox.pods:
                     return False
-            case ["kubectl", "delete", "pvc", pvc, "--wait=false"]:
-                assert pvc == f"data-{pod}"  # Kubernetes keeps it until the pod is gone
-            case ["kubectl", "delete", "pod", name]:
-                assert name == pod
-                assert "delete pvc" in block.partition(command)[0]
-                sandbox.stop(pod)
-                sandbox.lose_volume(pod)
-                sandbox.upgrade(pod, release)
-                sandbox.start(pod)
-                run(sandbox, pod=pod).expect(0)
             case ["kubectl", "patch", *_]:
                 assert "OnDelete" in command, "otherwise, Helm's next command starts a rollout"
             case ["helm", *words] if "--no-hooks" in words:
@@ -366,23 +367,37 @@ def test_both_settings_keep_the_way_back_open(
 
 
 @pytest.mark.moves
-@pytest.mark.runs(PAGE, PREPARE_VOLUMES, REPLACE_VOLUME)
-def test_new_volumes_lead_back(make_sandbox: Make, releases: tuple[Release, Release]) -> None:
-    """A database with a single copy survives, and no volume is deleted while a peer is down."""
+@pytest.mark.parametrize(
+    ("nodes", "replacement"),
+    [
+        pytest.param(
+            2, REPLACE_ONE_OF_TWO, id="two", marks=pytest.mark.runs(PAGE, REPLACE_ONE_OF_TWO)
+        ),
+        pytest.param(3, REPLACE_VOLUME, id="three", marks=pytest.mark.runs(PAGE, REPLACE_VOLUME)),
+    ],
+)
+@pytest.mark.runs(PAGE, PREPARE_VOLUMES)
+def test_new_volumes_lead_back(
+    make_sandbox: Make, releases: tuple[Release, Release], nodes: int, replacement: str
+) -> None:
+    """A database with a single copy survives, and no volume is replaced while a peer is down."""
     old, new = releases
-    sandbox = upgraded(on_release(make_sandbox, 2, old), new)
+    sandbox = upgraded(on_release(make_sandbox, nodes, old), new)
     put(sandbox, "couchdb-0", "/single?n=1&q=1")
     put(sandbox, "couchdb-0", "/single/only", {})
     assert follow(sandbox, PREPARE_VOLUMES, old)
 
-    sandbox.stop("couchdb-0")
-    assert not follow(sandbox, REPLACE_VOLUME, old, "couchdb-1")
-    sandbox.start("couchdb-0")
-    run(sandbox, pod="couchdb-0").expect(0)
-    assert marked(sandbox) == sandbox.pods, "both still have their volumes"
+    if not sandbox.is_real:
+        Storage(sandbox)  # it creates a deleted pod with the sandbox's first release, which is 3.3
+        sandbox.stop("couchdb-0")
+        assert not follow(sandbox, replacement, old, "couchdb-1")
+        sandbox.start("couchdb-0")
+        run(sandbox, pod="couchdb-0").expect(0)
+    assert marked(sandbox) == sandbox.pods, "all still have their volumes"
 
     for pod in reversed(sandbox.pods):
-        assert follow(sandbox, REPLACE_VOLUME, old, pod)
+        assert follow(sandbox, replacement, old, pod)
+    assert all(ask(sandbox, pod, "/")["version"].startswith("3.3.") for pod in sandbox.pods)
     assert marked(sandbox) == []
     assert_nothing_is_missing(sandbox)
     assert all(send_request(sandbox, pod, "/single/only").ok for pod in sandbox.pods)

@@ -6,6 +6,7 @@ real official chart if E2E_COUCHDB_CHART is set.
 
 import base64
 import json
+import re
 import secrets
 from pathlib import Path
 
@@ -25,7 +26,9 @@ pytestmark = pytest.mark.timeout(1800)
 OFFICIAL = "docs/how-to/official-chart.md"
 COMPOSE = "docs/how-to/compose.md"
 ONE_TO_THREE = "docs/how-to/one-to-three.md"
-RENAME_PVCS = "examples/restore/rename-pvcs.sh"
+UNINSTALL = "if"
+ATTACH = "couchdiscover volume attach"
+COPY_FOLDERS = "(for"
 START_OVER = "kubectl get pvc"
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 UUID = "0123456789abcdef" * 2
@@ -125,8 +128,8 @@ def admin_login(namespace: Namespace, secret: str) -> str:
     return f"admin:{base64.b64decode(password).decode()}"
 
 
-@pytest.mark.runs(OFFICIAL, "helm get values", "helm template", "curl", "volumes=", RENAME_PVCS)
-@pytest.mark.runs(OFFICIAL, "helm install", "helm test")
+@pytest.mark.runs(OFFICIAL, "helm get values", "helm template", "curl", "volumes=", UNINSTALL)
+@pytest.mark.runs(OFFICIAL, ATTACH, "helm install", "helm test")
 def test_three_nodes_of_the_official_chart(
     namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -156,16 +159,14 @@ def test_three_nodes_of_the_official_chart(
     print(before[0])
     reader.variables["NODES"] = "3"
     uids = namespace.uids(*PODS)
-    reader.fail(OFFICIAL, "volumes=", FAILING="create")
-    reader.fail(OFFICIAL, RENAME_PVCS)  # the old pods still run
+    assert reader.follow(OFFICIAL, "volumes=") == "volumes: database-storage Retain, Secret: own\n"
+    reader.fail(OFFICIAL, UNINSTALL, FAILING="create")
+    assert "still uses PVC" in reader.fail(OFFICIAL, ATTACH)
     assert namespace.uids(*PODS) == uids
-    reader.follow(OFFICIAL, "volumes=")
+    reader.follow(OFFICIAL, UNINSTALL)
     assert_failed(cluster.helm(*shortcut), "has left PVCs of this release")
     cluster.succeed("uninstall", "db")
-    reader.fail(OFFICIAL, RENAME_PVCS, FAILING="apply -f")
-    assert [pvc["status"]["phase"] for pvc in namespace.get("pvc")["items"]] == ["Bound"] * 3
-    reader.fail(OFFICIAL, RENAME_PVCS, FAILING="delete pvc database-storage-db-couchdb-1")
-    reader.follow(OFFICIAL, RENAME_PVCS, "helm install", "helm test")
+    reader.follow(OFFICIAL, ATTACH, "helm install", "helm test")
 
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
     assert_three_copies(namespace)
@@ -198,7 +199,7 @@ def test_one_node_of_the_official_chart_becomes_three(
     reader.fail(OFFICIAL, START_OVER)  # the release is still the old one
     assert read_as_client(other_namespace, namespace, logins[0]) == before[0]
     reader.variables["NODES"] = "1"
-    reader.follow(OFFICIAL, "volumes=", RENAME_PVCS)
+    reader.follow(OFFICIAL, "volumes=", UNINSTALL, ATTACH)
 
     Path("my-values.yaml").write_text(yaml.safe_dump(values | {"storage": {"subPath": "wrong"}}))
     reader.fail(OFFICIAL, "helm install", COUCHDISCOVER_TIMEOUT="20s")
@@ -243,7 +244,8 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         assert namespace.ask(first, f"/{database}", "PUT")["ok"]
 
 
-@pytest.mark.runs(COMPOSE, "! ls", "kubectl create", "[", "helm install")
+@pytest.mark.runs(COMPOSE, "mkdir", "kubectl apply", "copy_folder", COPY_FOLDERS, ATTACH)
+@pytest.mark.runs(COMPOSE, "helm install")
 def test_a_cluster_from_compose(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -264,21 +266,21 @@ def test_a_cluster_from_compose(
         "PASSWORD": password,
         "SECRET": "sessions",
         "NODES": "3",
-        "COUCHDB_IMAGE": cluster.couchdb_image,
-        "SIZE": "1Gi",
         "DATABASE": "notes",
     }
     reader.follow(ONE_TO_THREE, "kubectl create secret generic db-")
-    Path("data-1").mkdir()  # from an earlier attempt
-    assert reader.fail(COMPOSE, "! ls") == "data-1\n"
+    Path("old-data").mkdir()  # from an earlier attempt
+    assert "exists" in reader.fail(COMPOSE, "mkdir")
     assert namespace.ask("couchdb0", "/notes")["doc_count"] == NOTES
-    Path("data-1").rmdir()
-    reader.follow(COMPOSE, "! ls")
-    reader.fail(COMPOSE, "kubectl create", FAILING="cp data-1")
-    reader.follow(COMPOSE, "[")
-    assert namespace.get("pvc")["items"] == []
-    reader.follow(COMPOSE, "kubectl create", "helm install")
-    reader.fail(COMPOSE, "[")  # the StatefulSet is now the real one
-    assert namespace.get("pvc", "--selector=unfinished-copy")["items"] == []
+    Path("old-data").rmdir()
+    manifest = Path("examples/compose/copy.yaml")
+    manifest.write_text(re.sub(r"image: \S+", f"image: {values['image']}", manifest.read_text()))
+    reader.follow(COMPOSE, "mkdir", "kubectl apply", "copy_folder")
+
+    reader.fail(COMPOSE, COPY_FOLDERS, FAILING="cp old-data/1")
+    assert "still uses PVC" in reader.fail(COMPOSE, ATTACH)
+    namespace.kubectl("exec", "couchdb-copy-0", "--", "touch", "outdated")
+    reader.follow(COMPOSE, COPY_FOLDERS, ATTACH, "helm install")
+    assert "outdated" not in namespace.bash(FIRST, "ls /opt/couchdb/data")
     assert reader.follow(ONE_TO_THREE, "helm test").endswith(f"\n{NOTES}\n")
     assert_three_copies(namespace)

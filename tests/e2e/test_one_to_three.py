@@ -24,7 +24,12 @@ IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 SESSION_SECRET = "/_node/_local/_config/chttpd_auth/secret"
 NAME_THE_NODE = "kubectl create secret generic couchdb-cluster"
-REPLACE_SERVICE = "kubectl create --dry-run"
+REPLACE_SERVICE = "if kubectl create --dry-run"
+STOP_THE_NODE = "if kubectl get deployment"
+ATTACH = "couchdiscover volume attach"
+
+VOLUMES = "docs/how-to/volumes.md"
+REMOVE_PVC = "couchdiscover volume replace db-couchdb-3"
 
 PROBLEMS = "docs/reference/problems.md"
 SCALE_WITHOUT_DATA = "kubectl get statefulset STATEFULSET"
@@ -78,9 +83,9 @@ def go_back_to_one_node(reader: Reader) -> None:
     set_retention("Retain")
     reader.follow(PROBLEMS, SCALE_WITHOUT_DATA)
     namespace.kubectl("wait", "--for=delete", f"pod/{new_pod}", "--timeout=2m")
-    reader.follow(PROBLEMS, "set_aside()", "removed=")
-    reader.filling_in(POD="couchdb-0").fail(PROBLEMS, "removed=")
-    assert "deletionTimestamp" not in namespace.get("pvc", "data-couchdb-0")["metadata"]
+    reader.replacements = {"db-couchdb-3": new_pod, "db-couchdb": "couchdb"}
+    reader.follow(VOLUMES, REMOVE_PVC)
+    assert [pvc["metadata"]["name"] for pvc in namespace.get("pvc")["items"]] == ["data-couchdb-0"]
 
 
 def make_the_service_headless(reader: Reader) -> None:
@@ -92,7 +97,7 @@ def make_the_service_headless(reader: Reader) -> None:
     before = namespace.get("service", "couchdb")
     for mistake in (with_address, manifests):
         Path("service.yaml").write_text(mistake)
-        reader.fail(PAGE, REPLACE_SERVICE)
+        assert "Nothing was replaced" in reader.follow(PAGE, REPLACE_SERVICE)
     assert namespace.get("service", "couchdb") == before
     Path("service.yaml").write_text(headless)
     reader.follow(PAGE, REPLACE_SERVICE)
@@ -100,7 +105,8 @@ def make_the_service_headless(reader: Reader) -> None:
 
 @pytest.mark.runs(PAGE, NAME_THE_NODE, "couchdiscover adopt", "couchdiscover scale")
 @pytest.mark.runs(PAGE, "couchdiscover rebalance", REPLACE_SERVICE)
-@pytest.mark.runs(PROBLEMS, SCALE_WITHOUT_DATA, "removed=")
+@pytest.mark.runs(PROBLEMS, SCALE_WITHOUT_DATA)
+@pytest.mark.runs(VOLUMES, REMOVE_PVC)
 def test_the_page(namespace: Namespace, reader: Reader) -> None:
     namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
     start_one_node(namespace)
@@ -132,8 +138,8 @@ def as_deployment(namespace: Namespace) -> str:
     return yaml.safe_dump_all([*others, claim | pvc, workload | {"kind": "Deployment"}])
 
 
-@pytest.mark.runs(PAGE, "kubectl port-forward", "kubectl create secret generic db-", "kubectl get")
-@pytest.mark.runs(PAGE, "examples/restore/rename-pvcs.sh", "helm install", "helm test")
+@pytest.mark.runs(PAGE, "kubectl port-forward", "kubectl create secret generic db-", STOP_THE_NODE)
+@pytest.mark.runs(PAGE, ATTACH, "helm install", "helm test")
 def test_the_way_into_our_chart(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -161,11 +167,10 @@ def test_the_way_into_our_chart(
         "resources": {"requests": {"cpu": "20m"}},
     }
     Path("my-values.yaml").write_text(yaml.safe_dump(values))
-    reader.fail(PAGE, "kubectl get", FAILING="get deployment")
-    reader.fail(PAGE, "examples/restore/rename-pvcs.sh")  # the old pod still runs
+    assert "Nothing was deleted" in reader.follow(PAGE, STOP_THE_NODE, FAILING="get deployment")
+    assert "still uses PVC" in reader.fail(PAGE, ATTACH)
     assert namespace.ask(old, "/orders")["doc_count"] == 1
-    reader.follow(PAGE, "kubectl create secret generic db-", "kubectl get")
-    reader.follow(PAGE, "examples/restore/rename-pvcs.sh", "helm install")
+    reader.follow(PAGE, "kubectl create secret generic db-", STOP_THE_NODE, ATTACH, "helm install")
 
     logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]
     for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):

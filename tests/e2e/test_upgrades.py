@@ -33,10 +33,10 @@ GO_BACK = (
 VERIFY = "couchdiscover run"
 REMOVE_SETTINGS = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 GO_FORWARD = "helm upgrade db charts/couchdb-cluster --server-side"
-DELETE_PODS = "kubectl wait"
+DELETE_PODS = "image="
 PREPARE_VOLUMES = "kubectl get pod"
-REPLACE_VOLUME = "couchdiscover check --statefulset db-couchdb --all-copies"
-RESET_STRATEGY = "kubectl get statefulset"
+REPLACE_ONE_OF_TWO = "couchdiscover check --statefulset db-couchdb --all-copies"
+RESET_STRATEGY = "if kubectl get statefulset"
 
 CHEAP_HASHES = "config.chttpd_auth.iterations=10"
 """Saves the time that CouchDB spends on the password at each of the many restarts."""
@@ -110,17 +110,10 @@ def replace_the_volumes(namespace: Namespace, old: str) -> None:
     paste(namespace, PREPARE_VOLUMES, OLD_IMAGE=old)
     assert namespace.uids(*PODS) == uids
 
-    # If the PVC stays, a new pod would start the old release on the newer files.
-    other_name = block_of(ROOT / PAGE, REPLACE_VOLUME).replace("data-", "database-storage-")
-    with pytest.raises(CalledProcessError):
-        cluster_shell(namespace).paste(other_name, POD=LAST).check()
-    assert namespace.uids(*PODS) == uids
-
-    paste(namespace, REPLACE_VOLUME, POD=LAST)
-    with pytest.raises(CalledProcessError):  # the first pod still has its volume
-        paste(namespace, RESET_STRATEGY)
+    paste(namespace, REPLACE_ONE_OF_TWO, POD=LAST)
+    assert "Nothing was changed" in run_block(namespace, ROOT / PAGE, RESET_STRATEGY)
     assert namespace.get(STATEFULSET)["spec"]["updateStrategy"] == {"type": "OnDelete"}
-    paste(namespace, REPLACE_VOLUME, POD=FIRST)
+    paste(namespace, REPLACE_ONE_OF_TWO, POD=FIRST)
     paste(namespace, RESET_STRATEGY)
     assert "partition" in namespace.get(STATEFULSET)["spec"]["updateStrategy"]["rollingUpdate"]
     assert volumes(namespace).isdisjoint(previous)
@@ -129,7 +122,7 @@ def replace_the_volumes(namespace: Namespace, old: str) -> None:
 
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(PAGE, UPGRADE, UPGRADE_FROM_33, VERIFY, REMOVE_SETTINGS, GO_FORWARD, DELETE_PODS)
-@pytest.mark.runs(PAGE, GO_BACK, PREPARE_VOLUMES, REPLACE_VOLUME, RESET_STRATEGY)
+@pytest.mark.runs(PAGE, GO_BACK, PREPARE_VOLUMES, REPLACE_ONE_OF_TWO, RESET_STRATEGY)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
     old, new = cluster.couchdb_image, namespace.images[f"{OUR_IMAGE}/couchdb"]
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))

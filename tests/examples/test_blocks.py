@@ -227,18 +227,14 @@ ADDRESS_OF_RELEASE = re.compile(r"oci://ghcr\.io/|git\+https://")
 """``.ci/set-owner`` inserts these long addresses, and does not wrap the lines again."""
 
 NOT_YET_WRAPPED = {
-    "compose.md",
     "gitops.md",
     "helm.md",
     "kubernetes-nodes.md",
     "moving-data.md",
-    "official-chart.md",
-    "one-to-three.md",
     "problems.md",
     "restore.md",
     "troubleshooting.md",
     "tutorial.md",
-    "upgrades.md",
     "volumes.md",
 }
 """Pages that are about to be rewritten. Remove each page then, and this set with the last one."""

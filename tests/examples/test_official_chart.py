@@ -83,12 +83,26 @@ kubectl() {
   case "$*" in
     *"$FAILING"*) return 1;;
     *volumeClaimTemplates*) echo "$VOLUMES";;
-    *secretKeyRef*) echo "$SECRET";;
+    "get statefulset"*) echo "$STATEFULSET";;
+    "get secret own"*) echo '{"kind": "Secret"}';;
+    create*) grep Secret;;
   esac
 }
 helm() { echo "helm $*"; }
 """
-SAFE = {"VOLUMES": "database-storage Retain", "SECRET": "own", "FAILING": "no command"}
+
+
+def statefulset_with(**source: object) -> str:
+    """Returns a StatefulSet whose pods get their password from this source."""
+    container = {"env": [{"name": "COUCHDB_PASSWORD", **source}]}
+    return json.dumps({"spec": {"template": {"spec": {"containers": [container]}}}})
+
+
+SAFE = {
+    "VOLUMES": "database-storage Retain",
+    "STATEFULSET": statefulset_with(valueFrom={"secretKeyRef": {"name": "own"}}),
+    "FAILING": "no command",
+}
 
 
 @pytest.mark.parametrize(
@@ -98,7 +112,7 @@ SAFE = {"VOLUMES": "database-storage Retain", "SECRET": "own", "FAILING": "no co
         pytest.param({"VOLUMES": " Retain"}, id="no volumes, or existingClaims"),
         pytest.param({"VOLUMES": "database-storage Delete"}, id="Kubernetes would delete the PVCs"),
         pytest.param({"FAILING": "get statefulset"}, id="the StatefulSet is unreadable"),
-        pytest.param({"SECRET": ""}, id="the pods name no Secret"),
+        pytest.param({"STATEFULSET": statefulset_with(value="x")}, id="the pods name no Secret"),
         pytest.param({"FAILING": "get secret own"}, id="the Secret is unreadable"),
         pytest.param({"FAILING": "create"}, id="the copy is refused"),
     ],
@@ -107,5 +121,7 @@ SAFE = {"VOLUMES": "database-storage Retain", "SECRET": "own", "FAILING": "no co
 def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(
     danger: dict[str, str], tmp_path: Path
 ) -> None:
-    pasted = Shell(tmp_path, prelude=KUBECTL).paste(block_of(GUIDE, "volumes="), **SAFE | danger)
+    blocks = block_of(GUIDE, "volumes=") + block_of(GUIDE, "if")
+    pasted = Shell(tmp_path, prelude=KUBECTL).paste(blocks, **SAFE | danger)
     assert ("helm uninstall" in pasted.out) is not bool(danger)
+    assert "VOLUMES" not in danger or "Nothing was uninstalled, because" in pasted.out
