@@ -75,7 +75,7 @@ def test_the_network_policy_opens_the_right_ports(folder: str) -> None:
             )
         }
         is_node = policy["podSelector"]["matchLabels"].items() <= labels.items()
-        client = {5984} if document.path.parent.name != "credentials" else set()
+        client = set() if document.path.parent.name in ("compose", "credentials") else {5984}
         assert ports == ({4369, 9100} | inside if is_node else client), str(document)
 
 
@@ -99,7 +99,7 @@ def test_only_the_restore_has_sort_options() -> None:
 
 def test_the_image_is_set_in_one_place() -> None:
     """Each kustomization whose own files name our image includes the folder ``image``."""
-    for folder in {document.path.parent for document in PODS}:
+    for folder in {document.path.parent for document in PODS} - {EXAMPLES / "compose"}:
         content = yaml.safe_load((folder / "kustomization.yaml").read_text())
         components = [(folder / name).resolve() for name in content.get("components", ())]
         files = [
