@@ -1,5 +1,5 @@
-# Makes the snapshots available in another namespace. Replace `copy` with the name of that namespace, and
-# fill in DRIVER and the handles. See docs/how-to/restore.md#restore-under-another-name.
+# Makes the snapshots available in a new namespace. Replace `copy` with the name of that namespace, and
+# fill in DRIVER and the handles. See docs/how-to/restore.md#disaster-recovery.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotContent
 metadata:

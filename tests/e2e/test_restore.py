@@ -1,4 +1,4 @@
-"""Follows docs/how-to/restore.md with one or two pods: backup, restore, clone and rename.
+"""Follows docs/how-to/restore.md with one or two pods: backup, restores, clone and rename.
 
 Only the snapshots themselves come from a stand-in (``tests/support/cluster/snapshots.py``).
 ``tests/commands/adopt/test_page.py`` restores several nodes.
@@ -6,6 +6,7 @@ Only the snapshots themselves come from a stand-in (``tests/support/cluster/snap
 
 import base64
 import json
+import re
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
@@ -15,7 +16,7 @@ import pytest
 import yaml
 
 from tests.support.cluster.kubectl import Namespace, statefulset_patch
-from tests.support.cluster.snapshots import snapshot_api
+from tests.support.cluster.snapshots import RESTORE_SIZE, snapshot_api
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
 from tests.support.manifests.helm import ClusterRelease
 from tests.support.pages.guide_reader import Reader
@@ -25,14 +26,24 @@ from tests.support.waiting import wait_until
 PAGE = "docs/how-to/restore.md"
 VERIFY = "couchdiscover check"
 REPLACE_PVCS = "release="
-WITHOUT_HELM = "./replace-pvcs.sh"
+WITHOUT_HELM = ': "${STATEFULSET:?}"'
+START_AFTER_UNDO = "helm upgrade db"
+SAVE_FILES = "mkdir"
+SAVE_HANDLES = "fields="
+CREATE_NAMESPACE = 'kubectl create namespace "${NAMESPACE'
+IMPORT = "kubectl apply -f import.yaml"
+COPY_CREDENTIALS = "jq '.metadata.name"
+UNINSTALL = "values=$(helm"
+ATTACH = "couchdiscover volume attach"
+PREPARE_CLONE = 'kubectl create namespace "${CLONE'
+ALLOW_COPY = "kubectl apply --namespace"
 ADOPT = "couchdiscover adopt --statefulset"
 ADOPT_NAMES = "couchdiscover adopt --replications"
 NEW_COOKIE = "cookie="
 FORGET_CHECKPOINTS = "kubectl port-forward"
 CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
 WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
-DELETE_CLONE = "kubectl get namespace"
+DELETE_CLONE = "if kubectl get namespace"
 PRINT_PASSWORD = 'kubectl --namespace "${NAMESPACE:?}" get'
 
 PROBLEMS = "docs/reference/problems.md"
@@ -62,6 +73,8 @@ def reader(
         reader.variables |= {
             "NAMESPACE": namespace.name,
             "STATEFULSET": "db-couchdb",
+            "BACKUP": "monday",
+            "FOLDER": str(tmp_path / "backup"),
             "PODS": "1",
             "COUCHDB_IMAGE": cluster.couchdb_image,
             "DATABASE": "orders",
@@ -88,8 +101,19 @@ def write_orders(reader: Reader, pod: str = POD, secret: str = "db-couchdb") -> 
 
 
 def take_snapshot(reader: Reader, pvc: str = PVC) -> None:
-    fill_in("snapshots.yaml", {PVC: pvc})
+    fill_in("snapshots.yaml", {PVC: pvc, "name: couchdb-": "name: monday-"})
     reader.follow(PAGE, "kubectl create -f")
+
+
+def take_backup(reader: Reader) -> None:
+    take_snapshot(reader)
+    reader.follow(PAGE, SAVE_FILES, SAVE_HANDLES)
+    Path("snapshots.yaml").unlink()  # it is no part of the backup
+
+
+def fill_in_import(reader: Reader, namespace: str) -> None:
+    *_, driver, handle = Path(reader.variables["FOLDER"], "handles.txt").read_text().split()
+    fill_in("import.yaml", {"copy": namespace, "DRIVER": driver, "HANDLE-OF-COUCHDB-0": handle})
 
 
 def fill_in(name: str, replacements: dict[str, str], pods: int = 1) -> None:
@@ -107,50 +131,45 @@ def assert_noted_numbers(reader: Reader, **variables: str) -> None:
     assert [text for text in NOTED if text not in output] == []
 
 
-def restore_in_place(reader: Reader) -> None:
+def restore_in_place(reader: Reader) -> str:
+    """Returns the command that undoes the restore."""
     namespace = reader.namespace
-    assert namespace.ask(POD, "/orders", "DELETE")["ok"]
-    before = namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]
+    uids = namespace.uids(POD)
+    reader.fail(PAGE, REPLACE_PVCS, COUCHDB_IMAGE="")
+    assert "Cannot find VolumeSnapshot monday-1" in reader.fail(PAGE, REPLACE_PVCS, PODS="2")
+    assert namespace.uids(POD) == uids
 
-    # Nothing is deleted if volumes.yaml names other PVCs or snapshots, or if the pods cannot stop.
-    right = {"data-couchdb": "data-db-couchdb"}
-    for mistake in (
-        {},
-        right | {"10Gi": "10GB"},
-        right | {"    name: couchdb-0": "    name: no-snapshot"},
-    ):
-        fill_in("volumes.yaml", mistake)
-        reader.fail(PAGE, REPLACE_PVCS)
-    fill_in("volumes.yaml", right)
-    reader.fail(PAGE, REPLACE_PVCS, PODS="2")
-    reader.fail(PAGE, REPLACE_PVCS, NAMESPACE="another")
-    reader.fail(PAGE, REPLACE_PVCS, FAILING="patch pv")
-    # As a provisioner would set it. The script must keep the volume, and its snapshots with it.
+    # As a provisioner would set it. The undo needs the volume nevertheless.
     volume = namespace.get("pvc", PVC)["spec"]["volumeName"]
     policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
     namespace.kubectl("patch", "pv", volume, "--patch", policy)
-    reader.fail(PAGE, REPLACE_PVCS, FAILING="scale statefulset")
-    assert (namespace.uids(POD), namespace.get("pvc", PVC)["metadata"]) == before
-
-    # Without the restored PVCs, no pod may start. The same block can then be pasted again.
-    reader.fail(PAGE, REPLACE_PVCS, FAILING="create -f volumes.yaml")
-    assert (namespace.pods(), namespace.get("pvc")["items"]) == ([], [])
-    assert namespace.get("pv", volume)["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
-
-    # A driver that leaves the volume empty makes no command fail. Only the numbers show it.
-    reader.follow(PAGE, REPLACE_PVCS, ADOPT, AFTER_CREATING="")
-    output = reader.follow(PAGE, VERIFY)
-    assert "Application databases: 0." in output
-    assert [text for text in NOTED if text in output] == []
-
     other_image = namespace.images[f"{OUR_IMAGE}/couchdb"]  # contains the same CouchDB
-    reader.follow(PAGE, REPLACE_PVCS, ADOPT, COUCHDB_IMAGE=other_image)
-    assert namespace.get("pod", POD)["spec"]["containers"][0]["image"] == other_image
+    output = reader.follow(PAGE, REPLACE_PVCS, COUCHDB_IMAGE=other_image)
+    reader.follow(PAGE, ADOPT)
     assert_noted_numbers(reader)
-    assert namespace.get("pvc", "--selector=couchdiscover/statefulset=db-couchdb")["items"]
+    assert namespace.ask(POD, "/archive/later")["error"] == "not_found"
+    assert namespace.get("pod", POD)["spec"]["containers"][0]["image"] == other_image
+    assert namespace.get("pvc", PVC)["spec"]["resources"]["requests"]["storage"] == RESTORE_SIZE
+    return str(re.findall(r"To undo, run `(.*)`", output)[-1])
+
+
+def assert_helm_manages_the_release(namespace: Namespace, cluster: ClusterRelease) -> None:
+    """``volume restore`` has written to the StatefulSet, which must not take it from Helm."""
+    refusal = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=2")
+    assert "`helm upgrade`" in refusal["message"]
+    # Helm 4 reports a conflict only for a field whose value it would change.
     fields = namespace.get("statefulset/db-couchdb", "--show-managed-fields")["metadata"]
-    managers = {entry["manager"] for entry in fields["managedFields"]}
-    assert managers == {"helm", "kube-controller-manager"}, "Helm 4 would report conflicts"
+    owners = {each["manager"] for each in fields["managedFields"] if "f:spec" in each["fieldsV1"]}
+    assert owners == {"helm"}
+    cluster.upgrade()
+
+
+def undo_the_restore(reader: Reader, command: str) -> None:
+    reader.paste(command)
+    assert reader.namespace.pods() == []
+    reader.follow(PAGE, START_AFTER_UNDO, ADOPT)
+    assert reader.namespace.ask(POD, "/archive/later")["_id"] == "later"
+    assert "orders" not in reader.namespace.ask(POD, "/_all_dbs")
 
 
 def replicate_to_archive(reader: Reader) -> int:
@@ -186,18 +205,15 @@ def name_images(reader: Reader) -> None:
 def prepare_clone(reader: Reader) -> Namespace:
     """Takes the steps before the clone is created, and returns its namespace."""
     clone = replace(reader.namespace, name=reader.variables["CLONE"])
-    reader.follow(PAGE, "kubectl create namespace")
-    *_, driver, handle = reader.follow(PAGE, "kubectl get volumesnapshotcontent").split()
-    fill_in("import.yaml", {"copy": clone.name, "DRIVER": driver, "HANDLE-OF-COUCHDB-0": handle})
-    fill_in("volumes.yaml", {})
+    reader.follow(PAGE, PREPARE_CLONE)
+    fill_in_import(reader, clone.name)
     name_images(reader)
     return clone
 
 
-def clone_and_rename_its_node(reader: Reader) -> None:
+def copy_orders_from_a_clone(reader: Reader) -> Namespace:
     original, clone = reader.namespace, prepare_clone(reader)
-    reader.follow(PAGE, "ini=")
-    reader.fail(PAGE, CREATE_CLONE, FAILING="volumes.yaml")
+    reader.fail(PAGE, CREATE_CLONE, PODS="2")  # there is no second snapshot
     assert clone.get("statefulsets")["items"] == []
     assert NOTED[0] in reader.follow(PAGE, CREATE_CLONE, WAIT_FOR_JOB)
     clone.wait_for_rollout()
@@ -205,8 +221,17 @@ def clone_and_rename_its_node(reader: Reader) -> None:
     names = {"NAMESPACE": clone.name, "STATEFULSET": "couchdb"}
     names["LOGIN"] = f"admin:{reader.follow(PAGE, PRINT_PASSWORD, **names)}"
     assert_noted_numbers(reader, **names)
-    assert clone.ask("couchdb-0", "/")["uuid"] == original.ask(POD, "/")["uuid"]
 
+    reader.follow(PAGE, ALLOW_COPY)
+    copy_database("orders", (clone, "couchdb-0"), (original, POD))
+    assert_noted_numbers(reader)
+    assert original.ask(POD, "/archive/later")["_id"] == "later"
+    assert len(original.ask(POD, "/_membership")["all_nodes"]) == 1
+    return clone
+
+
+def rename_the_node_and_delete(reader: Reader, clone: Namespace) -> None:
+    original, names = reader.namespace, {"NAMESPACE": clone.name, "STATEFULSET": "couchdb"}
     # With OnDelete, only the page's block restarts the pod, although it is the only one.
     host = f"couchdb-0.couchdb.{clone.name}.svc"
     strategy = {"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}}
@@ -219,50 +244,68 @@ def clone_and_rename_its_node(reader: Reader) -> None:
     assert clone.ask("couchdb-0", "/_node/_local")["name"] == f"couchdb@{host}"
     assert clone.ask("couchdb-0", "/orders")["doc_count"] == 20
 
-    reader.fail(PAGE, DELETE_CLONE, CLONE=original.name)
-    reader.fail(PAGE, DELETE_CLONE)  # with the UUID, it has become the original's replacement
-    original.kubectl("label", "namespace", clone.name, "couchdiscover-clone=true")
+    assert "Nothing was deleted" in reader.follow(PAGE, DELETE_CLONE, CLONE=original.name)
     reader.follow(PAGE, DELETE_CLONE)
-    assert len(original.get("volumesnapshotcontents")["items"]) == 1
-    assert original.get("volumesnapshot", "couchdb-0")["status"]["readyToUse"]
+    assert clone.name not in original.kubectl("get", "namespaces,volumesnapshotcontents")
+    assert original.get("volumesnapshot", "monday-0")["status"]["readyToUse"]
+
+
+@pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", REPLACE_PVCS, ADOPT, FORGET_CHECKPOINTS)
+@pytest.mark.runs(PAGE, START_AFTER_UNDO, PREPARE_CLONE, CREATE_CLONE, WAIT_FOR_JOB)
+@pytest.mark.runs(PAGE, PRINT_PASSWORD, ALLOW_COPY, ADOPT_NAMES, DELETE_CLONE)
+def test_a_deleted_database_returns_with_a_restore_and_from_a_clone(
+    reader: Reader, cluster: ClusterRelease
+) -> None:
+    namespace = reader.namespace
+    cluster.succeed(*cluster.installation("replicas=1"))
+    write_orders(reader)
+    assert replicate_to_archive(reader) == 20
+    take_backup(reader)
+    assert namespace.ask(POD, "/archive/later", "PUT", {})["ok"]
+    assert namespace.ask(POD, "/orders", "DELETE")["ok"]
+
+    undo = restore_in_place(reader)
+    forget_checkpoints(reader)
+    assert_helm_manages_the_release(namespace, cluster)
+    undo_the_restore(reader, undo)
+    rename_the_node_and_delete(reader, copy_orders_from_a_clone(reader))
 
 
 def rename_the_release(reader: Reader) -> None:
     namespace = reader.namespace
-    uuid, uids = namespace.ask(POD, "/")["uuid"], namespace.uids(POD)
-    reader.fail(PAGE, "values=$(helm", FAILING="create -f")
-    reader.fail(PAGE, "./rename-pvcs.sh")  # the old pod still runs
-    assert namespace.uids(POD) == uids
-    assert [pvc["metadata"]["name"] for pvc in namespace.get("pvc")["items"]] == [PVC]
-
-    reader.follow(PAGE, "values=$(helm")
-    reader.fail(PAGE, "values=$(helm")  # the release is gone, so the file has the only values
+    assert "still uses PVC" in reader.fail(PAGE, ATTACH)
+    reader.follow(PAGE, COPY_CREDENTIALS, UNINSTALL)
+    reader.fail(PAGE, UNINSTALL)  # the release is gone, and its values must stay in the file
     assert "couchdiscover:" in Path("my-values.yaml").read_text()
-    reader.fail(PAGE, "./rename-pvcs.sh", FAILING="claimRef")
-    assert namespace.get("pvc", PVC)["status"]["phase"] == "Bound"
     # The old release's documented clean-up must not take anything from the new one.
     namespace.kubectl("delete", "secret/db-couchdb", "configmap/db-couchdb-uuid")
-    reader.follow(PAGE, "./rename-pvcs.sh")
+    reader.follow(PAGE, ATTACH)
     assert namespace.get("pvc", "--selector=couchdiscover/statefulset=db-couchdb")["items"] == []
-    assert_noted_numbers(reader, STATEFULSET="orders-couchdb")
-    assert namespace.ask("orders-couchdb-0", "/")["uuid"] == uuid
 
 
-@pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", REPLACE_PVCS, ADOPT)
-@pytest.mark.runs(PAGE, FORGET_CHECKPOINTS, "kubectl create namespace", "ini=", CREATE_CLONE)
-@pytest.mark.runs(PAGE, "kubectl get volumesnapshotcontent", WAIT_FOR_JOB, PRINT_PASSWORD)
-@pytest.mark.runs(PAGE, ADOPT_NAMES, DELETE_CLONE, "values=$(helm", "./rename-pvcs.sh")
-def test_a_backup_is_restored_cloned_and_renamed(reader: Reader, cluster: ClusterRelease) -> None:
+@pytest.mark.runs(PAGE, SAVE_FILES, SAVE_HANDLES, COPY_CREDENTIALS, UNINSTALL, ATTACH)
+@pytest.mark.runs(PAGE, CREATE_NAMESPACE, IMPORT, "helm install")
+def test_documents_password_and_uuid_survive_a_rename_and_the_loss_of_the_namespace(
+    reader: Reader, cluster: ClusterRelease
+) -> None:
+    namespace = reader.namespace
     cluster.succeed(*cluster.installation("replicas=1"))
     write_orders(reader)
-    assert replicate_to_archive(reader) == 20
-    assert_noted_numbers(reader)
-    take_snapshot(reader)
+    uuid = namespace.ask(POD, "/")["uuid"]
+    take_backup(reader)
+    reader.fail(PAGE, SAVE_FILES)  # it must not overwrite a backup
 
-    restore_in_place(reader)
-    forget_checkpoints(reader)
-    clone_and_rename_its_node(reader)
     rename_the_release(reader)
+    assert_noted_numbers(reader, STATEFULSET="orders-couchdb")  # logs in with the first password
+    assert namespace.ask("orders-couchdb-0", "/")["uuid"] == uuid
+
+    # A new Kubernetes cluster would not have the VolumeSnapshotContent either.
+    content = namespace.get("volumesnapshot/monday-0")["status"]["boundVolumeSnapshotContentName"]
+    namespace.kubectl("delete", f"namespace/{namespace.name}", f"volumesnapshotcontent/{content}")
+    fill_in_import(reader, namespace.name)
+    reader.follow(PAGE, CREATE_NAMESPACE, IMPORT, "helm install")
+    assert_noted_numbers(reader)
+    assert namespace.ask(POD, "/")["uuid"] == uuid
 
 
 def install_with_index_pvc(namespace: Namespace) -> None:
@@ -298,18 +341,11 @@ def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> No
     assert namespace.ask(pod, "/orders", "DELETE")["ok"]
     uids, indexes = namespace.uids(pod), namespace.get("pvc", f"views-{pod}")["metadata"]["uid"]
 
-    fill_in("volumes.yaml", {})
-    for mistake in ("", "mistyped", "data"):
-        reader.replacements['"$PODS" &&'] = f'"$PODS" {mistake} &&'
-        assert "several volumeClaimTemplates" in reader.fail(PAGE, WITHOUT_HELM)
+    reader.fail(PAGE, WITHOUT_HELM, COUCHDB_IMAGE="")
+    assert "--index-template" in reader.fail(PAGE, WITHOUT_HELM)
     assert namespace.uids(pod) == uids
 
-    reader.replacements['"$PODS" &&'] = '"$PODS" none &&'
-    reader.fail(PAGE, WITHOUT_HELM, FAILING="set image")
-    assert namespace.pods() == []
-    assert namespace.get("pvc", f"views-{pod}")["metadata"]["uid"] == indexes
-
-    reader.replacements['"$PODS" &&'] = '"$PODS" views &&'
+    reader.replacements["volume restore"] = "volume restore --index-template views"
     reader.follow(PAGE, WITHOUT_HELM, ADOPT)
     assert_noted_numbers(reader)
     assert namespace.get("pvc", f"views-{pod}")["metadata"]["uid"] != indexes
@@ -325,7 +361,7 @@ def test_a_clone_is_separated_from_its_original(
     for release in (cluster, replace(cluster, namespace=third.name)):
         release.succeed(*release.installation("replicas=1", "networkPolicy.enabled=false"))
     write_orders(reader)
-    take_snapshot(reader)
+    take_backup(reader)
 
     # The clone gets the original's cookie, and a policy without any effect.
     policy = Path("networkpolicy.yaml")
@@ -370,15 +406,10 @@ def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: Cluster
     namespace, second = reader.namespace, "db-couchdb-1"
     cluster.succeed(*cluster.installation("replicas=2"))
     write_orders(reader)
-    fill_in("snapshots.yaml", {f"data-{second}": PVC}, pods=2)
+    fill_in("snapshots.yaml", {f"data-{second}": PVC, "name: couchdb-": "name: monday-"}, pods=2)
     reader.follow(PAGE, "kubectl create -f")
 
-    # The restore notices one snapshot for two pods, but not two snapshots of one volume.
-    names, uids = {"data-couchdb": "data-db-couchdb"}, namespace.uids(POD)
-    fill_in("volumes.yaml", names | {"name: couchdb-1": "name: couchdb-0"}, pods=2)
-    reader.fail(PAGE, REPLACE_PVCS, PODS="2")
-    assert namespace.uids(POD) == uids
-    fill_in("volumes.yaml", names, pods=2)
+    # The restore cannot notice that both snapshots are of the same volume.
     reader.follow(PAGE, REPLACE_PVCS, PODS="2")
     wait_until(lambda: "volume_duplicated" in namespace.log_of_run(second), 180, pause=2)
 

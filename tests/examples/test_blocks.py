@@ -220,6 +220,13 @@ def test_no_sentence_has_a_destructive_command(page: str) -> None:
     assert destructive_spans((ROOT / page).read_text()) == []
 
 
+def test_the_examples_contain_no_shell_script() -> None:
+    """A script would need to run on every reader's system. Such work belongs in couchdiscover."""
+    files = [path for path in (ROOT / "examples").rglob("*") if path.is_file()]
+    assert files
+    assert [f for f in files if f.suffix == ".sh" or re.match(rb"#!.*sh\b", f.read_bytes())] == []
+
+
 MAX_WIDTH = 80
 """How many characters fit into the site's column. Readers overlook what they must scroll to."""
 
@@ -232,7 +239,6 @@ NOT_YET_WRAPPED = {
     "kubernetes-nodes.md",
     "moving-data.md",
     "problems.md",
-    "restore.md",
     "troubleshooting.md",
     "tutorial.md",
     "volumes.md",

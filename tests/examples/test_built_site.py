@@ -57,6 +57,8 @@ PAGES_TO_FIND = {
     "backup": "how-to/restore",
     "change password": "how-to/rotation",
     "CrashLoopBackOff": "how-to/troubleshooting",
+    "deleted database": "how-to/restore",
+    "disaster recovery": "how-to/restore",
     "disk full": "how-to/volumes",
     "docker compose": "how-to/compose",
     "downgrade": "how-to/upgrades",

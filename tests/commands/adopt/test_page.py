@@ -1,11 +1,9 @@
 """Follows docs/how-to/restore.md on several nodes, whose number has changed since the backup.
 
-The commands are those of the page. For each command of ``kubectl``, the sandbox does what
-Kubernetes and a CSI driver would do. ``tests/e2e/test_restore.py`` runs the real kubectl.
+The commands are those of the page. So that real nodes can take part, the sandbox plays ``kubectl``
+and ``couchdiscover volume restore``. ``tests/e2e/test_restore.py`` runs both against Kubernetes.
 """
 
-import os
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,25 +22,15 @@ from tests.support.setups.scaling import assert_data_on, with_data
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 PAGE = "docs/how-to/restore.md"
+CREATE_NAMESPACE = 'kubectl create namespace "${CLONE'
 CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
 WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
-
-KUBECTL = """#!/bin/sh
-case "$*" in
-  *volumeClaimTemplates*) echo data;;
-  *metadata.namespace*) echo default;;
-  *volumeName*) ;;
-  "get pvc"*) seq -f pvc/data-couchdb-%g 0 3;;
-  *--dry-run*metadata.name*) seq -f data-couchdb-%g 0 2;;
-  *--dry-run*) seq -f couchdb-%g 0 2;;
-  *) echo kubectl "$@" >&2;;
-esac
-"""
-"""Answers the queries whose output a block uses, and writes all other commands to stderr."""
+WITHOUT_HELM = ': "${STATEFULSET:?}"'
 
 PRELUDE = """
-NAMESPACE=default STATEFULSET=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
+STATEFULSET=couchdb BACKUP=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 couchdiscover() { echo couchdiscover "$@" >&2; }
+kubectl() { echo kubectl "$@" >&2; }
 """
 
 
@@ -53,11 +41,8 @@ def manifests_in(name: str) -> list[Any]:
 class Operator:
     """Types the commands of the page."""
 
-    def __init__(self, sandbox: Sandbox, programs: Path) -> None:
-        (programs / "kubectl").write_text(KUBECTL)
-        (programs / "kubectl").chmod(0o755)
-        path = f"{programs}:{os.environ['PATH']}"
-        self._shell = Shell(EXAMPLES / "restore", {"PATH": path}, PRELUDE)
+    def __init__(self, sandbox: Sandbox) -> None:
+        self._shell = Shell(EXAMPLES / "restore", prelude=PRELUDE)
         self._sandbox = sandbox
         self._snapshots = dict[str, AnyVolume]()
 
@@ -66,7 +51,9 @@ class Operator:
         pasted = self._shell.paste("".join(block_of(ROOT / PAGE, words) for words in starts))
         pasted.check()
         for program, *words in map(str.split, pasted.err.splitlines()):
-            if program == "couchdiscover":
+            if words[:2] == ["volume", "restore"]:
+                self._restore(words[words.index("--statefulset") + 2 :])
+            elif program == "couchdiscover":
                 self.couchdiscover(*words)
             else:
                 self._play_kubernetes(*words)
@@ -86,14 +73,8 @@ class Operator:
                     pvc = snapshot["spec"]["source"]["persistentVolumeClaimName"]
                     volume = sandbox.volume(pvc.removeprefix("data-db-"))
                     self._snapshots[snapshot["metadata"]["name"]] = volume
-            case [*_, "create" | "apply", "-f", "volumes.yaml"]:
-                self._create_pvcs()
             case ["scale", "statefulset", "couchdb", replicas]:
                 sandbox.scale_with_claims(int(replicas.removeprefix("--replicas=")))
-            case ["delete", _, _, *pvcs]:
-                pods = (pvc.removeprefix("pvc/data-") for pvc in pvcs)
-                for pod in filter(sandbox.has_old_volume, pods):
-                    sandbox.delete_claim(pod)
             case ["create", "namespace", name]:
                 for pod in sandbox.pods:  # from now on, the sandbox is this empty namespace
                     sandbox.delete(pod)
@@ -101,7 +82,7 @@ class Operator:
                 sandbox.rename(namespace=name)
             case ["--namespace", "copy", "apply", "-k", "."]:
                 sandbox.scale(3)
-            case ["--namespace", "copy", "wait", *_, "job/couchdiscover"]:
+            case ["--namespace", "copy", "wait", "job/couchdiscover", *_]:
                 self._run_job()
             case ["wait", *_] | [_, "copy", "wait" | "logs", *_]:
                 pass  # these commands only read
@@ -110,11 +91,13 @@ class Operator:
             case _:
                 pytest.fail(f"This test does not know: {' '.join(words)}")
 
-    def _create_pvcs(self) -> None:
-        for pvc in manifests_in("volumes.yaml"):
-            pod = pvc["metadata"]["name"].removeprefix("data-")
-            assert not self._sandbox.has_old_volume(pod), "the source of a PVC cannot change"
-            self._sandbox.restore_claim(pod, self._snapshots[pvc["spec"]["dataSource"]["name"]])
+    def _restore(self, snapshots: list[str]) -> None:
+        sandbox = self._sandbox
+        sandbox.scale_with_claims(0)
+        for pod in filter(sandbox.has_old_volume, (f"couchdb-{number}" for number in range(4))):
+            sandbox.delete_claim(pod)
+        for number, name in enumerate(snapshots):
+            sandbox.restore_claim(f"couchdb-{number}", self._snapshots[name])
 
     def _run_job(self) -> None:
         (job,) = (found for found in manifests_in("couchdiscover.yaml") if found["kind"] == "Job")
@@ -123,16 +106,12 @@ class Operator:
             self.couchdiscover(*container["args"])
 
 
-@pytest.mark.runs(
-    PAGE, "kubectl create -f", "./replace-pvcs.sh", "couchdiscover adopt --statefulset"
-)
-@pytest.mark.runs(PAGE, "kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
+@pytest.mark.runs(PAGE, "kubectl create -f", WITHOUT_HELM, "couchdiscover adopt --statefulset")
+@pytest.mark.runs(PAGE, CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
 @pytest.mark.usefixtures("each_shell")
-def test_both_restores_after_a_scale_up_and_a_scale_down(
-    newest_or_real: Make, tmp_path: Path
-) -> None:
+def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
     sandbox = with_data(newest_or_real, 3, ini={"chttpd_auth": {"iterations": "10"}})
-    operator = Operator(sandbox, tmp_path)
+    operator = Operator(sandbox)
     add_a_pod = "scale", "--replicas=4", "--no-rebalance", "--reuse-claims"
     operator.couchdiscover("scale", "--replicas=4")
     operator.couchdiscover("scale", "--replicas=3")
@@ -140,11 +119,11 @@ def test_both_restores_after_a_scale_up_and_a_scale_down(
     operator.couchdiscover(*add_a_pod)
     ask(sandbox, "couchdb-3", "/orders", "DELETE")
 
-    operator.follow("./replace-pvcs.sh", "couchdiscover adopt --statefulset")
+    operator.follow(WITHOUT_HELM, "couchdiscover adopt --statefulset")
     assert_data_on(sandbox, 3)
     operator.couchdiscover(*add_a_pod)  # with its former PVC, it would repeat the deletion
     assert ask(sandbox, "couchdb-3", "/orders/d0")
 
-    operator.follow("kubectl create namespace", CREATE_CLONE, WAIT_FOR_JOB)
+    operator.follow(CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
     assert_data_on(sandbox, 3)
     assert operator.couchdiscover("check").json["application_databases"] == 1

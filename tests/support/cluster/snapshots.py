@@ -1,7 +1,7 @@
 """Stands in for a CSI driver and the snapshot controller, which the test clusters lack.
 
 The API server stores VolumeSnapshots and their contents as usual, but nothing acts on them. So a
-test runs this module after each kubectl command that creates objects:
+test runs this module after each command that creates objects:
 
     python -m tests.support.cluster.snapshots FOLDER IMAGE NAMESPACE...
 
@@ -23,6 +23,8 @@ from tests.support.cluster.kubectl import Json, Namespace
 GROUP, DRIVER = "snapshot.storage.k8s.io", "tar.example.org"
 SCOPES = {"VolumeSnapshot": "Namespaced", "VolumeSnapshotContent": "Cluster"}
 DATA = "/opt/couchdb/data"
+RESTORE_SIZE = "11Gi"
+"""The size of each snapshot. It differs from the templates', so a test sees which one was used."""
 
 
 @contextmanager
@@ -60,12 +62,13 @@ def _exec(namespace: Namespace, pod: str, *command: str, data: bytes = b"") -> b
 
 def _take(namespace: Namespace, name: str, pvc: str) -> str:
     """Copies the files of the pod that uses a PVC, and returns the name of the new content."""
-    content, handle = f"{namespace.name}-{name}", f"{name}.tar"
+    content, handle = f"snapcontent-{namespace.name}-{name}", f"{name}.tar"
     # tar exits with 1 if a file has changed meanwhile, which CouchDB's files tolerate.
     script = f"tar -C {DATA} -c . || [ $? = 1 ]"
     files = _exec(namespace, pvc.removeprefix("data-"), "sh", "-c", script)
     (namespace.folder / handle).write_bytes(files)
-    spec = {"driver": DRIVER, "volumeSnapshotRef": {"name": name, "namespace": namespace.name}}
+    reference = {"name": name, "namespace": namespace.name}
+    spec = {"driver": DRIVER, "deletionPolicy": "Retain", "volumeSnapshotRef": reference}
     fields = {"metadata": {"name": content}, "spec": spec, "status": {"snapshotHandle": handle}}
     _create(namespace, {"apiVersion": f"{GROUP}/v1", "kind": "VolumeSnapshotContent"} | fields)
     return content
@@ -114,7 +117,8 @@ def reconcile(namespace: Namespace, image: str) -> None:
         )
         if file := _file_of(namespace, name, content):
             files[name] = file
-            patch = {"status": {"readyToUse": True, "boundVolumeSnapshotContentName": content}}
+            status = {"readyToUse": True, "restoreSize": RESTORE_SIZE}
+            patch = {"status": status | {"boundVolumeSnapshotContentName": content}}
             namespace.kubectl(
                 "patch", "volumesnapshot", name, "--type=merge", "-p", json.dumps(patch)
             )

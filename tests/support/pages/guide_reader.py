@@ -97,10 +97,14 @@ class Reader:
             block = filled_in(block_of(ROOT / page, start), self.capitals)
             for old, new in self.replacements.items():
                 block = block.replace(old, new)
-            pasted = self._shell.paste(block, **(self.variables | variables))
-            print(f"$ {start}\n{pasted.out}")  # noqa: T201 - pytest shows it after a failure
-            output = pasted.check()
+            output = self.paste(block, **variables)
         return output
+
+    def paste(self, commands: str, **variables: str) -> str:
+        """Runs commands, and returns their output. Raises CalledProcessError."""
+        pasted = self._shell.paste(commands, **(self.variables | variables))
+        print(f"$ {commands}\n{pasted.out}")  # noqa: T201 - pytest shows it after a failure
+        return pasted.check()
 
     def fail(self, page: str, start: str, **variables: str) -> str:
         """Runs a block that must fail, and returns its output."""
