@@ -17,8 +17,8 @@ couchdb:
   # Change only this number to scale up or down.
   clusterSize: 3
 
-  # No volume is ever deleted for you. After a scale-down, delete the PVCs that the drain hook lists. The hook refuses
-  # to scale up onto them, because the official chart's readiness probe would let clients reach such a pod before it is
+  # No volume is ever deleted for you. After a scale-down, run `couchdiscover volume prune`. The drain hook refuses
+  # to scale up onto old PVCs, because the official chart's readiness probe would let clients reach such a pod before it is
   # a member.
   persistentVolumeClaimRetentionPolicy:
     enabled: true

@@ -17,7 +17,7 @@ import requests
 from couchdiscover_sandbox.real import RealNode
 from tests.support.checks.advice import APPLICATION, advised, assert_readable, succeed
 from tests.support.manifests.examples import ROOT
-from tests.support.pages.blocks import block_of
+from tests.support.pages.blocks import block_of, filled_in
 from tests.support.pages.old_files import OldFile
 from tests.support.pages.pasting import paste
 from tests.support.pages.remedies import Operator
@@ -47,12 +47,12 @@ PAGE = "docs/reference/problems.md"
 SCALING = ROOT / "docs/how-to/moving-data.md"
 CREATE_DATABASE = "database=DATABASE"
 REPLICATE = 'curl -fsS "$TO/_replicate"'
-JOIN_EMPTY_PODS = "couchdiscover run --cluster-state existing"
+SELECT_CLUSTER = "kubectl config"
 DELETE_MEMBER = "pod=POD member="
 LIST_REVISIONS = "pod=POD map="
 DELETE_REVISION = "revision=REVISION"
-MOVE_FILE_ASIDE = "pod=POD database=DATABASE file="
-RESTORE_SETTINGS = "couchdiscover run --all-copies"
+MOVE_FILE_ASIDE = "pod=POD healthy="
+RESTORE_SETTINGS = "kubectl wait"
 ACCEPT_LOSS = "couchdiscover run --accept-data-loss"
 CREATE_COPIES = "couchdiscover run && couchdiscover rebalance"
 END_MAINTENANCE = "couch POD /_node/_local/_config/couchdb/maintenance_mode"
@@ -104,7 +104,7 @@ def save_and_delete_file(sandbox: Sandbox, pod: str, path: str, database: str) -
 
 
 @pytest.mark.in_ci
-@pytest.mark.runs(PAGE, CREATE_DATABASE, REPLICATE, JOIN_EMPTY_PODS)
+@pytest.mark.runs(PAGE, CREATE_DATABASE, REPLICATE)
 def test_two_clusters_are_merged(real_sandbox: Make, tmp_path: Path) -> None:
     sandbox = real_sandbox(2)
     operator = Operator(sandbox, tmp_path)
@@ -135,9 +135,9 @@ def test_two_clusters_are_merged(real_sandbox: Make, tmp_path: Path) -> None:
             operator.paste(CREATE_DATABASE, DATABASE=existing)
         operator.paste(REPLICATE)
 
-    sandbox.lose_volume(SECOND)  # stands for "Setting a volume aside", which needs Kubernetes
-    (orders,) = operator.paste(JOIN_EMPTY_PODS, POD=SECOND, DATABASE="orders")
-    assert orders["doc_count"] == len(sandbox.pods)
+    sandbox.lose_volume(SECOND)  # stands for `volume replace`, which needs Kubernetes
+    succeed(sandbox, "run --cluster-state=existing")
+    assert ask(sandbox, SECOND, "/orders")["doc_count"] == len(sandbox.pods)
     assert ask(sandbox, SECOND, "/orders/_security") == ANN_ONLY
     assert read_as_ann(sandbox, SECOND, "/notes/first") == 200
 
@@ -157,13 +157,16 @@ def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox: Make, tmp_
     put(sandbox, FIRST, "/orders/first", {})
 
     running = sandbox.nodes[SECOND].name
-    with pytest.raises(CalledProcessError):
+    with pytest.raises(CalledProcessError) as refusal:
         operator.paste(DELETE_MEMBER, POD=FIRST, NAME=running.partition("@")[2])
+    assert "Nothing was deleted" in refusal.value.output
     assert running in ask(sandbox, FIRST, "/_membership")["cluster_nodes"]
     assert_readable(sandbox, {("orders", "first")})
 
 
-@pytest.mark.runs(PAGE, CHECK, END_MAINTENANCE, ENABLE_PERUSER, SET_SECURITY, SET_ZONE)
+@pytest.mark.runs(
+    PAGE, SELECT_CLUSTER, CHECK, END_MAINTENANCE, ENABLE_PERUSER, SET_SECURITY, SET_ZONE
+)
 def test_settings_are_overwritten(real_sandbox: Make, tmp_path: Path) -> None:
     sandbox = make_cluster(real_sandbox, 2)
     operator = Operator(sandbox, tmp_path)
@@ -193,6 +196,9 @@ def test_settings_are_overwritten(real_sandbox: Make, tmp_path: Path) -> None:
 
     assert "zone_missing" not in run(sandbox, "check", "--wait").expect(0).problems
     operator.paste(CHECK)
+    select = filled_in(block_of(ROOT / PAGE, SELECT_CLUSTER), {"STATEFULSET": "couchdb"})
+    operator.type(f"export COUCHDISCOVER_STATEFULSET=other\n{select}couchdiscover check")
+    assert operator.kubectl_calls == ["config set-context --current --namespace=NAMESPACE"]
     assert {read_as_ann(sandbox, pod, "/orders/first") for pod in sandbox.pods} == {200}
 
 
@@ -211,7 +217,7 @@ def test_a_damaged_file_is_rebuilt(real_sandbox: Make, tmp_path: Path) -> None:
     with file.open("r+b") as content:
         content.seek(file.stat().st_size // 2)
         content.write(b"damage")
-    values = {"POD": SECOND, "FILE": f"{name}.couch"}
+    values = {"POD": SECOND, "HEALTHY": FIRST, "FILE": f"{name}.couch"}
 
     with pytest.raises(CalledProcessError):
         operator.paste(MOVE_FILE_ASIDE, DATABASE="mistyped", **values)
@@ -380,7 +386,7 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
     files = {pod: path for pod, path in paths_by_pod(sandbox, "single") if pod != dead}
     surviving = sum(ask(sandbox, pod, path)["doc_count"] for pod, path in files.items())
     stop_pods(sandbox, dead)
-    remove = block_of(SCALING, "couchdiscover scale --statefulset couchdb --replicas 3 --remove")
+    remove = block_of(SCALING, "couchdiscover scale --statefulset couchdb --replicas 3 \\\n")
     paste(sandbox, remove).runs[0].expect(3, "single")
 
     delete_newest_revision(Operator(sandbox, tmp_path), FIRST, "single")
@@ -409,7 +415,7 @@ def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(
 
     sandbox.scale_with_claims(1)
     succeed(sandbox, "adopt")
-    sandbox.delete_claim(SECOND)  # stands for "Setting a volume aside", which needs Kubernetes
+    sandbox.delete_claim(SECOND)  # stands for `volume replace`, which needs Kubernetes
     sandbox.scale_with_claims(2)
     (orders,) = Operator(sandbox, tmp_path).paste(CREATE_COPIES, POD=SECOND, DATABASE="orders")
 

@@ -15,9 +15,6 @@ from tests.e2e.cluster.argocd import running_argo_cd
 from tests.support.cluster.clients import writing_client
 from tests.support.cluster.gitops import Application, read_application
 from tests.support.cluster.kubectl import Namespace
-from tests.support.manifests.examples import ROOT
-from tests.support.pages.blocks import block_of, filled_in
-from tests.support.pages.guide_reader import cluster_shell
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(3600)]
@@ -29,7 +26,6 @@ MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
 PAGE = "docs/how-to/gitops.md"
 RESULT = "kubectl -n couchdb logs job/db-couchdiscover-after"
 PASSWORD = "kubectl -n couchdb get secret"
-UNUSED = "kubectl -n couchdb logs job/db-couchdiscover-before"
 HOOK_LOG = "argocd app logs"
 SYNC = "argocd app sync"
 END_SYNC = "argocd app terminate-op db\n"
@@ -101,7 +97,7 @@ def test_a_second_sync_and_a_wrong_image(app: Application) -> None:
     namespace.assert_data_on(FIRST, 3)
 
 
-@pytest.mark.runs(PAGE, HOOK_LOG, SYNC, REPLACE_SYNC, RUN_CRON_JOB, FIND_POD, UNUSED)
+@pytest.mark.runs(PAGE, HOOK_LOG, SYNC, REPLACE_SYNC, RUN_CRON_JOB, FIND_POD)
 def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
     """One history, because each part needs the result of the part before."""
     namespace = app.namespace
@@ -112,11 +108,10 @@ def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
         take_back_a_failed_scale_down(app)
         take_back_a_running_scale_down(app)
         app.sync_to("Succeeded", replicas=3)
-        assert f"unused PVCs: data-{LAST}." in app.follow(UNUSED)
         namespace.assert_data_on(FIRST, 3)
         assert namespace.uids(*STAYING) == uids
         delete_and_create(app)
-    namespace.assert_data_on(FIRST, 3)
+    namespace.assert_data_on(FIRST, 4)
     assert identity(namespace) == before
 
 
@@ -179,7 +174,4 @@ def delete_and_create(app: Application) -> None:
     app.namespace.wait_for_no_pods()
     assert "exit code 6" in app.sync_to("Failed")
     assert f"data-{LAST}" in app.follow(HOOK_LOG)
-    problems = ROOT / "docs/reference/problems.md"
-    set_aside = block_of(problems, "set_aside()") + block_of(problems, "removed=")
-    cluster_shell(app.namespace).paste(filled_in(set_aside, {"POD": LAST})).check()
-    app.follow(SYNC)
+    app.sync_to("Succeeded", replicas=4)

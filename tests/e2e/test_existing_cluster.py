@@ -14,6 +14,7 @@ from tests.support.pages.guide_reader import Reader
 
 PAGE = "docs/how-to/existing-cluster.md"
 SCALING = "docs/how-to/moving-data.md"
+PRUNE = "couchdiscover volume prune"
 FIRST = "db-couchdb-0"
 
 
@@ -29,10 +30,9 @@ def install_official_chart(cluster: ClusterRelease) -> None:
 
 
 def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
-    """The drain has named the PVC as unused, but Helm has not removed its pod."""
+    """The drain has recorded the PVC, but Helm has not removed its pod."""
     reader.fail(PAGE, "size=", HELM_DRIVER="invalid")
-    assert "database-storage-db-couchdb-3" in Path("scale-down.txt").read_text()
-    reader.fail(SCALING, "pvc=")
+    assert "nothing to prune" in reader.follow(SCALING, PRUNE)
     pvc = reader.namespace.get("pvc", "database-storage-db-couchdb-3")
     assert "deletionTimestamp" not in pvc["metadata"]
 
@@ -40,6 +40,7 @@ def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(PAGE, "couchdiscover check", "helm install", "kubectl logs", "kubectl get pvc")
 @pytest.mark.runs(PAGE, "kubectl annotate", "couchdiscover scale", "size=", "helm uninstall")
+@pytest.mark.runs(SCALING, PRUNE)
 def test_the_release_keeps_its_secret_and_data(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -48,7 +49,7 @@ def test_the_release_keeps_its_secret_and_data(
         "IMAGE": f"{cluster.image} --set 'cronJob.schedule=0 0 29 2 *'",
         "couchdb/couchdb": str(OFFICIAL_CHART),
         " --version YOURS": "",
-        "data-couchdb-3": "database-storage-db-couchdb-3",
+        "--statefulset couchdb": "--statefulset db-couchdb",
     }
     install_official_chart(cluster)
     assert namespace.couchdiscover("run", "--statefulset=db-couchdb")["exit_code"] == 0
@@ -70,12 +71,11 @@ def test_the_release_keeps_its_secret_and_data(
             pods = namespace.get("statefulset", "db-couchdb")["spec"]["replicas"]
             reader.fail(PAGE, "size=", COUCHDISCOVER_CONTAINER="misspelled")
             assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == pods
-            reader.fail(SCALING, "pvc=")  # no scale-down has named the PVC yet
             if size < pods:
                 assert_a_failed_upgrade_keeps_the_pvc(reader)
             reader.follow(PAGE, "size=")
             namespace.assert_data_on(FIRST, size)
-        reader.follow(SCALING, "pvc=")
+        reader.follow(SCALING, PRUNE)
         reader.follow(PAGE, "helm uninstall")
     assert [item["kind"] for item in namespace.get("pvc,cronjobs")["items"]] == [
         "PersistentVolumeClaim"

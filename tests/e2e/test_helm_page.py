@@ -17,16 +17,17 @@ from tests.support.pages.blocks import block_of
 from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/helm.md"
+VOLUMES = "docs/how-to/volumes.md"
 INSTALLING = "docs/how-to/install.md"
 FIRST = "db-couchdb-0"
 
 INSTALL = "helm upgrade --install db charts/couchdb-cluster --wait"
-SCALE_UP = "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=4"
-SCALE_DOWN = "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=3"
+SCALE_UP = "helm upgrade db charts/couchdb-cluster --set replicas=4"
+SCALE_DOWN = "helm upgrade db charts/couchdb-cluster --set replicas=3"
 JOIN_LOG = "kubectl logs --follow job/db-couchdiscover-after"
 DRAIN_LOG = "kubectl logs --follow job/db-couchdiscover-before"
-DELETE_PVC = "pvc=data-db-couchdb-3"
-SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h --set config"
+PRUNE = "couchdiscover volume prune"
+SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h \\\n  --set config"
 REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
 ENLARGE = "kubectl patch"
@@ -35,6 +36,7 @@ START = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 
 ROLL_BACK = "helm rollback"
 UNINSTALL = "values="
 COME_BACK = "helm install"
+REMOVE_PVCS = "kubectl scale statefulset db-couchdb"
 DELETE_ALL = "kubectl wait --for=delete statefulset"
 REMOVE_UNREAD = "unread="
 
@@ -64,7 +66,7 @@ def live_names(namespace: Namespace, kinds: str) -> set[str]:
     return {metadata["name"] for metadata in found if "deletionTimestamp" not in metadata}
 
 
-@pytest.mark.runs(PAGE, INSTALL, SCALE_UP, JOIN_LOG, SCALE_DOWN, DRAIN_LOG, DELETE_PVC)
+@pytest.mark.runs(PAGE, INSTALL, SCALE_UP, JOIN_LOG, SCALE_DOWN, DRAIN_LOG, PRUNE)
 def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
     namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
 ) -> None:
@@ -73,20 +75,19 @@ def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
     assert "The cluster is ready with 4 nodes." in terminal.follow(PAGE, JOIN_LOG)
     namespace.assert_data_on(FIRST, 4)
 
-    terminal.fail(PAGE, DELETE_PVC)  # the pod still runs
+    assert "nothing to prune" in terminal.follow(PAGE, PRUNE)  # the pod still runs
     assert "data-db-couchdb-3" in live_names(namespace, "pvc")
 
     terminal.follow(PAGE, SCALE_DOWN)
     assert "It is safe to remove these pods" in terminal.follow(PAGE, DRAIN_LOG)
 
-    # As if a pod had been removed without a drain: it is gone, but the log does not list its PVC.
+    # As if a pod had been removed without a drain: it is gone, but no drain has recorded its PVC.
     claim = namespace.get("pvc", "data-db-couchdb-3")
     spec = {key: claim["spec"][key] for key in ("accessModes", "resources")}
     undrained = claim | {"metadata": {"name": "data-db-couchdb-4"}, "spec": spec, "status": {}}
     namespace.kubectl("create", "--filename=-", text=json.dumps(undrained))
-    terminal.fail(PAGE, DELETE_PVC, {"db-couchdb-3": "db-couchdb-4"})
 
-    terminal.follow(PAGE, DELETE_PVC)
+    terminal.follow(PAGE, PRUNE)
     assert live_names(namespace, "pvc") == {f"data-db-couchdb-{n}" for n in (0, 1, 2, 4)}
     namespace.assert_data_on(FIRST, 3)
     assert_data(namespace)
@@ -112,7 +113,7 @@ def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
 
 @pytest.mark.runs(PAGE, INSTALL, "kubectl get pods", "helm test", "kubectl get secret")
 @pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK)
-@pytest.mark.runs(PAGE, UNINSTALL, COME_BACK, DELETE_ALL)
+@pytest.mark.runs(PAGE, UNINSTALL, COME_BACK, REMOVE_PVCS, DELETE_ALL)
 @pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
 def test_the_life_of_one_node(
     namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
@@ -220,12 +221,14 @@ def delete_for_good(terminal: Terminal, namespace: Namespace) -> None:
     assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")
     assert_data(namespace)
 
-    terminal.follow(PAGE, UNINSTALL)
-    terminal.fail(PAGE, DELETE_ALL, {"data-db-couchdb": "data-mistyped"})
-    assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")
-
-    # A PVC that was restored from a snapshot can lack the chart's label.
-    namespace.kubectl("label", "pvc", claim, "couchdiscover/statefulset-")
+    volume = namespace.get("pvc", claim)["spec"]["volumeName"]
+    terminal.fail(PAGE, REMOVE_PVCS)  # it names three pods, and the release has one
+    assert {claim, FIRST.removesuffix("-0")} <= live_names(namespace, "pvc,statefulsets")
+    terminal.follow(PAGE, REMOVE_PVCS, {"db-couchdb-{0,1,2}": FIRST})
+    destroyed = terminal.follow(
+        VOLUMES, 'couchdiscover volume prune --delete "', {"${VOLUME:?}": volume}
+    )
+    assert "destroy 1 volume" in destroyed
     terminal.follow(PAGE, DELETE_ALL)
     kinds = "pvc,secrets,configmaps,jobs,pods,roles,rolebindings,serviceaccounts"
     assert {name for name in live_names(namespace, kinds) if "db-" in name} == set()

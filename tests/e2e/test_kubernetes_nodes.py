@@ -26,7 +26,7 @@ GUIDE = "docs/how-to/kubernetes-nodes.md"
 PAGE = ROOT / GUIDE
 DRAIN = "couchdiscover check --statefulset db-couchdb --wait"
 DRAIN_TWO = 'kubectl get node "$NODE" &&'
-GIVE_UP = "couchdiscover check --statefulset db-couchdb --all-copies |"
+REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
 FIRST, SECOND, _ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 
@@ -130,7 +130,7 @@ def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(
     assert [namespace.count_own_documents(pod, "orders") for pod in pods] == [1] * machines
 
 
-@pytest.mark.runs(GUIDE, "NODE=", GIVE_UP, "kubectl rollout")
+@pytest.mark.runs(GUIDE, "NODE=", REPLACE, "kubectl rollout")
 def test_a_worker_dies_with_its_volume(
     namespace: Namespace, cluster: ClusterRelease, workers: list[str]
 ) -> None:
@@ -147,11 +147,11 @@ def test_a_worker_dies_with_its_volume(
 
     with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
         assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
-        assert_stops(GIVE_UP, FIRST, f"pvc/data-{FIRST}")
+        assert_stops(REPLACE, FIRST, f"pvc/data-{FIRST}")
         assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
         wait_until(has_all_ranges, 300)
         assert_stops("NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
-        for start in ("NODE=", GIVE_UP, "kubectl rollout"):
+        for start in ("NODE=", REPLACE, "kubectl rollout"):
             run_block(namespace, PAGE, start, POD=FIRST)
     namespace.assert_sessions_work(*PODS)
     cluster.succeed("test", "db")

@@ -18,12 +18,13 @@ from tests.support.waiting import wait_until
 GUIDE = "docs/how-to/kubernetes-nodes.md"
 PAGE = ROOT / GUIDE
 CHECK = "couchdiscover check --statefulset db-couchdb --all-copies\n"
-GIVE_UP = "couchdiscover check --statefulset db-couchdb --all-copies |"
-BROKEN, HEALTHY = "db-couchdb-0", "db-couchdb-1"
+REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
+REPLACE_ANYWAY = 'couchdiscover volume replace "${POD:?}" --accept-data-loss'
+BROKEN, HEALTHY, HOPELESS = "db-couchdb-0", "db-couchdb-1", "db-couchdb-2"
 DOCUMENTS = 100
 
 
-@pytest.mark.runs(GUIDE, "POD=", CHECK, GIVE_UP, "kubectl rollout")
+@pytest.mark.runs(GUIDE, "POD=", CHECK, REPLACE, "kubectl rollout", REPLACE_ANYWAY)
 def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -47,28 +48,25 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
         pods = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
         return "".join(pod["ranges_elsewhere"] for pod in pods)
 
-    def break_volume() -> None:
-        namespace.break_volume(BROKEN)
+    def break_volume(pod: str) -> None:
+        namespace.break_volume(pod)
         wait_until(lambda: report() == "no", 120)
 
-    break_volume()
+    break_volume(BROKEN)
     assert f"These databases depend on {BROKEN}: single." in fail(CHECK)
-    fail(GIVE_UP)
+    fail(REPLACE)
 
     namespace.ask(HEALTHY, "/single", "DELETE")
     wait_until(lambda: report() == "yes", 120)
     print(fail(CHECK))
-    fail(GIVE_UP, HEALTHY)
-    print(run_block(namespace, PAGE, GIVE_UP, POD=BROKEN))
+    fail(REPLACE, HEALTHY)
+    print(run_block(namespace, PAGE, REPLACE, POD=BROKEN))
     run_block(namespace, PAGE, "kubectl rollout")
     assert namespace.get("pvc", f"data-{BROKEN}")["metadata"]["uid"] != pvc["uid"]
     assert namespace.count_own_documents(BROKEN, "orders") == DOCUMENTS
 
-    # "The check never says yes": the operator sets the volume aside.
+    # "The check never says yes". A second replacement of the same pod would be a repetition.
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
-    break_volume()
-    reader.filling_in(POD=BROKEN).follow(
-        "docs/reference/problems.md", "set_aside()", "set_aside data"
-    )
-    assert "shards_lost" in fail("kubectl rollout")
-    assert namespace.count_own_documents(BROKEN, "orders") == DOCUMENTS
+    break_volume(HOPELESS)
+    assert "shards_lost" in reader.fail(GUIDE, REPLACE_ANYWAY, POD=HOPELESS)
+    assert namespace.count_own_documents(HOPELESS, "orders") == DOCUMENTS

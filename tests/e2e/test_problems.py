@@ -22,8 +22,7 @@ RESTORE = "docs/how-to/restore.md"
 RESTART = "kubectl get pvc"
 WAIT_AND_READ = "couchdiscover check --wait"
 ADOPT_IN_A_JOB = "kubectl replace"
-DEFINE_SET_ASIDE = "set_aside()"
-SET_ASIDE = "set_aside data"
+CREATE_UUID = "uuid="
 LIST_PODS = "kubectl get pods"
 READ_LOG = "kubectl logs"
 CHECK = "couchdiscover check --statefulset couchdb\n"
@@ -48,17 +47,12 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
     return namespace.kubectl("kustomize", str(folder))
 
 
-@pytest.mark.runs(PROBLEMS, DEFINE_SET_ASIDE, SET_ASIDE)
-@pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT)
+@pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT, CREATE_UUID)
 @pytest.mark.runs(PROBLEMS, DEFINE_COUCH, CALL_COUCH)
 @pytest.mark.runs(POD_START, REPLACE_STATEFULSET)
 def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     namespace: Namespace, reader: Reader
 ) -> None:
-    def claim() -> dict[str, str]:
-        pvc = namespace.get("pvc", f"data-{FIRST}")
-        return {"volume": pvc["spec"]["volumeName"], **pvc["metadata"]}
-
     namespace.create_credentials()
     namespace.kubectl("apply", "--filename=-", text=manifest(namespace, "OrderedReady"))
     namespace.wait_for_rollout()
@@ -70,34 +64,20 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     changed = manifest(namespace, "OrderedReady", EXISTING)
     namespace.kubectl("apply", "--filename=-", text=changed)
 
-    reader = reader.filling_in(POD=FIRST)
     node = namespace.ask(FIRST, "/_node/_local")
+    reader.follow(PROBLEMS, DEFINE_COUCH)
+    recreate_the_uuid(reader)
 
-    # A user who may not change volumes must not delete the PVC.
-    volume = claim()["volume"]
-    delete = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
-    namespace.kubectl("patch", "pv", volume, f"--patch={delete}")
-    uids = namespace.uids(FIRST)
-    reader.follow(PROBLEMS, DEFINE_SET_ASIDE)
-    reader.fail(PROBLEMS, SET_ASIDE, FAILING="patch")
-    reader.filling_in(POD="couchdb-{0,mistyped}").fail(PROBLEMS, SET_ASIDE)
-    assert "deletionTimestamp" not in claim()
-    assert namespace.uids(FIRST) == uids
-    try:
-        # The second pod stops at the same moment, so that the first waits for it in vain.
-        reader.replacements["kubectl delete pod"] = f"kubectl delete pod {SECOND}"
-        reader.follow(PROBLEMS, SET_ASIDE)
-        wait_until(lambda: "could have a cluster" in namespace.log_of_run(FIRST), 180)
-        assert claim()["volume"] != volume
-        assert namespace.get("pv", volume)["status"]["phase"] == "Released"
-    finally:
-        namespace.kubectl("patch", "pv", volume, f"--patch={delete}")
+    # The second pod stops at the same moment, so that the first waits for it in vain.
+    namespace.kubectl("delete", "pvc", f"data-{FIRST}", "--wait=false")
+    namespace.kubectl("delete", "pod", SECOND, FIRST)
+    wait_until(lambda: "could have a cluster" in namespace.log_of_run(FIRST), 180)
 
     assert "Init:2/3" in reader.follow(TROUBLESHOOTING, LIST_PODS)
     assert "could have a cluster" in reader.follow(TROUBLESHOOTING, READ_LOG)
     with pytest.raises(AssertionError, match="Pending"):
         namespace.kubectl("port-forward", FIRST, ":5984")
-    membership = json.loads(reader.follow(PROBLEMS, DEFINE_COUCH, CALL_COUCH))
+    membership = json.loads(reader.follow(PROBLEMS, CALL_COUCH))
     assert membership["all_nodes"] == [node["name"]]
 
     Path("couchdb.yaml").write_text("a mistake")
@@ -109,6 +89,15 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     reader.follow(TROUBLESHOOTING, WAIT, CHECK)
     assert namespace.count_copies(FIRST) == namespace.count_copies(SECOND)
     assert namespace.ask(FIRST, "/orders/first")["amount"] == 1
+
+
+def recreate_the_uuid(reader: Reader) -> None:
+    namespace = reader.namespace
+    before = namespace.get("configmap", "couchdb-uuid")["data"]
+    namespace.kubectl("delete", "configmap", "couchdb-uuid")
+    reader.fail(TROUBLESHOOTING, CREATE_UUID, FAILING="exec")
+    reader.follow(TROUBLESHOOTING, CREATE_UUID)  # would fail if the first attempt had created it
+    assert namespace.get("configmap", "couchdb-uuid")["data"] == before
 
 
 def apply_with_node_name(namespace: Namespace, host: str) -> None:
@@ -176,6 +165,7 @@ def remove_the_setting_for_one_copy(reader: Reader) -> None:
 @pytest.mark.runs(PROBLEMS, RESTART, WAIT_AND_READ)
 @pytest.mark.runs(RESTORE, ADOPT_IN_A_JOB)
 def test_remedies_that_restart_pods_keep_the_data(namespace: Namespace, reader: Reader) -> None:
+    reader.variables["COUCHDISCOVER_STATEFULSET"] = "couchdb"
     reader.follow(PROBLEMS, DEFINE_COUCH)
     namespace.create_credentials()
     for remedy in (correct_unreachable_names, undo_a_changed_name, remove_the_setting_for_one_copy):

@@ -132,7 +132,7 @@ def install_again_on_the_old_volumes(
     cluster.succeed("uninstall", "db")
     namespace.wait_for_no_pods()
     refused = cluster.helm(*cluster.installation(*values))
-    assert_failed(refused, "Use 4 replicas first. If their pods were drained")
+    assert_failed(refused, "Use 4 replicas first. Then scale down")
     assert namespace.pods() == []
     namespace.kubectl("delete", "pvc", "data-db-couchdb-3")
     cluster.succeed(*cluster.installation(*values))

@@ -15,11 +15,9 @@ from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease, options_for
 from tests.support.pages.blocks import block_of
-from tests.support.pages.shell import Shell
 from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/tutorial.md"
-LOSE_VOLUME = "kubectl delete pvc"
 FIRST_TESTED_STEP = "\n## 2. "
 END_OF_BLOCK = "--- end of a block ---"
 CUT = "…"
@@ -63,26 +61,17 @@ def test_output_that_differs_from_the_page_is_noticed() -> None:
     assert missing_output(shown, printed.replace("3 nodes", "2 nodes")) == "Verified: 3 nodes"
 
 
-@pytest.mark.runs(PAGE, LOSE_VOLUME)
-@pytest.mark.usefixtures("each_shell")
-def test_the_pod_stays_if_its_pvc_cannot_be_deleted(tmp_path: Path) -> None:
-    shell = Shell(tmp_path, prelude='kubectl() { echo "$*"; return 1; }')
-    pasted = shell.paste(block_of(ROOT / PAGE, LOSE_VOLUME))
-    assert (pasted.code, pasted.out) == (1, "delete pvc data-db-couchdb-2 --wait=false\n")
-
-
 @pytest.mark.runs(
     PAGE,
     "helm upgrade --install",
     "kubectl get pods",
-    "kubectl logs db-couchdb-2 --container couchdiscover --tail",
     "couchdiscover check --statefulset db-couchdb\n",
     "PASSWORD=",
-    LOSE_VOLUME,
+    "couchdiscover volume replace",
     "kubectl logs db-couchdb-2 --container couchdiscover\n",
     "curl",
-    "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=4",
-    "helm upgrade db charts/couchdb-cluster --reuse-values --timeout 1h --set replicas=3",
+    "helm upgrade db charts/couchdb-cluster --set replicas=4",
+    "helm upgrade db charts/couchdb-cluster --set replicas=3",
     "couchdiscover check --statefulset db-couchdb\ncurl",
     "kill",
 )

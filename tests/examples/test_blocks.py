@@ -233,20 +233,8 @@ MAX_WIDTH = 80
 ADDRESS_OF_RELEASE = re.compile(r"oci://ghcr\.io/|git\+https://")
 """``.ci/set-owner`` inserts these long addresses, and does not wrap the lines again."""
 
-NOT_YET_WRAPPED = {
-    "gitops.md",
-    "helm.md",
-    "kubernetes-nodes.md",
-    "moving-data.md",
-    "problems.md",
-    "troubleshooting.md",
-    "tutorial.md",
-    "volumes.md",
-}
-"""Pages that are about to be rewritten. Remove each page then, and this set with the last one."""
 
-
-@pytest.mark.parametrize("page", [p for p in GUIDES if Path(p).name not in NOT_YET_WRAPPED])
+@pytest.mark.parametrize("page", GUIDES)
 def test_commands_fit_into_the_column(page: str) -> None:
     lines = "".join(shell_blocks((ROOT / page).read_text())).splitlines()
     wide = [line for line in lines if len(line) > MAX_WIDTH]

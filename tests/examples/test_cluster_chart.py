@@ -397,10 +397,7 @@ def test_the_hooks_in_the_sandbox(make_sandbox: Make) -> None:
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
     sandbox.api.remove("StatefulSet", "default", "db-couchdb")
-    assert (
-        "Use 4 replicas first. If their pods were drained"
-        in play(sandbox, objects, BEFORE).last_line
-    )
+    assert "Use 4 replicas first. Then scale down" in play(sandbox, objects, BEFORE).last_line
 
 
 def test_the_examples_for_gitops() -> None:

@@ -6,7 +6,6 @@ one from happening. kubectl is a stand-in (``tests/support/pages/pasting.py``).
 
 import json
 import secrets
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -34,8 +33,8 @@ DOCUMENTS = 40
 PLAN_UP = "couchdiscover scale --statefulset couchdb --replicas 4 --dry-run"
 UP = "couchdiscover scale --statefulset couchdb --replicas 4\n"
 PLAN_DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --dry-run"
-DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --termination-log"
-UNREAD = "couchdiscover scale --statefulset couchdb --replicas 3 --remove-unread"
+DOWN = "couchdiscover scale --statefulset couchdb --replicas 3\n"
+UNREAD = "couchdiscover scale --statefulset couchdb --replicas 3 \\\n    --remove-unread"
 VERIFY = "couchdiscover check --statefulset couchdb\n"
 WITHOUT_FEED = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_global"
 SPLIT = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_reshard"
@@ -82,9 +81,9 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance", WITHOUT_FEED)
-@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, "pvc=", VERIFY)
+@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, VERIFY)
 @pytest.mark.usefixtures("each_shell")
-def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) -> None:
+def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
     sandbox = with_large_orders(newest_or_real, 3)
     put(sandbox, FIRST, "/_global_changes")
     follow(sandbox, PLAN_UP, code=3)
@@ -107,17 +106,8 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make, tmp_path: Path) 
     assert send_request(sandbox, FIRST, "/_global_changes").ok
 
     follow(sandbox, PLAN_DOWN, code=3)
-    down, delete_pvc = (
-        block_of(ROOT / GUIDE, start).replace("scale-down.txt", str(tmp_path / "scale-down.txt"))
-        for start in (DOWN, "pvc=")
-    )
-    refused = paste(sandbox, down.replace("--replicas 3", "--replicas 2") + delete_pvc)
-    assert refused.runs[0].code == 6
-    assert paste(sandbox, down).code == 0
-    assert paste(sandbox, delete_pvc.replace(str(tmp_path), "elsewhere")).code != 0
-    assert sandbox.has_old_volume("couchdb-3")
-    assert paste(sandbox, delete_pvc).code == 0
-    assert not sandbox.has_old_volume("couchdb-3")
+    (scaled,) = follow(sandbox, DOWN).runs
+    assert "unused PVCs: data-couchdb-3." in scaled.last_line
     follow(sandbox, VERIFY)
     assert_has_orders(sandbox)
 

@@ -26,7 +26,7 @@ from tests.support.setups.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
 PAGE = "docs/reference/problems.md"
-LIST = "pod=POD checkpoints="
+LIST = "pod=POD\ncheckpoints="
 DELETE = "while read"
 PROBLEM = "purge_checkpoints_outdated"
 

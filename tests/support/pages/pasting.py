@@ -2,7 +2,7 @@
 
 ``couchdiscover`` and ``kubectl`` are stand-ins in the test's own process. So the command skips its
 waits on simulated nodes, as with ``run``, and kubectl can change the sandbox. The shell sees no
-output of couchdiscover, and at most one line of kubectl.
+output of either.
 """
 
 import json
@@ -42,7 +42,7 @@ def paste(sandbox: Sandbox, commands: str) -> PastedWithRuns:
 
     stand_ins: dict[str, StandIn] = {
         "couchdiscover": couchdiscover,
-        "kubectl": lambda words: (0, _kubectl(sandbox, words)),
+        "kubectl": lambda words: _kubectl(sandbox, words),
     }
     with TemporaryDirectory() as folder:
         pasted = Shell(Path(folder), prelude=COUCH, stand_ins=stand_ins).paste(
@@ -53,14 +53,8 @@ def paste(sandbox: Sandbox, commands: str) -> PastedWithRuns:
     return PastedWithRuns(**vars(pasted), runs=runs)
 
 
-def _kubectl(sandbox: Sandbox, words: list[str]) -> str:
-    """Returns the line of the output that the pages look for, if there is one."""
+def _kubectl(sandbox: Sandbox, words: list[str]) -> tuple[int, str]:
     match words:
-        case ["describe", "pvc", pvc]:
-            pod = pvc.removeprefix("data-")
-            return f"Used By: {pod if pod in sandbox.existing else '<none>'}"
-        case ["delete", "pvc", pvc]:
-            sandbox.delete_claim(pvc.removeprefix("data-"))
         case ["patch", "statefulset", "couchdb", "--patch", patch]:
             spec = json.loads(patch)["spec"]
             number_pods(sandbox, spec["ordinals"]["start"], spec["replicas"])
@@ -68,4 +62,4 @@ def _kubectl(sandbox: Sandbox, words: list[str]) -> str:
             assert pod.removeprefix("pod/") not in sandbox.existing
         case _:
             raise AssertionError(f"no stand-in for kubectl {words}")
-    return ""
+    return 0, ""
