@@ -421,7 +421,8 @@ def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: Cluster
     reader.filling_in(NUMBER="1").follow(PROBLEMS, SCALE_WITH_HELM)
     namespace.kubectl("wait", "--for=delete", f"pod/{second}", "--timeout=2m")
     assert namespace.couchdiscover("adopt", "--statefulset=db-couchdb")["exit_code"] == 0
-    reader.follow(PROBLEMS, "set_aside()", "removed=")
+    reader.replacements["db-couchdb-3"] = second
+    reader.follow("docs/how-to/volumes.md", "couchdiscover volume replace db-couchdb-3")
     reader.filling_in(NUMBER="2").follow(PROBLEMS, SCALE_WITH_HELM, "couchdiscover run &&")
 
     assert [namespace.count_own_documents(pod, "orders") for pod in (POD, second)] == [20, 20]

@@ -15,14 +15,15 @@ from tests.support.manifests.helm import ClusterRelease
 from tests.support.pages.guide_reader import Reader
 
 PAGE = "docs/how-to/volumes.md"
-LIST, REPLACE = "couchdiscover volume list", "couchdiscover volume replace db-couchdb-1"
-PRUNE, PRUNE_ALL = (
-    "couchdiscover volume prune --statefulset",
-    "couchdiscover volume prune --delete --",
-)
-ATTACH, DESTROY = "couchdiscover volume attach", 'couchdiscover volume prune --delete "'
+LIST = "couchdiscover volume list"
+REPLACE = "couchdiscover volume replace db-couchdb-1"
+PRUNE = "couchdiscover volume prune --statefulset"
+PRUNE_ALL = "couchdiscover volume prune --delete --"
+ATTACH = "couchdiscover volume attach"
+DESTROY = 'couchdiscover volume prune --delete "'
 REMOVE = "couchdiscover volume replace db-couchdb-3"
-DISK, RECREATE = "kubectl exec", "kubectl get storageclass"
+DISK = "kubectl exec"
+RECREATE = "kubectl get storageclass"
 FIRST, POD, LAST = "db-couchdb-0", "db-couchdb-1", "db-couchdb-3"
 DOCUMENTS = 200
 
