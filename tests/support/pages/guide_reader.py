@@ -102,6 +102,7 @@ class Reader:
 
     def paste(self, commands: str, **variables: str) -> str:
         """Runs commands, and returns their output. Raises CalledProcessError."""
+        self._shell.folder = Path.cwd()  # a test may have changed into an example's folder
         pasted = self._shell.paste(commands, **(self.variables | variables))
         print(f"$ {commands}\n{pasted.out}")  # noqa: T201 - pytest shows it after a failure
         return pasted.check()
