@@ -237,10 +237,10 @@ def rename_the_node_and_delete(reader: Reader, clone: Namespace) -> None:
     strategy = {"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}}
     clone.kubectl("patch", "statefulset/couchdb", "--patch", json.dumps(strategy))
     clone.kubectl("set", "env", "statefulset/couchdb", f"NODENAME={host}")
-    reader.namespace = clone
-    reader.filling_in(POD="couchdb-0").follow(PROBLEMS, RESTART)
+    in_clone = reader.filling_in(POD="couchdb-0")
+    in_clone.replacements = {"kubectl ": f"kubectl --namespace={clone.name} "}
+    in_clone.follow(PROBLEMS, RESTART)
     reader.follow(PAGE, ADOPT_NAMES, **names)
-    reader.namespace = original
     assert clone.ask("couchdb-0", "/_node/_local")["name"] == f"couchdb@{host}"
     assert clone.ask("couchdb-0", "/orders")["doc_count"] == 20
 
