@@ -8,6 +8,7 @@ import pytest
 from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import run
 from tests.support.setups.nodes import Make, create_database_on, has_equal_copies, intercept, put
+from tests.support.setups.situations import finish_alone, make_cluster
 from tests.support.setups.storage import PV, PVC, Storage
 from tests.support.setups.volumes import PODS, ids_in, undo, volume, with_storage
 
@@ -65,6 +66,20 @@ def test_anything_but_yes_is_refused(
         storage.sandbox.stop(pod)
     volume(storage, "replace", *pods).expect(6, "Nothing was changed", "--accept-data-loss")
     assert storage.writes == []
+
+
+def test_a_pod_of_another_cluster_needs_consent_and_then_joins(make_sandbox: Make) -> None:
+    """The last step of the remedy for ``two_clusters``."""
+    sandbox = make_cluster(make_sandbox, 2)
+    sandbox.scale(3)
+    finish_alone(sandbox, PODS[2])
+    storage = Storage(sandbox)
+    run(sandbox, "check").expect(6, reason="two_clusters")
+
+    volume(storage, "replace", PODS[2]).expect(6, "--accept-data-loss")
+    volume(storage, "replace", PODS[2], "--accept-data-loss").expect(0, "the cluster is ready")
+
+    assert "first" in ids_in(storage, pod=PODS[2])
 
 
 def test_all_pvcs_are_deleted_before_the_first_pod(make_sandbox: Make) -> None:
