@@ -382,7 +382,8 @@ def test_a_clone_is_separated_from_its_original(
     wait_until(lambda: "meanwhile" not in clone.ask("couchdb-0", "/_all_dbs"), 60)
 
     host = f"couchdb-0.couchdb.{clone.name}.svc.cluster.local"
-    in_clone = reader.filling_in(STATEFULSET="couchdb", NAMESPACE=clone.name, NUMBER="0")
+    in_clone = reader.filling_in(STATEFULSET="couchdb", NUMBER="0")
+    in_clone.replacements = {"kubectl ": f"kubectl --namespace={clone.name} "}
     reader.filling_in(POD=POD, NAME=host).fail(PROBLEMS, "pod=POD member=")  # the clone still runs
     in_clone.follow(PROBLEMS, SCALE_WITH_KUBECTL)
     clone.wait_for_no_pods()
