@@ -13,7 +13,7 @@ from couchdiscover.kube.objects import Json, Metadata, Object, PodSpec, Pvc, Ref
 from couchdiscover.kube.statefulset import StatefulSet
 
 
-class Phase(Object):
+class VolumeStatus(Object):
     """The status of a PersistentVolume."""
 
     phase: str = ""
@@ -37,7 +37,7 @@ class PersistentVolume(Object):
 
     metadata: Metadata = Metadata()
     spec: VolumeSpec = VolumeSpec()
-    status: Phase = Phase()
+    status: VolumeStatus = VolumeStatus()
 
     @property
     def is_retained(self) -> bool:
@@ -75,7 +75,7 @@ class PodStatus(Object):
     init_container_statuses: list[ContainerStatus] = []
 
 
-class Pod(Object):
+class PodObject(Object):
     """A pod."""
 
     metadata: Metadata = Metadata()
@@ -146,7 +146,7 @@ class Storage:
     def __init__(self, kube: Kube, namespace: str) -> None:
         self.kube, self.namespace = kube, namespace
         self.statefulsets = Resource(kube, StatefulSet, "apps/v1", "statefulsets", namespace)
-        self.pods = Resource(kube, Pod, "v1", "pods", namespace)
+        self.pods = Resource(kube, PodObject, "v1", "pods", namespace)
         self.pvcs = Resource(kube, Pvc, "v1", "persistentvolumeclaims", namespace)
         self.volumes = Resource(kube, PersistentVolume, "v1", "persistentvolumes", namespace="")
         self.snapshots = Resource(

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from typer.core import TyperGroup
 
 from couchdiscover.cli.main import program
 from couchdiscover.diagnose.problems import PROBLEMS, Effect
@@ -17,21 +18,27 @@ from couchdiscover.settings import CommandName
 from tests.support.manifests.examples import ROOT
 
 PACKAGE = ROOT / "couchdiscover"
+VOLUME = program().commands["volume"]
+assert isinstance(VOLUME, TyperGroup)
+COMMANDS = {f"volume_{name}": command for name, command in VOLUME.commands.items()}
+COMMANDS |= {name: command for name, command in program().commands.items() if name != "volume"}
 OPTIONS = {
     name: {
         "--help",
         *(flag for each in command.params for flag in (*each.opts, *each.secondary_opts)),
     }
-    for name, command in program().commands.items()
+    for name, command in COMMANDS.items()
 }
+"""The options by command. "volume_list" stands for ``volume list``."""
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
-COMMAND = re.compile(rf"`(?:couchdiscover )?({'|'.join(OPTIONS)})\b[^`]*")
+COMMAND = re.compile(rf"`(?:couchdiscover )?({'|'.join(OPTIONS).replace('_', ' ')})\b[^`]*")
 OF_OTHER_TOOLS = {"--address", "--cascade", "--from", "--no-hooks", "--reuse-values", "--strategy"}
 
 WITHOUT_MESSAGES = {"cli/options.py", "cli/help.py"}
 """These modules define the options and their help."""
 
-ALL = " ".join(CommandName)
+ALL = " ".join(name.replace(" ", "_") for name in CommandName)
+CHANGING = "volume_replace volume_prune volume_attach volume_restore"
 COMMANDS_BY_PLACE = {
     "": ALL,
     "cli/app.py:_general": "",
@@ -39,6 +46,7 @@ COMMANDS_BY_PLACE = {
     "cli/app.py:check": "check",
     "cli/app.py:drain": "drain",
     "cli/app.py:scale": "scale",
+    "cli/app.py:volume_prune": "volume_prune",
     "cli/demo.py": "demo",
     "cli/main.py:_PROGRAM_OPTIONS": "",
     "cli/parsers.py:former_names": "adopt",
@@ -49,6 +57,9 @@ COMMANDS_BY_PLACE = {
     "commands/run/empty_nodes.py": "run plan",
     "commands/run/readiness.py": "run plan",
     "commands/scale/": "scale",
+    "commands/volume/": CHANGING,
+    "commands/volume/command.py:_check_loss": "volume_replace",
+    "commands/volume/plan.py:_replaced_templates": "volume_replace volume_restore",
     "diagnose/finders.py:how_to_complete": "run",  # a part of `couchdiscover run --all-copies`
 }
 """The commands that can show the messages of a folder, a module or one of its definitions. The
@@ -119,7 +130,9 @@ def missing_options(text: str, shown_by: set[str]) -> set[str]:
     text names before it."""
     missing = set[str]()
     for option in OPTION.finditer(text):
-        recommended = [found[1] for found in COMMAND.finditer(text[: option.start()])]
+        recommended = [
+            found[1].replace(" ", "_") for found in COMMAND.finditer(text[: option.start()])
+        ]
         for command in recommended[-1:] or shown_by:
             if option[0] not in OPTIONS[command] | OF_OTHER_TOOLS:
                 missing.add(f"{command} {option[0]}")

@@ -48,7 +48,7 @@ def test_only_reader_and_writer_use_a_connection() -> None:
 
 def test_only_apply_sets_the_replicas() -> None:
     users = modules_with("set_replicas", lambda node: getattr(node, "attr", "") == "set_replicas")
-    assert users == {"commands/scale/apply.py"}
+    assert users == {"commands/scale/apply.py", "commands/volume/apply.py"}
 
 
 def defined_names(module: ast.Module) -> Iterator[str]:

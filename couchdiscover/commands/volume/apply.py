@@ -22,7 +22,7 @@ from couchdiscover.errors import Incomplete, NotReadyYet
 from couchdiscover.kube.client import Conflict, OverQuota
 from couchdiscover.kube.objects import Json, Pvc
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.kube.storage import PersistentVolume, Pod, Resource, Storage
+from couchdiscover.kube.storage import PersistentVolume, PodObject, Resource, Storage
 from couchdiscover.output.log import LOGGER
 
 
@@ -165,7 +165,7 @@ class _Writer:
         self._storage.volumes.patch(name, changes, dry_run=self._dry_run)
         return f"Volume {name} does not keep our change."
 
-    def _delete(self, resource: Resource[Pvc] | Resource[Pod], name: str, uid: str) -> str:
+    def _delete(self, resource: Resource[Pvc] | Resource[PodObject], name: str, uid: str) -> str:
         found = resource.get(name)
         if found is None or found.metadata.uid != uid or found.metadata.deletion_timestamp:
             return ""

@@ -16,10 +16,11 @@ from datetime import datetime, timedelta
 import msgspec
 from msgspec import Struct
 
+from couchdiscover.cluster.nodes import DATA_FOLDER
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.kube.storage import PersistentVolume, Pod
+from couchdiscover.kube.storage import PersistentVolume, PodObject
 
 KEPT = "couchdiscover/kept"
 """The annotation of a kept volume, with a value such as "replace 2026-05-04T10:00:00Z"."""
@@ -33,8 +34,8 @@ RESTORE_TASK, REPLACE_TASK = "couchdiscover/restore", "couchdiscover/replace-"
 REPETITION = timedelta(hours=1)
 """For how long after its end the same command counts as a repetition, and not as a new wish."""
 
-DATA_FOLDER, DATA_TEMPLATE = "/opt/couchdb/data", "data"
-"""Where the official image stores its data, and what our chart and examples call that volume."""
+DATA_TEMPLATE = "data"
+"""What our chart and our examples call the volumeClaimTemplate for CouchDB's data."""
 
 
 class Task(Struct, frozen=True):
@@ -56,7 +57,7 @@ class Inventory(Struct, frozen=True):
     name: str
     statefulset: StatefulSet | None
     """None if it does not exist."""
-    pods: Mapping[str, Pod]
+    pods: Mapping[str, PodObject]
     pvcs: Mapping[str, Pvc]
     volumes: Mapping[str, PersistentVolume]
     """Empty if we may not read them, which only ``list`` and ``prune --delete`` tolerate."""
