@@ -267,12 +267,13 @@ class Service(Object):
 
 
 class PvcSpec(Object):
-    """The fields with which a PVC asks for a particular volume or snapshot."""
+    """The fields with which a PVC asks for a particular volume, snapshot or class."""
 
     volume_name: str = ""
     data_source: Reference | None = None
     data_source_ref: Reference | None = None
     selector: Json | None = None
+    storage_class_name: str = ""
 
 
 class PvcStatus(Object):
@@ -292,7 +293,8 @@ class Pvc(Object):
     @property
     def is_empty(self) -> bool:
         """Whether the PVC has no volume yet, and asks for no particular volume or snapshot."""
-        return self.status.phase == "Pending" and self.spec == PvcSpec()
+        plain = PvcSpec(storage_class_name=self.spec.storage_class_name)
+        return self.status.phase == "Pending" and self.spec == plain
 
     @property
     def snapshot(self) -> str:

@@ -107,6 +107,12 @@ def log_result_warning(text: str) -> None:
     LOGGER.warning(text, extra={"may_be_held": True} if current_style() is Style.TERMINAL else {})
 
 
+def stop_holding() -> None:
+    """Writes the lines that were held back, so that a question comes after all warnings."""
+    for output in _outputs():
+        output.stop_holding()
+
+
 def written_warnings() -> set[str]:
     """Returns the warnings that were actually written, as they were before secrets were masked.
 

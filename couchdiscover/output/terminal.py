@@ -1,6 +1,7 @@
 """Adapts text to the terminal, which on its own would break lines in the middle of a word."""
 
 import os
+import re
 import shutil
 import textwrap
 
@@ -20,8 +21,10 @@ def allows_colour() -> bool:
 
 
 def wrap(text: str) -> str:
-    """Breaks long lines at spaces only, so that names and links stay whole."""
+    """Breaks long lines at spaces only, so that names, links and `commands` stay whole."""
     wrapper = textwrap.TextWrapper(
         terminal_width(), subsequent_indent="  ", break_long_words=False, break_on_hyphens=False
     )
-    return "\n".join(map(wrapper.fill, text.split("\n")))
+    # A line break in a pasted command would run its first half, so hide its spaces meanwhile.
+    text = re.sub(r"`[^`\n]+`", lambda command: command[0].replace(" ", "\0"), text)
+    return "\n".join(map(wrapper.fill, text.split("\n"))).replace("\0", " ")

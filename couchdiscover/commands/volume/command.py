@@ -9,6 +9,7 @@ A command that changes something goes through ``_Operator.carry_out``:
 """
 
 import select
+import shlex
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -30,7 +31,7 @@ from couchdiscover.errors import CouchdiscoverError, Incomplete, InvalidConfig, 
 from couchdiscover.kube.client import Forbidden
 from couchdiscover.kube.storage import Storage
 from couchdiscover.output.listing import counted, join_names
-from couchdiscover.output.log import LOGGER
+from couchdiscover.output.log import LOGGER, stop_holding
 from couchdiscover.settings import ClusterState, Settings
 
 ANSWER_SECONDS = 300.0
@@ -130,6 +131,7 @@ def attach(session: Session) -> str:
         operator.wait_for_cluster(running, ClusterState.EXISTING)
     elif after.replicas == 0:
         result += f" {_how_to_start(after, 'its pods')}"
+    operator.end_tasks(done)
     return operator.last_line(result, done)
 
 
@@ -194,7 +196,7 @@ class _Operator:
             check(wanted)
             if not wanted.steps:
                 return wanted
-            self._get_approval(wanted)
+            self._get_approval(inventory, wanted)
             latest = make_plan(replace(self.read(), now=inventory.now), settings)
             # Fewer steps are normal in a repeated run, as Kubernetes catches up with the first.
             if {*latest.steps} <= {*wanted.steps}:
@@ -204,7 +206,7 @@ class _Operator:
             wanted = latest
         raise Incomplete("Pods or volumes keep changing. Run the command again later.")
 
-    def _get_approval(self, wanted: Plan) -> None:
+    def _get_approval(self, inventory: Inventory, wanted: Plan) -> None:
         """Raises an error unless Kubernetes and the user agree, and always in a dry run."""
         session, context = self._session, self.storage.kube.context
         place = f"namespace {self._target.namespace}"
@@ -213,8 +215,11 @@ class _Operator:
             session.history.planned = wanted.steps
             raise Incomplete(f"Changes needed in {place}. Run the command without --dry-run.")
         rehearse(session, self.storage, wanted.steps)
-        lines = [f"The plan for StatefulSet {self._target.statefulset} in {place}:"]
+        absence = "" if inventory.statefulset else ", which does not exist,"
+        lines = [f"The plan for StatefulSet {inventory.name}{absence} in {place}:"]
         lines += [f"  {step.describe().planned}" for step in wanted.steps]
+        session.watchdog.display.close()  # a progress bar would overwrite the question
+        stop_holding()
         _confirm(lines, is_given=session.settings.yes)
 
     def wait_for_cluster(self, pods: Sequence[str], state: ClusterState) -> None:
@@ -236,10 +241,12 @@ class _Operator:
         if not done.kept:
             return result
         self._session.history.needs_whole_message = True
-        target = f"-n {self._target.namespace} -s {self._target.statefulset}"
-        return (
-            f"{result} To undo, run `couchdiscover volume attach {' '.join(done.kept)} {target}`."
-        )
+        settings, target = self._session.settings, self._target
+        words = [*done.kept, "-n", target.namespace, "-s", target.statefulset]
+        if settings.kubeconfig and settings.kubeconfig != settings.environment.get("KUBECONFIG"):
+            words += ["--kubeconfig", settings.kubeconfig]
+        words += ["--context", settings.context] if settings.context else []
+        return f"{result} To undo, run `couchdiscover volume attach {shlex.join(words)}`."
 
 
 def _confirm(lines: Sequence[str], *, is_given: bool) -> None:

@@ -3,9 +3,9 @@
 Two kinds of notes are annotations:
 
 * On a volume, ``KEPT`` says which command has taken it from its pod, and when.
-* On the StatefulSet, a ``Task`` says which PVCs a ``replace`` or ``restore`` set out to take away.
-  A new PVC has the same name as the old one, so without it, a repeated command could not tell them
-  apart, and would take the new volume away, too.
+* On the StatefulSet, a ``Task`` says which PVCs a command set out to take away. A new PVC has the
+  same name as the old one, so without it, a repeated command could not tell them apart. It would
+  take the new volume away, too, and could not say how to get the old one back.
 """
 
 import re
@@ -28,8 +28,9 @@ KEPT = "couchdiscover/kept"
 FORMER_PVC = "couchdiscover/former-pvc"
 """The annotation by which a repeated ``attach`` finds the volume of a PVC that it has deleted."""
 
-RESTORE_TASK, REPLACE_TASK = "couchdiscover/restore", "couchdiscover/replace-"
-"""The annotations with a ``Task``. The second is followed by a pod's ordinal."""
+ATTACH_TASK, RESTORE_TASK = "couchdiscover/attach", "couchdiscover/restore"
+REPLACE_TASK = "couchdiscover/replace-"
+"""The annotations with a ``Task``. The last is followed by a pod's ordinal."""
 
 REPETITION = timedelta(hours=1)
 """For how long after its end the same command counts as a repetition, and not as a new wish."""
@@ -39,12 +40,13 @@ DATA_TEMPLATE = "data"
 
 
 class Task(Struct, frozen=True):
-    """A ``replace`` of one pod, or a ``restore``. The field names are the stored format."""
+    """A ``replace`` of one pod, a ``restore`` or an ``attach``. The field names are stored."""
 
     began: datetime
     old: dict[str, str]
     """The PVCs to take away: for each UID, the name of its volume, or "" if it had none."""
-    snapshots: tuple[str, ...] = ()
+    sources: tuple[str, ...] = ()
+    """The snapshots of a restore, or the volumes to attach."""
     generation: int = 0
     """For a restore, ``Inventory.stopped_generation``. It grows if the pods are started again."""
     ended: datetime | None = None

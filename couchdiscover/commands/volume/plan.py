@@ -9,9 +9,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.commands.volume import steps
 from couchdiscover.commands.volume.inventory import (
+    ATTACH_TASK,
     FORMER_PVC,
     REPLACE_TASK,
     RESTORE_TASK,
@@ -109,12 +111,18 @@ def _named_kept(inventory: Inventory, settings: Settings) -> list[PersistentVolu
 
 def _destroy(inventory: Inventory, volume: PersistentVolume) -> steps.DestroyVolume:
     owner = volume.spec.claim_ref
-    if not owner.uid:  # Kubernetes would ignore the policy, and give the volume to the next PVC
-        raise Unsafe(
-            f"Volume {volume.metadata.name} is reserved for PVC {owner.name}. Finish the "
-            "`couchdiscover volume attach` that has reserved it."
-        )
+    _refuse_reserved([volume])  # Kubernetes would ignore the policy
     return steps.DestroyVolume(inventory.pod_of(owner.name), volume.metadata.name, owner.uid)
+
+
+def _refuse_reserved(volumes: Iterable[PersistentVolume]) -> None:
+    """Raises Unsafe if a kept volume would go to the next PVC, as after a stopped ``attach``."""
+    for volume in volumes:
+        if not (owner := volume.spec.claim_ref).uid:
+            raise Unsafe(
+                f"Volume {volume.metadata.name} is reserved for PVC {owner.name}. Finish the "
+                "`couchdiscover volume attach` that has reserved it."
+            )
 
 
 # --- replace ---
@@ -135,6 +143,8 @@ def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
                 f"StatefulSet {inventory.name} has no pod {pod} with a PVC. Run `couchdiscover "
                 "volume list` to see its pods."
             )
+        if inventory.task(ATTACH_TASK):  # otherwise the user has reserved an empty volume
+            _refuse_reserved(v for v in inventory.kept.values() if v.spec.claim_ref.name in names)
         task = tasks[annotation] = earlier or Task(inventory.now, _volumes_by_uid(pvcs))
         remaining = [pvc for pvc in pvcs if pvc.metadata.uid in task.old]
         keeps += _keep(inventory, remaining, f"replace {stamp(task.began)}")
@@ -180,15 +190,15 @@ def plan_restore(
         for pvc in inventory.own_pvcs
         if pvc.metadata.name.removesuffix(f"-{inventory.pod_of(pvc.metadata.name)}") in templates
     ]
-    task = _earlier_restore(inventory, settings) or Task(
-        inventory.now, _volumes_by_uid(present), settings.names, inventory.stopped_generation
-    )
+    _refuse_reserved(v for v in inventory.kept.values() if v.spec.claim_ref.name in sources)
+    task = _restore_task(inventory, settings, present)
     is_old = task.old if inventory.statefulset else ()
     restored = {
         pvc.metadata.name
         for pvc in present
         if pvc.metadata.uid not in is_old
         and pvc.snapshot == sources.get(pvc.metadata.name)
+        and settings.storage_class in (None, pvc.spec.storage_class_name)
         and not pvc.metadata.deletion_timestamp
     }
     old_pvcs = [pvc for pvc in present if pvc.metadata.name not in restored]
@@ -209,22 +219,23 @@ def plan_restore(
     return Plan(changes, _kept_by(inventory, tasks), tasks, pods)
 
 
-def _earlier_restore(inventory: Inventory, settings: Settings) -> Task | None:
-    """Returns the restore that this one continues, provided that no pod has started since.
+def _restore_task(inventory: Inventory, settings: Settings, present: Iterable[Pvc]) -> Task:
+    """Returns the restore that this one continues, or a new one.
 
-    If one has, an unfinished restore begins anew, and one that has just ended raises Incomplete.
+    If pods have started since, an unfinished restore takes the ``present`` PVCs away, too, and one
+    that has just ended raises Incomplete.
     """
-    task = inventory.task(RESTORE_TASK)
-    if task is None or task.snapshots != settings.names:
-        return None
-    if task.generation == inventory.stopped_generation:
-        return task
-    if task.ended:
-        raise Incomplete(
-            f"These snapshots were restored at {stamp(task.ended)}, and pods may have used the new "
-            f"volumes since. To restore them again, first {forget(inventory, RESTORE_TASK)}."
-        )
-    return None
+    task, generation = inventory.task(RESTORE_TASK), inventory.stopped_generation
+    if task and task.sources == settings.names:
+        if task.generation == generation:
+            return task
+        if task.ended:
+            raise Incomplete(
+                f"These snapshots were restored at {stamp(task.ended)}, and pods may have used the "
+                "new volumes since. To restore them again, first "
+                f"{forget(inventory, RESTORE_TASK)}."
+            )
+    return replace(_task(inventory, RESTORE_TASK, settings.names, present), generation=generation)
 
 
 def _create_from_snapshot(
@@ -279,24 +290,23 @@ def plan_attach(inventory: Inventory, settings: Settings) -> Plan:
     _require_whole_set(inventory, wanted)
     displaced = [each.displaced for each in wanted if each.displaced]
     formers = [each.former for each in wanted if each.former]
-    deletions = _delete(inventory, formers)
-    volumes = {each.volume.metadata.name for each in wanted}
+    volumes = tuple(sorted(each.volume.metadata.name for each in wanted))
     others = [pvc for pvc in displaced if pvc.spec.volume_name not in volumes]
-    keeps = _keep(inventory, others, f"attach {stamp(inventory.now)}")
+    task = _task(inventory, ATTACH_TASK, volumes, others)
     pending = [each for each in wanted if each.displaced or not _is_attached(inventory, each)]
     stops = _needs_stop(inventory, pending)
-    changes = [
-        *(write_tasks(inventory, {}, forget_others=True) if pending else ()),
-        *keeps,
+    tasks = {ATTACH_TASK: task} if pending or task.old else {}
+    changes: list[VolumeStep] = [
+        *write_tasks(inventory, tasks, forget_others=bool(pending)),
+        *_keep(inventory, others, f"attach {stamp(task.began)}"),
         *(_stop(inventory, displaced) if stops else ()),
         *(_reserve(inventory, each) for each in pending),
-        *_delete(inventory, displaced),
+        *_delete(inventory, [*displaced, *formers]),  # first, so that a quota has room
         *(() if stops else _delete_pods(inventory, displaced)),
         *(_create_for_volume(inventory, each) for each in pending),
-        *deletions,
     ]
     all_pods = [*dict.fromkeys(inventory.pod_of(each.pvc) for each in wanted)]
-    return Plan(changes, kept=[step.volume for step in keeps], pods=all_pods)
+    return Plan(changes, _kept_by(inventory, tasks), tasks, all_pods)
 
 
 def _needs_stop(inventory: Inventory, pending: Sequence[_Attachment]) -> bool:
@@ -363,17 +373,22 @@ def _find_volume(inventory: Inventory, name: str) -> PersistentVolume:
 
 
 def _require_whole_set(inventory: Inventory, wanted: Sequence[_Attachment]) -> None:
-    """Refuses volumes that compete for a pod, or only some of those from before a restore."""
+    """Refuses volumes that compete for a pod, or only some of those that belong together."""
     targets = [each.pvc for each in wanted]
     names = [*targets, *(each.volume.metadata.name for each in wanted)]
     if repeated := [name for name in names if names.count(name) > 1]:
         raise InvalidConfig(f"Two of the names lead to {repeated[0]}. Remove one of them.")
-    restores = {note_of(each.volume) for each in wanted if keeper_of(each.volume) == "restore"}
-    siblings = (volume for volume in inventory.kept.values() if note_of(volume) in restores)
+
+    def set_of(volume: PersistentVolume) -> tuple[str, str]:
+        pod = inventory.pod_of(volume.spec.claim_ref.name)
+        return note_of(volume), "" if keeper_of(volume) == "restore" else pod
+
+    sets = {set_of(each.volume) for each in wanted if note_of(each.volume)}
+    siblings = (v for v in inventory.kept.values() if v.is_retained and set_of(v) in sets)
     if missing := [v.metadata.name for v in siblings if v.spec.claim_ref.name not in targets]:
         raise Unsafe(
-            "The volumes from before a restore must return together, or the cluster would mix old "
-            f"and new data. Add these: {join_names(missing, ' ', shown=len(missing))}."
+            "The volumes of one pod, or from before a restore, must return together, or old and "
+            f"new data would mix. Add these: {join_names(missing, ' ', shown=len(missing))}."
         )
 
 
@@ -417,8 +432,10 @@ def write_tasks(
     inventory: Inventory, tasks: Mapping[str, Task], *, forget_others: bool = False
 ) -> list[steps.WriteTasks]:
     """Returns the step that stores tasks on the StatefulSet, unless they are there already."""
-    present = inventory.statefulset.metadata.annotations if inventory.statefulset else {}
-    ours = re.compile(rf"{RESTORE_TASK}|{REPLACE_TASK}\d+")
+    if inventory.statefulset is None:
+        return []
+    present = inventory.statefulset.metadata.annotations
+    ours = re.compile(rf"{ATTACH_TASK}|{RESTORE_TASK}|{REPLACE_TASK}\d+")
     wanted: dict[str, str | None] = dict.fromkeys(
         filter(ours.fullmatch, present if forget_others else ())
     )
@@ -441,10 +458,23 @@ def _volumes_by_uid(pvcs: Iterable[Pvc]) -> dict[str, str]:
     return {pvc.metadata.uid: pvc.spec.volume_name for pvc in pvcs}
 
 
+def _task(
+    inventory: Inventory, annotation: str, sources: tuple[str, ...], old_pvcs: Iterable[Pvc]
+) -> Task:
+    """Returns the task to take PVCs away, which extends an unfinished one with the same sources."""
+    task = inventory.task(annotation)
+    if task is None or task.ended or task.sources != sources:
+        task = Task(inventory.now, {}, sources)
+    return replace(task, old=task.old | _volumes_by_uid(old_pvcs))
+
+
 def _kept_by(inventory: Inventory, tasks: Mapping[str, Task]) -> list[str]:
-    return [
-        name for task in tasks.values() for name in task.old.values() if name in inventory.volumes
-    ]
+    """Returns the volume that each PVC name had first, before any that a stopped run has left."""
+    first = dict[str, str]()
+    for name in (name for task in tasks.values() for name in task.old.values()):
+        if volume := inventory.volumes.get(name):
+            first.setdefault(volume.spec.claim_ref.name, name)
+    return [*first.values()]
 
 
 def _keep(inventory: Inventory, pvcs: Iterable[Pvc], note: str) -> list[steps.KeepVolume]:

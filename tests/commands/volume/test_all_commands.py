@@ -13,7 +13,7 @@ import pytest
 
 from couchdiscover_sandbox.http import Answer, Request, Response
 from couchdiscover_sandbox.testbed import Proceed
-from tests.support.running.runs import run
+from tests.support.running.runs import on_terminal, run
 from tests.support.running.scheduler import Killed
 from tests.support.setups.nodes import Make, has_equal_copies
 from tests.support.setups.storage import PV, PVC, Storage
@@ -22,6 +22,7 @@ from tests.support.setups.volumes import (
     SNAPSHOTS,
     ids_in,
     scaled_down,
+    undo,
     volume,
     with_backup,
     with_storage,
@@ -215,6 +216,49 @@ def test_it_shows_the_place_and_the_plan_and_asks(
     shown = result.err.partition("Carry out this plan? [y/N]")[0]
     assert "StatefulSet couchdb in namespace default of context sandbox" in shown
     assert "  Delete PVC data-couchdb-1.\n" in shown
+
+
+def test_on_a_terminal_the_risk_shows_before_the_question(make_sandbox: Make) -> None:
+    sandbox = with_storage(make_sandbox, 2).sandbox
+    words = "volume", "replace", PODS[1], "--accept-data-loss", "-o", "text", "--log-level", "INFO"
+    with typing("n\n"), patch("couchdiscover.cli.command.is_on_terminal", return_value=True):
+        result = run(sandbox, *words)
+    assert "Warning: Cannot tell whether" in result.err.partition("Carry out this plan?")[0]
+
+
+def test_a_narrow_terminal_does_not_break_the_undo_command(make_sandbox: Make) -> None:
+    lines = on_terminal(scaled_down(make_sandbox).sandbox, "volume", "prune", "--yes", columns=40)
+    assert "`couchdiscover volume attach pv-3 -n default -s couchdb`" in lines[-1]
+
+
+def test_the_undo_command_names_the_context_that_was_given(make_sandbox: Make) -> None:
+    result = volume(scaled_down(make_sandbox), "prune", "--context", "sandbox")
+    result.expect(0, "-s couchdb --context sandbox`")
+
+
+@pytest.mark.parametrize("setup", [undoing_replace, restoring, undoing_restore])
+def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(
+    make_sandbox: Make, setup: Setup
+) -> None:
+    case = setup(make_sandbox)
+    storage = case.storage
+    before = [*map(storage.volume_of, PODS)]
+    assert is_killed(case, 0, lambda request: is_change(request) and request.method == "POST")
+    storage.settle(replicas=3)  # as Argo CD would
+    undo(storage, volume(storage, *case.words).expect(0)).expect(0)
+    assert [*map(storage.volume_of, PODS)] == before
+
+
+@pytest.mark.parametrize("words", [("replace", PODS[1]), ("restore", *SNAPSHOTS)])
+def test_a_volume_that_a_killed_attach_has_reserved_does_not_pass_as_new(
+    make_sandbox: Make, words: tuple[str, ...]
+) -> None:
+    storage = with_backup(make_sandbox)
+    old = storage.volume_of(PODS[1])
+    volume(storage, "replace", PODS[1]).expect(0)
+    case = Case(storage, ("attach", old))
+    assert is_killed(case, 0, lambda request: is_change(request) and old in request.path)
+    volume(storage, *words).expect(6, f"Volume {old} is reserved")
 
 
 def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox: Make) -> None:

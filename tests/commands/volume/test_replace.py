@@ -197,6 +197,8 @@ def test_separate_indexes_go_with_the_data(
     result = volume(storage, "replace", POD, "--index-template", index).expect(0)
 
     assert [name for name in templates if storage.volume_of(POD, name) == old[name]] == stays
+    if index != "none":
+        volume(storage, "attach", old["data"]).expect(6, f"Add these: {old[index]}.")
     undo(storage, result).expect(0)
     assert {template: storage.volume_of(POD, template) for template in templates} == old
     run(storage.sandbox, "check", "--all-copies").expect(0)

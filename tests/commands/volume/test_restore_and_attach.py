@@ -104,6 +104,22 @@ def test_a_restore_can_precede_the_statefulset(make_sandbox: Make) -> None:
     volume(storage, "restore", SNAPSHOTS[1], "-s", "copy").expect(6, "data-copy-0 exists already")
 
 
+def test_a_repetition_corrects_a_mistyped_storage_class(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox)
+    first = volume(storage, "restore", *SNAPSHOTS, "--storage-class", "fats").expect(0)
+    second = volume(storage, "restore", *SNAPSHOTS, "--storage-class", "fast").expect(0)
+    assert [spec_of(storage, pvc)["storageClassName"] for pvc in PVCS] == ["fast"] * 3
+    assert second.json["message"] == first.json["message"]
+
+
+def test_a_rename_warns_of_a_missing_statefulset_and_needs_no_quota(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox, 1)
+    storage.add_pvc("old")
+    result = volume(storage, "attach", "old", "-s", "new").expect(0)
+    assert "StatefulSet new, which does not exist, in namespace" in result.err
+    assert [write.split()[0] for write in storage.writes] == ["PATCH", "DELETE", "POST"]
+
+
 def test_stopping_must_not_make_kubernetes_delete_a_pvc(make_sandbox: Make) -> None:
     storage = with_backup(make_sandbox, templates=("data", "logs"))
     storage.sandbox.edit_statefulset(
