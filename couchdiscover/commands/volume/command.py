@@ -143,6 +143,9 @@ def restore(session: Session) -> str:
         name: ask_kubernetes(session, partial(operator.storage.snapshots.get, name))
         for name in session.settings.names
     }
+    if len(snapshots) < inventory.replicas:
+        given = f"{counted(len(snapshots), 'snapshot')} for {inventory.replicas} pods"
+        session.warn([f"You have named {given}. Go on only if the backup has no more."])
     done = operator.carry_out(inventory, partial(plan.plan_restore, snapshots=snapshots))
     operator.end_tasks(done)
     start = _how_to_start(inventory, counted(len(done.pods), "pod"))
@@ -199,7 +202,7 @@ class _Operator:
             self._get_approval(inventory, wanted)
             latest = make_plan(replace(self.read(), now=inventory.now), settings)
             # Fewer steps are normal in a repeated run, as Kubernetes catches up with the first.
-            if {*latest.steps} <= {*wanted.steps}:
+            if {*latest.steps} <= {*wanted.steps} and latest.relies_on >= wanted.relies_on:
                 apply_plan(self._session, self.storage, latest.steps)
                 return latest
             LOGGER.info("Pods or volumes have changed meanwhile, so there is a new plan.")

@@ -43,6 +43,8 @@ class Plan(Struct, frozen=True):
     """The tasks that it begins or continues, by annotation."""
     pods: Sequence[str] = ()
     """The pods whose volumes it changes."""
+    relies_on: frozenset[str] = frozenset()
+    """The UIDs of the PVCs that must stay, because they have the other copies of the data."""
 
 
 # --- list and prune ---
@@ -149,9 +151,19 @@ def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
         remaining = [pvc for pvc in pvcs if pvc.metadata.uid in task.old]
         keeps += _keep(inventory, remaining, f"replace {stamp(task.began)}")
         old_pvcs += remaining
-    changes = [*keeps, *_delete(inventory, old_pvcs), *_delete_pods(inventory, old_pvcs)]
+    changes: list[VolumeStep] = [
+        *keeps,
+        *_delete(inventory, old_pvcs),
+        *_delete_pods(inventory, old_pvcs),
+    ]
     pods = [*dict.fromkeys(inventory.pod_of(pvc.metadata.name) for pvc in old_pvcs)]
-    return Plan([*write_tasks(inventory, tasks), *changes], _kept_by(inventory, tasks), tasks, pods)
+    others = frozenset(
+        pvc.metadata.uid
+        for pvc in inventory.own_pvcs
+        if inventory.pod_of(pvc.metadata.name) not in settings.names and not pvc.is_being_deleted
+    )
+    changes = [*write_tasks(inventory, tasks), *changes]
+    return Plan(changes, _kept_by(inventory, tasks), tasks, pods, relies_on=others)
 
 
 def _replaced_templates(inventory: Inventory, settings: Settings) -> list[str]:

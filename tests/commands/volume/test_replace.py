@@ -2,6 +2,7 @@
 
 import json
 from datetime import UTC, datetime, timedelta
+from unittest.mock import patch
 
 import pytest
 
@@ -202,3 +203,17 @@ def test_separate_indexes_go_with_the_data(
     undo(storage, result).expect(0)
     assert {template: storage.volume_of(POD, template) for template in templates} == old
     run(storage.sandbox, "check", "--all-copies").expect(0)
+
+
+def test_it_checks_again_if_another_pod_is_replaced_during_the_question(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    storage.stuck.add(PODS[2])
+
+    def lose_another_pod(*_: object, **__: object) -> None:
+        storage.sandbox.stop(PODS[2])
+        deletion = {"metadata": {"deletionTimestamp": "2026-05-04T10:00:00Z"}}
+        storage.edit(PVC, f"data-{PODS[2]}", deletion)
+
+    with patch("couchdiscover.commands.volume.command._confirm", lose_another_pod):
+        volume(storage, "replace", POD).expect(6, "Nothing was changed")
+    assert storage.writes == []

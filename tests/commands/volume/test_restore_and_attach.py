@@ -173,3 +173,8 @@ def test_a_volume_that_its_pod_has_already_stays(make_sandbox: Make) -> None:
     volume(storage, "attach", *PVCS).expect(0)
     assert storage.writes == []
     assert len(storage.names(PV)) == 3
+
+
+def test_a_forgotten_snapshot_is_pointed_out(make_sandbox: Make) -> None:
+    result = volume(with_backup(make_sandbox), "restore", *SNAPSHOTS[:2]).expect(0, "with 2 pods")
+    assert result.json["warnings"][0].startswith("You have named 2 snapshots for 3 pods.")
