@@ -220,6 +220,29 @@ def test_no_sentence_has_a_destructive_command(page: str) -> None:
     assert destructive_spans((ROOT / page).read_text()) == []
 
 
+TAKES_A_VOLUME = re.compile(
+    r"kubectl [^\n|&;]*\b(?:delete [^\n|&;]*\b(?:pvcs?|persistentvolumeclaims?)"
+    r"|(?:delete|patch) (?:pv|persistentvolumes?))(?![\w-])"
+)
+
+
+def ways_to_take_a_volume(page: str) -> list[str]:
+    return [found for command in commands(page) for found in TAKES_A_VOLUME.findall(command)]
+
+
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_only_couchdiscover_takes_a_volume_away(page: str) -> None:
+    """``couchdiscover volume`` checks first, and keeps the volume. kubectl does neither."""
+    assert ways_to_take_a_volume((ROOT / page).read_text()) == []
+
+
+def test_each_spelling_that_takes_a_volume_is_found() -> None:
+    wrong = ["delete pvc a", "-n b delete pod/a \\\n pvc/a", "patch pv a", "delete pv/a"]
+    assert all(ways_to_take_a_volume(f"```sh\nkubectl {words}\n```") for words in wrong)
+    assert not ways_to_take_a_volume("`kubectl get pvc a && kubectl delete pod a`")
+    assert not ways_to_take_a_volume("`kubectl patch pvc a`")
+
+
 def test_the_examples_contain_no_shell_script() -> None:
     """A script would need to run on every reader's system. Such work belongs in couchdiscover."""
     files = [path for path in (ROOT / "examples").rglob("*") if path.is_file()]
