@@ -82,8 +82,6 @@ PAGES_TO_FIND = {
 @pytest.mark.parametrize(("query", "page"), PAGES_TO_FIND.items(), ids=list(PAGES_TO_FIND))
 def test_the_search_shows_the_right_page_among_the_first_three(query: str, page: str) -> None:
     """It runs the site's own search. If it fails, put the query's words into a heading."""
-    if page == "how-to/volumes" and not (SITE / page).exists():
-        pytest.skip("This page is not written yet. Remove these lines when it is.")
     script = ROOT / "tests" / "support" / "pages" / "search.js"
     first = json.loads(subprocess.check_output(["node", script, SITE, query]))[:3]
     assert f"{page}/" in [address.partition("#")[0] for address in first], first
