@@ -1,100 +1,15 @@
 """Reads and changes pods, PVCs, PersistentVolumes and snapshots, for ``couchdiscover volume``.
 
-No other command may use this module, because the pods and the hooks lack these permissions. The
-records are reduced to the fields that we read, as in ``objects.py``.
+No other command may use this module, because the pods and the hooks lack these permissions.
 """
 
 from contextlib import suppress
 from typing import ClassVar, Generic, TypeVar
 
-from couchdiscover.kube import images
 from couchdiscover.kube.client import Kube, Missing
-from couchdiscover.kube.objects import Json, Metadata, Object, PodSpec, Pvc, Reference, parse
+from couchdiscover.kube.objects import Json, Pvc, parse
 from couchdiscover.kube.statefulset import StatefulSet
-
-
-class VolumeStatus(Object):
-    """The status of a PersistentVolume."""
-
-    phase: str = ""
-
-
-class VolumeSpec(Object):
-    """The specification of a PersistentVolume."""
-
-    capacity: dict[str, str] = {}
-    access_modes: list[str] = []
-    storage_class_name: str = ""
-    volume_attributes_class_name: str | None = None
-    volume_mode: str = "Filesystem"
-    persistent_volume_reclaim_policy: str = "Retain"
-    claim_ref: Reference = Reference()
-    """The PVC that has or had the volume. Without a UID, it reserves the volume for that name."""
-
-
-class PersistentVolume(Object):
-    """A PersistentVolume, which our messages simply call a volume."""
-
-    metadata: Metadata = Metadata()
-    spec: VolumeSpec = VolumeSpec()
-    status: VolumeStatus = VolumeStatus()
-
-    @property
-    def is_retained(self) -> bool:
-        """Whether the volume outlives its PVC."""
-        return self.spec.persistent_volume_reclaim_policy == "Retain"
-
-
-class SnapshotStatus(Object):
-    """The status of a VolumeSnapshot."""
-
-    ready_to_use: bool = False
-    restore_size: str = ""
-    """The smallest size of a volume that it fits into. Some drivers report none, or "0"."""
-
-
-class Snapshot(Object):
-    """A VolumeSnapshot."""
-
-    metadata: Metadata = Metadata()
-    status: SnapshotStatus = SnapshotStatus()
-
-
-class ContainerStatus(Object):
-    """The status of one container of a pod."""
-
-    name: str = ""
-    restart_count: int = 0
-    state: Json = {}
-    """Its only key is "waiting", "running" or "terminated"."""
-
-
-class PodStatus(Object):
-    """The status of a pod."""
-
-    init_container_statuses: list[ContainerStatus] = []
-
-
-class PodObject(Object):
-    """A pod."""
-
-    metadata: Metadata = Metadata()
-    spec: PodSpec = PodSpec()
-    status: PodStatus = PodStatus()
-
-    @property
-    def pvcs(self) -> set[str]:
-        """The names of the PVCs that it uses."""
-        sources = (volume.get("persistentVolumeClaim") for volume in self.spec.volumes)
-        return {source["claimName"] for source in sources if source}
-
-    @property
-    def running_init(self) -> ContainerStatus | None:
-        """The initContainer in which ``couchdiscover run`` is at work, if there is one."""
-        ours = {init.name for init in self.spec.init_containers if images.runs_couchdiscover(init)}
-        statuses = self.status.init_container_statuses
-        return next((s for s in statuses if s.name in ours and "running" in s.state), None)
-
+from couchdiscover.kube.storage_objects import PersistentVolume, PodObject, Snapshot
 
 Record = TypeVar("Record")
 

@@ -22,7 +22,8 @@ from couchdiscover.errors import Incomplete, NotReadyYet
 from couchdiscover.kube.client import Conflict, OverQuota
 from couchdiscover.kube.objects import Json, Pvc
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.kube.storage import PersistentVolume, PodObject, Resource, Storage
+from couchdiscover.kube.storage import Resource, Storage
+from couchdiscover.kube.storage_objects import PersistentVolume, PodObject
 from couchdiscover.output.log import LOGGER
 
 

@@ -20,7 +20,7 @@ from couchdiscover.cluster.nodes import DATA_FOLDER
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.statefulset import StatefulSet
-from couchdiscover.kube.storage import PersistentVolume, PodObject
+from couchdiscover.kube.storage_objects import PersistentVolume, PodObject
 
 KEPT = "couchdiscover/kept"
 """The annotation of a kept volume, with a value such as "replace 2026-05-04T10:00:00Z"."""

@@ -27,7 +27,7 @@ from couchdiscover.commands.volume.steps import VolumeStep
 from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.objects import ClaimTemplate, Json, Pvc
 from couchdiscover.kube.statefulset import OWN_LABEL
-from couchdiscover.kube.storage import PersistentVolume, Snapshot
+from couchdiscover.kube.storage_objects import PersistentVolume, Snapshot
 from couchdiscover.output.listing import join_names
 from couchdiscover.output.report import VolumeReport
 from couchdiscover.settings import Settings
