@@ -28,6 +28,7 @@ COMPOSE = "docs/how-to/compose.md"
 ONE_TO_THREE = "docs/how-to/one-to-three.md"
 UNINSTALL = "if"
 ATTACH = "couchdiscover volume attach"
+GO_ON = "Create StatefulSet db-couchdb"
 COPY_FOLDERS = "(for"
 START_OVER = "kubectl get pvc"
 FIRST, *_ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
@@ -161,12 +162,13 @@ def test_three_nodes_of_the_official_chart(
     uids = namespace.uids(*PODS)
     assert reader.follow(OFFICIAL, "volumes=") == "volumes: database-storage Retain, Secret: own\n"
     reader.fail(OFFICIAL, UNINSTALL, FAILING="create")
-    assert "still uses PVC" in reader.fail(OFFICIAL, ATTACH)
+    assert GO_ON not in reader.follow(OFFICIAL, ATTACH)  # the old StatefulSet has the same name
     assert namespace.uids(*PODS) == uids
     reader.follow(OFFICIAL, UNINSTALL)
     assert_failed(cluster.helm(*shortcut), "has left PVCs of this release")
     cluster.succeed("uninstall", "db")
-    reader.follow(OFFICIAL, ATTACH, "helm install", "helm test")
+    assert GO_ON in reader.follow(OFFICIAL, ATTACH)
+    reader.follow(OFFICIAL, "helm install", "helm test")
 
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
     assert_three_copies(namespace)
