@@ -69,7 +69,7 @@ def _require_gone(storage: Storage, step: steps.DeletePvc) -> None:
 
 def _still_in_use(pvc: str) -> str:
     return (
-        f"Kubernetes keeps PVC {pvc} until its pod is gone. If that pod's machine is dead, see "
+        f"Kubernetes has not deleted PVC {pvc} yet. If its pod's machine is dead, see "
         "docs/how-to/kubernetes-nodes.md."
     )
 

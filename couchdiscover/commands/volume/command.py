@@ -125,7 +125,8 @@ def attach(session: Session) -> str:
     operator = _Operator(session)
     done = operator.carry_out(operator.read(), plan.plan_attach)
     after = operator.read()
-    result = f"These pods have the volumes now: {join_names(done.pods)}."
+    when = "now" if done.steps else "already"
+    result = f"These pods have the volumes {when}: {join_names(done.pods)}."
     running = [pod for pod in done.pods if pod in after.expected_pods]
     if running and not session.settings.dry_run:
         operator.wait_for_cluster(running, ClusterState.EXISTING)

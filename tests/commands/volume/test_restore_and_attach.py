@@ -170,7 +170,7 @@ def test_attach_refuses_before_any_change(
 
 def test_a_volume_that_its_pod_has_already_stays(make_sandbox: Make) -> None:
     storage = with_storage(make_sandbox)
-    volume(storage, "attach", *PVCS).expect(0)
+    volume(storage, "attach", *PVCS).expect(0, "have the volumes already")
     assert storage.writes == []
     assert len(storage.names(PV)) == 3
 
