@@ -7,7 +7,7 @@ would repair the cluster, and against one that lets Helm remove a pod that still
 import pytest
 
 from couchdiscover.commands.scale.plan import SAFE_PROBE, is_rollback
-from couchdiscover_sandbox.http import Response
+from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, intercept
@@ -283,3 +283,30 @@ def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox: Make) -> No
     sandbox.stop("couchdb-0")
     ended = run(sandbox, "scale", "--phase=before", "--replicas=3").expect(0)
     assert "Only 2 of 3 pods are Ready" in str(ended.json["warnings"])
+
+
+def test_a_member_that_has_just_been_removed_is_no_problem(make_sandbox: Make) -> None:
+    """A removal can reach a node between our reading of its members and that of their documents.
+
+    The member then looks as if it had never been drained. This failed a hook on a real cluster.
+    """
+    sandbox = make_sandbox(3)  # its setup was never finished, because couchdb-3 did not start
+    for number in (1, 2, 3):
+        name = sandbox.node("couchdb-0").name.replace("couchdb-0", f"couchdb-{number}")
+        document = {"decom": True} if number == 3 else {}
+        sandbox.ask("couchdb-0", "PUT", f"/_node/_local/_nodes/{name}", document)
+    sandbox.network.skip(60)
+    outdated, removed_at = sandbox.ask("couchdb-1", "GET", "/_membership"), list[float]()
+
+    def lag(pod: str, request: Request) -> Response | None:
+        if request.method == "DELETE" and "/_nodes/" in request.path:
+            removed_at.append(sandbox.network.now())
+        is_recent = removed_at and sandbox.network.now() - removed_at[0] < 3
+        if is_recent and (pod, request.path) == ("couchdb-1", "/_membership"):
+            sandbox.network.skip(1)
+            return Response(200, outdated)
+        return None
+
+    intercept(sandbox, lag)
+    run(sandbox, *AFTER).expect(0)
+    assert removed_at
