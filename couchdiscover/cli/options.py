@@ -334,6 +334,10 @@ REPLICAS_TO_DRAIN = option(
     metavar="N",
 )
 POD = option("pods", "Move the data off this pod. Repeatable", "--pod", envvar=None, metavar="POD")
+COPY_FILES = option(
+    "copy_files",
+    "Copy large shard files instead of their documents, which is much faster. Needs pods/exec",
+)
 CANCEL = option(
     "cancel",
     "Cancel a drain, even one that is running: allow new databases on the pods again, and "
