@@ -22,6 +22,10 @@ configMaps: []
 # Whether to give new nodes their share of the data. It also adds copies to databases that have fewer than `[cluster] n`.
 # Data that has only grown unevenly is left to `couchdiscover rebalance`.
 rebalance: false
+# Lets the drain and join hooks copy large shard files instead of their documents, which is many times faster. For that,
+# their Roles get `pods/exec` for the StatefulSet's pods with the numbers 0 to 99, so they can run any command there. See
+# docs/how-to/moving-data.md#copy-files.
+copyFiles: false
 # By default, the drain hook cancels the drain of each pod that stays, so you can undo a scale-down that failed halfway
 # by upgrading with the old size. Set this to true if such pods should stay drained.
 keepDrains: false

@@ -175,6 +175,7 @@ UPGRADES = [
     case("CouchDB's image", ALL, "image=couchdb:3.3.3"),
     case("CouchDB's version", ALL, "couchdbVersion=3.3.3"),
     case("couchdiscover's image", ALL, "couchdiscover.image=other"),
+    case("copyFiles", ALL, "couchdiscover.copyFiles=true"),
     case("keepDrains", ALL, "couchdiscover.keepDrains=true"),
     case("rebalance", ALL, "couchdiscover.rebalance=false"),
     case("databases", ALL, "databases={orders}"),

@@ -15,6 +15,9 @@ drained nodes from the cluster.
 
 We cannot derive --cluster-state from .Release.IsUpgrade: after a failed installation, the next attempt is an upgrade,
 although the cluster may not exist yet.
+
+The hook normally shares its service account with the CronJob and the test. With `copyFiles`, it has its own, because
+those two must not be able to run commands in CouchDB's pods.
 */}}
 {{- define "couchdiscover.after" -}}
 {{- $name := include "couchdiscover.name" . }}
@@ -22,8 +25,15 @@ although the cluster may not exist yet.
   (ternary "--rebalance" "--no-rebalance" (default false .Values.rebalance))
   (printf "--cluster-state=%s" .Values.clusterState)
 }}
-{{- $events := include "couchdiscover.events" (list . "join" "post") -}}
-{{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $name "events" $events "args" $args "movesData" true) }}
+{{- $events := include "couchdiscover.events" (list . "join" "post") }}
+{{- $account := $name }}
+{{- if .Values.copyFiles }}
+{{- $args = append $args "--copy-files" }}
+{{- $account = printf "%s-after" $name -}}
+{{ include "couchdiscover.reader" (dict "chart" . "name" $account "movesData" true) }}
+---
+{{ end -}}
+{{ include "couchdiscover.hook" (dict "chart" . "name" (printf "%s-after" $name) "account" $account "events" $events "args" $args "movesData" true) }}
 {{- end }}
 
 {{/* The check that `helm test` runs. It is a bare pod, because `helm test --logs` fails for a Job. */}}
