@@ -81,6 +81,8 @@ class Response:
     status: int
     body: Any = b""
     headers: Mapping[str, str] = field(default_factory=dict)
+    upgrade: Callable[[socket.socket, BinaryIO], None] | None = None
+    """Takes over the connection after this response. It gets the socket, and a file to read it."""
 
     @property
     def content(self) -> bytes:
@@ -258,6 +260,9 @@ class Server:
                     if request.method == "HEAD":
                         data = data[: data.index(b"\r\n\r\n") + 4]
                     connection.sendall(data)
+                    if answer.upgrade is not None:
+                        answer.upgrade(connection, file)
+                        break
                     if request.headers.get("connection", "").lower() == "close":
                         break
         self._connections.discard(connection)

@@ -10,7 +10,7 @@ import json
 import re
 import uuid
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import Any
@@ -174,7 +174,7 @@ class KubernetesApi:
             ApiRequest(request.method, request.path, request.query, response.status)
         )
         date = format_datetime(datetime.fromtimestamp(self._clock.wall(), UTC), usegmt=True)
-        return Response(response.status, response.body, {"date": date, **response.headers})
+        return replace(response, headers={"date": date, **response.headers})
 
     def check(self, request: Request, target: Target) -> None:
         """A hook in which a subclass can forbid a request by raising StatusError."""

@@ -13,6 +13,9 @@ Each line on standard input is an *order*, a JSON object with these keys:
 * ``real`` says whether the CouchDB nodes are real, in which case pauses are not shortened.
 * ``stdin``, which is optional, is the path of a file to read from.
 
+If the environment has ``TEST_PATCHES``, the process first calls the functions of ``patches.py`` that
+this variable names, because a test's own patches do not reach another process.
+
 The script replies with ``{"id", "pid"}`` when a process starts, and with ``{"id", "status"}`` when
 it ends. A negative status is the number of the signal that killed it.
 """
@@ -23,6 +26,7 @@ import json
 import os
 import pkgutil
 import random
+import runpy
 import select
 import signal
 import socket
@@ -89,6 +93,10 @@ def execute(order: dict[str, Any]) -> NoReturn:
         accelerate_demo(pauses)
     else:
         accelerate(pauses)
+    if names := os.environ.pop("TEST_PATCHES", "").split():
+        patches = runpy.run_path(str(Path(__file__).with_name("patches.py")))
+        for name in names:
+            patches[name]()
     run_command(order["arguments"])
 
 

@@ -1,6 +1,7 @@
 """Extends the sandbox's Kubernetes API with authentication, authorization, ``create`` and scaling.
 
-This lets tests check that a Role grants enough, and how a command reacts to a denied request.
+This lets tests check that a Role grants enough, and how a command reacts to a denied request. It
+also serves ``pods/exec`` (``pod_exec.py``).
 """
 
 import re
@@ -12,6 +13,7 @@ from couchdiscover_sandbox import kubernetes
 from couchdiscover_sandbox.couchdb.clock import Clock
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.kubernetes import StatusError, Target
+from tests.support.setups.pod_exec import PodExec
 
 SETUP_USER = "system:serviceaccount:default:couchdiscover"
 """The user of all requests if there are no tokens. By default, it may do everything."""
@@ -19,6 +21,7 @@ SETUP_USER = "system:serviceaccount:default:couchdiscover"
 ANONYMOUS = "system:anonymous"
 
 _CREATE = re.compile(r"/api/v1/namespaces/([^/]+)/(secrets|configmaps)")
+_EXEC = re.compile(r"/api/v1/namespaces/([^/]+)/pods/([^/]+)/exec")
 _SCALE = re.compile(r"/apis/apps/v1/namespaces/([^/]+)/statefulsets/([^/]+)/scale")
 
 
@@ -39,6 +42,7 @@ class KubernetesApi(kubernetes.KubernetesApi):
         """The function that scales each StatefulSet, by namespace and name."""
         self.extension: Callable[[Request], Response | None] = lambda _: None
         """Gets each request first, and can answer it (``storage.py``)."""
+        self.exec = PodExec()
 
     def allow(
         self,
@@ -106,7 +110,17 @@ class KubernetesApi(kubernetes.KubernetesApi):
             return self._scale(request, *path.groups())
         if request.method == "POST" and (path := _CREATE.fullmatch(request.path)):
             return self._create(request, *path.groups())
+        if request.method == "GET" and (path := _EXEC.fullmatch(request.path)):
+            return self._exec(request, *path.groups())
         return super().respond(request)
+
+    def _exec(self, request: Request, namespace: str, name: str) -> Response:
+        """Starts a command. A WebSocket needs ``get``, and from Kubernetes 1.35 also ``create``."""
+        for verb in ("get", "create"):
+            self.check(request, target := Target(verb, "", namespace, "pods/exec", name))
+        if name not in [pod["metadata"]["name"] for pod in self.find("Pod", namespace)]:
+            raise target.status(404, "NotFound", f'pods "{name}" not found')
+        return self.exec.accept(request, name)
 
     def _create(self, request: Request, namespace: str, plural: str) -> Response:
         target, obj = Target("create", "", namespace, plural, None), request.json()
