@@ -44,6 +44,13 @@ It uses ``/dev/tcp`` so that it also works in an image without curl. It reads th
 from the container's environment, so that no command line contains it.
 """
 
+CURL = r"""
+curl --silent --show-error --config <(echo "user = \"$COUCHDB_USER:$COUCHDB_PASSWORD\"") \
+  --request "$2" --header 'Content-Type: application/json' --header Expect: --data-binary @- \
+  "http://127.0.0.1:5984$1"
+"""
+"""Like ``REQUEST``, but reads the body from its input."""
+
 LOG_IN = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
 encoded=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
@@ -294,6 +301,13 @@ class Namespace:
         """Sends a request to a node as an administrator, and returns the JSON body."""
         answer = self.bash(pod, REQUEST, path, method, "" if body is None else json.dumps(body))
         return json.loads(answer.replace("\r\n", "\n").partition("\n\n")[2])
+
+    def ask_with_curl(self, pod: str, path: str, method: str = "GET", body: object = None) -> Any:
+        """Like ``ask``, but also for a body that is too long for a command line."""
+        if body is None:
+            return self.ask(pod, path, method)
+        command = ["exec", "--stdin", pod, "--container=couchdb", "--", "bash", "-c", CURL, "bash"]
+        return json.loads(self.kubectl(*command, path, method, text=json.dumps(body)))
 
     def log_of_run(self, pod: str) -> str:
         """Returns the log of a pod's container ``couchdiscover``, "" if it has not started yet."""

@@ -1,0 +1,79 @@
+"""A database of many small documents, whose files ``--copy-files`` seeds, on any real nodes."""
+
+import re
+import time
+from collections.abc import Callable, Iterable, Sequence
+from secrets import token_urlsafe
+from typing import Any
+
+from couchdiscover.net.workers import batches
+from tests.support.waiting import wait_until
+
+Ask = Callable[..., Any]
+"""Sends a request, and returns the JSON body. Takes a pod, a path, and optionally the method and a
+body."""
+
+VIEW = {
+    "_id": "_design/app",
+    "views": {"all": {"map": "function (d) { emit([d.kind, d.n], d.name) }", "reduce": "_count"}},
+}
+
+MANGO_INDEX = {
+    "_id": "_design/mango",
+    "language": "query",
+    "views": {
+        "by-n": {
+            "map": {"fields": {"n": "asc"}},
+            "reduce": "_count",
+            "options": {"def": {"fields": ["n"]}},
+        }
+    },
+}
+
+SAVE_SECONDS = 7.0
+"""CouchDB saves an index, and replicates a change between copies, 5 s after the change."""
+
+LONGEST_WAIT = 3600.0
+
+
+def document(number: int) -> dict[str, Any]:
+    """Returns a document of 1 kB, which CouchDB cannot compress."""
+    fields = {"kind": f"k{number % 50}", "n": number, "name": f"name {number}"}
+    return {"_id": f"d{number:07}", **fields, "text": token_urlsafe(700)}
+
+
+def store(ask: Ask, pod: str, database: str, documents: Iterable[Any], at_once: int = 4000) -> None:
+    """Writes documents. Raises AssertionError."""
+    for batch in batches(documents, at_once):
+        results = ask(pod, f"/{database}/_bulk_docs?w=3", "POST", {"docs": [*batch]})
+        assert all("rev" in result for result in results), str(results)[:300]
+
+
+def build_indexes(ask: Ask, pod: str, database: str, designs: Sequence[Any]) -> None:
+    """Creates indexes, and waits until all copies have built and saved them."""
+
+    def is_built(design: Any) -> bool:
+        index = ask(pod, f"/{database}/{design['_id']}/_info")["view_index"]
+        return not index["updates_pending"]["total"]
+
+    def are_built() -> bool:
+        return not ask(pod, "/_active_tasks") and all(map(is_built, designs))
+
+    store(ask, pod, database, designs)
+    wait_until(are_built, LONGEST_WAIT, pause=2)
+    time.sleep(SAVE_SECONDS)
+
+
+def wait_until_calm(ask: Ask, pods: Sequence[str]) -> None:
+    """Waits until no node indexes or replicates."""
+
+    def is_calm() -> bool:
+        jobs = (ask(pod, "/_node/_local/_system")["internal_replication_jobs"] for pod in pods)
+        return not ask(pods[0], "/_active_tasks") and not any(jobs)
+
+    wait_until(is_calm, LONGEST_WAIT, pause=1)
+
+
+def seeded_pods(log: str, database: str) -> list[str]:
+    """Returns the target pod of each of the database's files that a log reports as seeded."""
+    return re.findall(rf"Copied shards/\S+/{database}\.\d+ to (\S+):", log)
