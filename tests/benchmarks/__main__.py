@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover_sandbox.release import chosen_homes
-from tests.benchmarks import charts, clusters, databases, starts, startup, versions
+from tests.benchmarks import charts, clusters, databases, file_copies, starts, startup, versions
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
 from tests.support.running.many_databases import Work
@@ -32,6 +32,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--against", type=Path, metavar="FOLDER", help=against_help)
     official_help = "folder of the official chart, for the part charts"
     parser.add_argument("--official", type=Path, metavar="FOLDER", help=official_help)
+    cache_help = "keep the volumes of the parts copy-files… in this folder, and reuse them"
+    parser.add_argument("--cache", type=Path, metavar="FOLDER", help=cache_help)
     parser.add_argument(
         "--only", action="append", metavar="PART", help="run only this part; repeatable"
     )
@@ -89,8 +91,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     }
     usual = [*parts]
     turns = databases.Turns(runs, options.against and options.against.resolve())
-    parts |= long_parts(turns, options.size)
+    parts |= long_parts(turns, options.size, options.cache)
     parts["charts"] = lambda: charts.compare(runs, turns.other, options.official)
+    parts["copy-files-chart"] = lambda: file_copies.through_chart(runs, options.size or 100_000)
     if unknown := set(options.only or ()) - parts.keys():
         parser.error(f"unknown part {', '.join(sorted(unknown))}. Use one of {', '.join(parts)}.")
     rows: list[Row] = []
@@ -112,7 +115,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[], list[Row]]]:
+def long_parts(
+    turns: databases.Turns, size: int | None, cache: Path | None
+) -> dict[str, Callable[[], list[Row]]]:
     """Returns the parts with very many databases. They run only if ``--only`` names them."""
 
     def home() -> Path:
@@ -124,7 +129,13 @@ def long_parts(turns: databases.Turns, size: int | None) -> dict[str, Callable[[
     def change(work: Work) -> list[Row]:
         return databases.change_simulated(turns, size or 20_000, work)
 
+    def nodes() -> file_copies.Nodes:
+        return file_copies.Nodes(turns, home(), cache)
+
     return {
+        "copy-files": lambda: nodes().documents(size or 240_000),
+        "copy-files-off": lambda: nodes().without_option(size or 20_000),
+        "copy-files-attachments": lambda: nodes().attachments(size or 400),
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
         "idle-hook": lambda: databases.idle_hook(turns, size or 10_000),

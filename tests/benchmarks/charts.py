@@ -81,8 +81,7 @@ TASKS: dict[str, Callable[[Days], None]] = {
 def compare(runs: int, other: Path | None, official: Path | None) -> list[Row]:
     """Measures this version in turns with the checkout ``other``, and with the folder of the
     ``official`` chart. Exits if there is no cluster."""
-    if not all(os.getenv(name) for name in ("KUBECONFIG", *IMAGES.values())):
-        sys.exit("This part needs a cluster. Start it with `python -m tests.e2e.cluster`.")
+    require_cluster()
     ours, rivals = Chart("this version", CLUSTER_CHART), []
     if other:
         rivals.append(Chart(OTHER, other / "charts" / CLUSTER_CHART.name))
@@ -106,10 +105,16 @@ def compare(runs: int, other: Path | None, official: Path | None) -> list[Row]:
     ]
 
 
+def require_cluster() -> None:
+    """Exits if there is no cluster."""
+    if not all(os.getenv(name) for name in ("KUBECONFIG", *IMAGES.values())):
+        sys.exit("This part needs a cluster. Start it with `python -m tests.e2e.cluster`.")
+
+
 def _measure(chart: Chart) -> dict[str, float]:
     """Returns the seconds of each task, with a new release."""
     seconds = {}
-    with _new_namespace() as namespace:
+    with new_namespace() as namespace:
         images = os.environ["E2E_IMAGE"], os.environ["E2E_COUCHDB_IMAGE"]
         days = Days(chart, namespace, ClusterRelease(namespace.name, *images))
         for task, work in TASKS.items():
@@ -121,7 +126,7 @@ def _measure(chart: Chart) -> dict[str, float]:
 
 
 @contextmanager
-def _new_namespace() -> Iterator[Namespace]:
+def new_namespace() -> Iterator[Namespace]:
     """Waits for its deletion at the end, so that its pods do not slow the next chart down."""
     with tempfile.TemporaryDirectory() as folder:
         namespace = Namespace(f"benchmark-{secrets.token_hex(4)}", Path(folder), {})

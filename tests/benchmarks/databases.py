@@ -10,7 +10,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -188,11 +188,13 @@ def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
 
 
 @contextmanager
-def real_cluster(nodes: int, home: Path, folder: Path = HERE) -> Iterator[Sandbox]:
-    """Forms a cluster with the version in ``folder``."""
+def real_cluster(
+    nodes: int, home: Path, folder: Path = HERE, volumes: Mapping[str, Path] | None = None
+) -> Iterator[Sandbox]:
+    """Forms a cluster with the version in ``folder``. Its pods start with copies of ``volumes``."""
     # With the default, hashing the password would dominate the time of each request.
     ini = {"chttpd_auth": {"iterations": "10"}}
-    with Sandbox(nodes, real=home, password="benchmark", ini=ini) as sandbox:
+    with Sandbox(nodes, real=home, password="benchmark", ini=ini, volumes=volumes) as sandbox:
         measure(sandbox, ["run"], folder=folder)
         yield sandbox
 
