@@ -13,8 +13,8 @@ Each line on standard input is an *order*, a JSON object with these keys:
 * ``real`` says whether the CouchDB nodes are real, in which case pauses are not shortened.
 * ``stdin``, which is optional, is the path of a file to read from.
 
-If the environment has ``TEST_PATCHES``, the process first calls the functions of ``patches.py`` that
-this variable names, because a test's own patches do not reach another process.
+If the environment has ``TEST_PATCHES``, the process first calls the functions of ``patches.py``
+that this variable names, because a test's own patches do not reach another process.
 
 The script replies with ``{"id", "pid"}`` when a process starts, and with ``{"id", "status"}`` when
 it ends. A negative status is the number of the signal that killed it.
