@@ -14,6 +14,7 @@ These rules were found on real nodes (docs/design/moves-design.md#copying-files)
 * No file is ever replaced, and what an earlier file of that name has left is removed first.
 """
 
+import secrets
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing
 from hashlib import md5
@@ -56,11 +57,14 @@ and ``read START COUNT`` and ``sum START COUNT``."""
 _TARGET = f"""{_COMMON}
 witness=$1 shard=$2 indexes=$3 staged_shard=$4 staged_index=$5
 [ -e "$witness" ] || {{ echo "cannot find $witness" >&2; exit 1; }}
+take() {{ [ ! -f "$old" ] || mv "$old" "$1"; }}
+for old in "${{staged_shard%-*}}"-*; do take "$staged_shard"; done
+for old in "${{staged_index%-*-}}"-*; do take "$staged_index${{old##*-}}"; done
 own() {{ [ "$(id -u)" != 0 ] || chown --reference="$witness" "$1"; }}
 folder() {{ [ -d "$1" ] || {{ folder "${{1%/*}}"; mkdir "$1"; own "$1"; }}; }}
 while read -r verb a b; do case $verb in
   open) file=$b; folder "${{file%/*}}"; truncate -s "<$a" "$file"; own "$file"
-        echo "$(stat -c %s "$file") $(stat -fc '%a %S' "$file")" ;;
+        stat -c %s "$file"; stat -fc %a "$file"; stat -fc %S "$file" ;;
   write) dd of="$file" seek="$a" count="$b" iflag=count_bytes,fullblock oflag=seek_bytes \\
             conv=notrunc,fsync bs=1M status=none ;;
   read) piece ;;
@@ -75,6 +79,9 @@ esac; done"""
 """Serves ``open SIZE PATH``, which cuts a staged file to at most that size, and prints its size and
 the free blocks with their size. ``write``, ``read``, ``sum`` and ``size`` work on that file, and
 ``place - INDEX…`` renames the files. The script can run as root although CouchDB does not.
+
+The script of a failed attempt can still be running, and be about to rename the files. So each
+script first takes the staged files over, by giving them names of its own.
 
 The shard file is renamed first, because beside any other file, these indexes would be wrong."""
 
@@ -124,11 +131,14 @@ def copy_files(
     """
     name = STAGED + md5(file.path.encode(), usedforsecurity=False).hexdigest()
     there, trash = target.folders, target.folders.trash
-    staged_shard, staged_index = f"{trash.data}/{name}", f"{trash.views}/{name}-"
+    attempt = secrets.token_hex(4)
+    staged_shard = f"{trash.data}/{name}-shard-{attempt}"
+    staged_index = f"{trash.views}/{name}-index-{attempt}-"
     paths = there.witness, there.shard(file), there.indexes(file), staged_shard, staged_index
     with source.run(_SOURCE, source.folders.indexes(file)) as reading:
         listed = (line.partition(" ") for line in iter(reading.line, ""))
-        indexes = {index: int(size) for size, _, index in listed if file_format.is_index(index)}
+        sizes = {index: size for size, _, index in listed if file_format.is_index(index)}
+        indexes = {index: _number(size) for index, size in sizes.items()}
         yield Copied(0, total := size + sum(indexes.values()))
         with target.run(_TARGET, *paths) as writing:
             stream = _Stream(reading, writing, total)
@@ -153,7 +163,7 @@ class _Stream:
     def open_source(self, path: str) -> int:
         """Opens a file on the source, and returns its present length."""
         _tell(self._reading, "open", "-", path)
-        return int(self._reading.line())
+        return _number(self._reading.line())
 
     def find_header(
         self, length: int, uuids: tuple[str, str]
@@ -162,6 +172,9 @@ class _Stream:
         try:
             for start in reversed(range(0, length, SEARCH_BYTES)):
                 blocks = _fetch(self._reading, start, min(SEARCH_BYTES, length - start))
+                # We give the header a new checksum, so nothing else would notice a damaged one.
+                if blocks != _fetch(self._reading, start, len(blocks)):
+                    raise ShellFailure("two readings of the header differ")
                 if found := file_format.last_header(blocks):
                     return start + found[0], file_format.with_uuid(found[1], *uuids)
                 yield Copied(self._done, self._total)  # a large write is in progress
@@ -172,7 +185,7 @@ class _Stream:
     def stage(self, path: str, length: int, ending: bytes = b"") -> Iterator[Copied]:
         """Makes a staged file equal to the source's first ``length`` bytes, plus ``ending``."""
         _tell(self._writing, "open", length, path)
-        present, blocks, block_size = map(int, self._writing.line().split())
+        present, blocks, block_size = (_number(self._writing.line()) for _ in range(3))
         if (free := blocks * block_size) < length - present + SPARE_BYTES:
             raise CannotCopy(f"the target's volume has only {describe_size(free)} free")
         for start in range(0, length, PIECE_BYTES):
@@ -186,7 +199,7 @@ class _Stream:
             self._writing.send(ending)
         # A stream can end early without any error, so nothing counts that was not read back.
         _tell(self._writing, "size")
-        is_whole = int(self._writing.line()) == length + len(ending)
+        is_whole = _number(self._writing.line()) == length + len(ending)
         if not is_whole or _fetch(self._writing, length, len(ending)) != ending:
             raise ShellFailure("the copy has another length or header than we have sent")
 
@@ -212,6 +225,12 @@ class _Stream:
 
 def _tell(shell: Shell, *words: object) -> None:
     shell.send(f"{' '.join(map(str, words))}\n".encode())
+
+
+def _number(text: str) -> int:
+    if not text.isdecimal():
+        raise ShellFailure("a script has printed something other than a number")
+    return int(text)
 
 
 def _fetch(shell: Shell, start: int, count: int) -> bytes:

@@ -13,8 +13,9 @@ If a run is killed, the next one finds one of these:
 
     what is left                     what the next run does
     staged files                     continues them, and ``discard_leftovers`` deletes the rest
-    a file without checkpoints       compares all its revisions, as with any old file
+    a file without checkpoints       recognizes it by its ``SEED_NOTE``, and writes them
     a purge checkpoint on a source   deletes it, unless the seeded file still exists
+    a seed note on a source          nothing, because it names a file that does not exist
 """
 
 import secrets
@@ -23,7 +24,9 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 
-from couchdiscover.cluster.copy_states import Reading, checkpoint_name, replicated_seq
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import Reading, checkpoint_name, replicated_seq, term_hash
 from couchdiscover.commands.move import seeding
 from couchdiscover.commands.move.apply.context import PORTION_PAUSE, MoveContext
 from couchdiscover.commands.move.apply.file_copy import (
@@ -38,7 +41,8 @@ from couchdiscover.commands.move.apply.indexes import digest_of, try_reading_des
 from couchdiscover.commands.move.apply.outdated import write_fill_markers
 from couchdiscover.commands.move.apply.room import VolumeFull
 from couchdiscover.commands.move.journal import Digest, Seed, TransferState
-from couchdiscover.couch.answers import PURGES_CHECKPOINT
+from couchdiscover.commands.move.old_files import SEED_NOTE, seed_note, unfinished_seed
+from couchdiscover.couch.answers import PURGES_CHECKPOINT, Document
 from couchdiscover.couch.file_format import Folders
 from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, FileInfo, Transfer
@@ -72,8 +76,11 @@ def seed(
 
     ``states`` must have been read before, and have an entry for each of the fill's transfers.
     """
-    for transfer in states:
-        _forget_abandoned_seeds(context, transfer, states[transfer])
+    for transfer, state in states.items():
+        if transfer not in new and not state.source.is_tiny:
+            _finish_killed_seed(context, transfer)
+        if state.source.counts.purges:
+            _forget_abandoned_seeds(context, transfer)
     if context.start_shell is None:
         return
     shares = dict.fromkeys(states, 0.0)
@@ -87,11 +94,11 @@ def seed(
         except (CannotCopy, ShellFailure) as error:
             _fall_back(context, transfer, error)
             continue
-        write_fill_markers(context, [transfer])
-        _write_checkpoints(context, transfer, info, copied)
+        _finish(context, transfer, info, copied)
         context.journal.fills.seeds[transfer] = Seed(copied.uuid, info.update_seq, designs)
         pod = context.observation.pod_by_name[transfer.target.node]
-        LOGGER.info(f"Copied {transfer.file.path} to {pod}: {describe_size(copied.file_size)}.")
+        size = describe_size(copied.file_size)
+        LOGGER.info(f"Copied the files of {transfer.file.path} ({size}) to {pod}.")
 
 
 def find_indexed(context: MoveContext, transfers: Collection[Transfer]) -> dict[Copy, Digest]:
@@ -106,6 +113,21 @@ def find_indexed(context: MoveContext, transfers: Collection[Transfer]) -> dict[
         if info.uuid == seeded.uuid and info.update_seq - seeded.update_seq <= FEW_CHANGES:
             indexed[transfer.target] = seeded.designs
     return indexed
+
+
+def release_purge_checkpoints(
+    context: MoveContext, states: Mapping[Transfer, TransferState]
+) -> None:
+    """Makes our purge checkpoints name their real targets, once these are in the shard maps.
+
+    Otherwise, nobody would delete such a checkpoint when its target leaves the shard map again.
+    """
+    for (source, target), state in states.items():
+        if state.source.counts.purges:
+            for name, document in _own_purge_checkpoints(context, source).items():
+                if name.endswith(_info(context, target).uuid):
+                    del document[OWN_CHECKPOINT]
+                    _put(context, source, name, {**document, "target": target.node})
 
 
 def discard_leftovers(context: MoveContext) -> None:
@@ -157,6 +179,14 @@ def _info(context: MoveContext, copy: Copy) -> FileInfo:
     return context.readers.of_node(copy.node).file_info(copy.file)
 
 
+def _put(context: MoveContext, copy: Copy, name: str, document: Document) -> None:
+    context.writer(copy.node).put_local_document(f"{path_of(copy.file)}/{name}", document)
+
+
+def _delete(context: MoveContext, copy: Copy, name: str) -> None:
+    context.writer(copy.node).delete_local_document(f"{path_of(copy.file)}/{name}")
+
+
 class _Seeder:
     """Copies the files of one transfer, in as many attempts as keep getting further."""
 
@@ -172,14 +202,19 @@ class _Seeder:
         """The progress of all of the fill's transfers, in which we update ours."""
         self._furthest = 0
         """The most bytes that any attempt has staged."""
+        self._uuid = secrets.token_hex(16)
+        self._is_ours = False
+        """Whether we have begun to rename the files, so that a file on the target is our own."""
 
     def copy(self) -> FileInfo:
         """Returns the new file as CouchDB has first opened it. Raises CannotCopy or ShellFailure.
 
-        After these two errors, the target has neither the file nor staged files.
+        After these two errors, the target has neither our file nor staged files.
         """
-        context, target = self._context, self._transfer.target.node
-        context.journal.fills.without_staged_files.discard(target)
+        context, before, (source, target) = self._context, self._before, self._transfer
+        context.journal.fills.without_staged_files.discard(target.node)
+        seqs = {"update_seq": before.update_seq, "purge_seq": before.purge_seq}
+        _put(context, source, SEED_NOTE, {"source": before.uuid, "target": self._uuid, **seqs})
         failures = 0
         try:
             while True:
@@ -193,24 +228,22 @@ class _Seeder:
                     LOGGER.debug(f"Copying {self._transfer.file.path} has failed: {error}.")
                     context.clock.sleep(RETRY_SECONDS)
         except (CannotCopy, ShellFailure, VolumeFull):
-            _discard(context, target)
+            _discard(context, target.node)
+            self._delete_own_file()  # a slow pod can have renamed it after its attempt had failed
+            _delete(context, source, SEED_NOTE)
             raise
 
     def _attempt(self) -> FileInfo:
         context, before, (source, target) = self._context, self._before, self._transfer
-        uuid = secrets.token_hex(16)
+        uuid = self._uuid
+        self._delete_own_file()  # it can have been renamed, but not all of its indexes
         sides = _side(context, source.node), _side(context, target.node)
         work = copy_files(*sides, source.file, before.file_size, (before.uuid, uuid))
-        try:
-            with closing(work):
-                context.wait(partial(self._copy_portion, work))
-        except ShellFailure:
-            self._delete_any_file()  # it can have been renamed, but not all of its indexes
-            raise
+        with closing(work):
+            context.wait(partial(self._copy_portion, work))
         # CouchDB opens a file whose header it cannot read as an empty database, with another UUID.
         copied = read_copy(context.readers.of_node(target.node), target.file).info
         if copied is None or copied.uuid != uuid or copied.update_seq < before.update_seq:
-            self._delete_any_file()
             raise CannotCopy("CouchDB does not find the documents in the copy")
         return copied
 
@@ -221,6 +254,9 @@ class _Seeder:
             self._furthest = max(self._furthest, min(copied.done, copied.total))
             if copied.is_staged:
                 context.lease.confirm()  # another run could be filling the target by now
+                if not self._is_ours and self._has_file():
+                    raise CannotCopy("the target has got a file meanwhile")
+                self._is_ours = True
             elif context.clock.now() >= until:
                 self._shares[self._transfer] = min(copied.done / copied.total, ALMOST_COMPLETE)
                 context.note_fill_progress(self._shares)
@@ -230,22 +266,54 @@ class _Seeder:
         self._shares[self._transfer] = ALMOST_COMPLETE
         return None
 
-    def _delete_any_file(self) -> None:
+    def _has_file(self) -> bool:
+        target = self._transfer.target
+        return read_copy(self._context.readers.of_node(target.node), target.file).info is not None
+
+    def _delete_own_file(self) -> None:
         """Deletes the target through CouchDB, which includes its indexes. No client has used it."""
         target = self._transfer.target
-        if read_copy(self._context.readers.of_node(target.node), target.file).info:
+        if self._is_ours and self._has_file():
             self._context.writer(target.node).delete_file(target)
 
 
 # --- checkpoints ---
 
 
+def _finish(context: MoveContext, transfer: Transfer, before: FileInfo, copied: FileInfo) -> None:
+    """Gives a new file its fill marker and checkpoints. After a kill, this can be repeated.
+
+    ``before`` is the source before the seed, and ``copied`` the new file before any push.
+    """
+    single_source = context.journal.fills.single_source
+    # After a kill, the seed note has stood in for the marker, but it is about to be deleted.
+    single_source[transfer.target] = replace(single_source[transfer.target], has_marker=False)
+    write_fill_markers(context, [transfer])
+    _write_checkpoints(context, transfer, before, copied)
+    _delete_inherited(context, transfer.target, copied)
+    _delete(context, transfer.source, SEED_NOTE)
+
+
+def _finish_killed_seed(context: MoveContext, transfer: Transfer) -> None:
+    """Finishes the seed of an existing target, if a killed run has left it unfinished."""
+    source, target = transfer
+    if (note := unfinished_seed(context.readers.of_node(target.node), target.file)) is None:
+        return
+    copied = _info(context, target)
+    # The note's numbers are only true of a source that still has it. Another source does not, and
+    # neither does one that was restored from a snapshot.
+    if seed_note(context.readers.of_node(source.node), source.file) == note:
+        seqs = {name: note[name] for name in ("update_seq", "purge_seq")}
+        before = replace(_info(context, source), uuid=note["source"], **seqs)
+        _finish(context, transfer, before, copied)
+    else:
+        _delete_inherited(context, target, copied)
+
+
 def _write_checkpoints(
     context: MoveContext, transfer: Transfer, before: FileInfo, copied: FileInfo
 ) -> None:
     """Records what the new file shares with each other copy of its range.
-
-    ``before`` is the source before the seed, and ``copied`` the new file at its first opening.
 
         from     to       is known to have arrived
         source   target   up to ``before``, because the file only grows, and was opened later
@@ -256,13 +324,16 @@ def _write_checkpoints(
     The source's present checkpoints would be too high, because it has gone on since the copy.
     """
     source, target = transfer
-    _write_purge_checkpoint(context, transfer, before, copied)
     inherited = Reading(before, context.readers.of_node(target.node).checkpoints(target.file))
     # An entry of the history says that the receiver had everything at `target_seq`, so use a
     # reading that is later than the copy.
     present = _info(context, source)
     if present.uuid != before.uuid or present.update_seq < before.update_seq:
         return  # the source was replaced, which the push notices
+    # A push fails for good if it has to begin at a purge that the source has forgotten.
+    purge_limit = context.readers.of_node(source.node).purge_limit(source.file.database)
+    if before.purge_seq and present.purge_seq - before.purge_seq < purge_limit:
+        _write_purge_checkpoint(context, source, before, copied)
     _write(context, (source, before), (target, copied), before.update_seq)
     _write(context, (target, copied), (source, present), before.update_seq)
     owners = context.observation.maps[source.file.database].by_range[source.file.range]
@@ -289,56 +360,58 @@ def _write(
         "timestamp": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
     }
     document = {"seq": seq, "target_uuid": received.uuid, "history": {source.node: [entry]}}
-    path = f"{path_of(source.file)}/{checkpoint_name(sent, received)}"
     for copy in (source, target) if seq else ():
-        context.writer(copy.node).put_local_document(path, document)
+        _put(context, copy, checkpoint_name(sent, received), document)
 
 
 def _write_purge_checkpoint(
-    context: MoveContext, transfer: Transfer, before: FileInfo, copied: FileInfo
+    context: MoveContext, source: Copy, before: FileInfo, copied: FileInfo
 ) -> None:
     """Records on the source that the new file has its purges, without which a push may never end.
 
     The checkpoint names the source's own node as its target, because CouchDB 3.5.2 deletes one that
     names a node outside the shard map (``cleanup_purge_checkpoints`` in mem3_rep.erl).
     """
-    source, target = transfer
-    _delete_inherited_checkpoints(context, target, copied)
-    if copied.purge_seq:
-        document = {
-            "type": "internal_replication",
-            "updated_on": int(datetime.now(UTC).timestamp()),
-            "purge_seq": copied.purge_seq,
-            "source": source.node,
-            "target": source.node,
-            "range": [int(bound, 16) for bound in source.file.range.split("-")],
-            OWN_CHECKPOINT: True,
-        }
-        path = f"{path_of(source.file)}/{PURGES_CHECKPOINT}{before.uuid}-{copied.uuid}"
-        context.writer(source.node).put_local_document(path, document)
+    document = {
+        "type": "internal_replication",
+        "updated_on": int(datetime.now(UTC).timestamp()),
+        "purge_seq": before.purge_seq,
+        "source": source.node,
+        "target": source.node,
+        "range": [int(bound, 16) for bound in source.file.range.split("-")],
+        OWN_CHECKPOINT: True,
+    }
+    _put(context, source, f"{PURGES_CHECKPOINT}{before.uuid}-{copied.uuid}", document)
 
 
-def _delete_inherited_checkpoints(context: MoveContext, target: Copy, info: FileInfo) -> None:
-    """Deletes other files' purge checkpoints, which keep a file from ever forgetting a purge."""
-    writer = context.writer(target.node)
-    for name in writer.purge_checkpoint_documents(target.file):
-        if info.uuid not in name:
-            writer.delete_local_document(f"{path_of(target.file)}/{name}")
+def _delete_inherited(context: MoveContext, target: Copy, info: FileInfo) -> None:
+    """Deletes the checkpoints between other files that a copy has inherited, and then its note.
+
+    Those for purges would keep the copy from ever forgetting a purge. Those for changes would stay
+    as they are when a peer is restored from a snapshot, and ``replicated_seq`` would take them as
+    proof that the copy has the peer's next changes.
+    """
+    # A checkpoint's name contains the UUIDs of both files, or for changes their hashes.
+    own = info.uuid, term_hash(info.uuid)
+    for name in context.readers.of_node(target.node).checkpoints(target.file):
+        if not any(part in name for part in own):
+            _delete(context, target, name)
+    _delete(context, target, SEED_NOTE)
 
 
-def _forget_abandoned_seeds(context: MoveContext, transfer: Transfer, state: TransferState) -> None:
+def _own_purge_checkpoints(context: MoveContext, source: Copy) -> dict[str, Document]:
+    documents = context.readers.of_node(source.node).purge_checkpoint_documents(source.file)
+    return {name: each for name, each in documents.items() if each.get(OWN_CHECKPOINT)}
+
+
+def _forget_abandoned_seeds(context: MoveContext, transfer: Transfer) -> None:
     """Deletes the purge checkpoints that an earlier run's seeds have left, even without the option.
 
     One on the source would keep it from ever forgetting a purge, once its seeded file is gone.
     """
     source, target = transfer
-    if not state.source.counts.purges:
-        return
     in_use = {each.uuid for each in context.journal.fills.seeds.values()}
-    if existing := read_copy(context.readers.of_node(target.node), target.file).info:
-        in_use.add(existing.uuid)
-        _delete_inherited_checkpoints(context, target, existing)
-    writer = context.writer(source.node)
-    for name, document in writer.purge_checkpoint_documents(source.file).items():
-        if document.get(OWN_CHECKPOINT) and name.rpartition("-")[2] not in in_use:
-            writer.delete_local_document(f"{path_of(source.file)}/{name}")
+    for name in _own_purge_checkpoints(context, source):
+        existing = read_copy(context.readers.of_node(target.node), target.file).info
+        if name.rpartition("-")[2] not in in_use | ({existing.uuid} if existing else set()):
+            _delete(context, source, name)
