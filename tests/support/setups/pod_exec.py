@@ -52,9 +52,15 @@ def corrupt(data: bytes) -> bytes:
 class _Trap:
     pod: str | None
     stream: int
-    position: int
+    place: int | bytes
     action: Action
     times: int
+
+    def find(self, data: bytes, position: int) -> int:
+        """Returns the place in a message that begins at ``position``, or a negative number."""
+        if isinstance(self.place, bytes):
+            return data.find(self.place)
+        return self.place - position if self.place < position + len(data) else -1
 
 
 class PodExec:
@@ -69,18 +75,28 @@ class PodExec:
         """How many bytes have passed, by pod and stream."""
         self._traps: list[_Trap] = []
 
-    def after(
-        self, count: int, stream: int, action: Action, *, pod: str | None = None, times: int = 1
+    def at(
+        self,
+        place: int | bytes,
+        stream: int,
+        action: Action,
+        *,
+        pod: str | None = None,
+        times: int = 1,
     ) -> None:
-        """Calls ``action`` when a command's stream has carried ``count`` bytes, and has more.
+        """Calls ``action`` the next ``times`` that a command's stream reaches a place.
 
-        That happens in the next ``times`` commands that get so far. The stream waits meanwhile.
+        The place is a number of bytes, or a text within one message. The stream waits meanwhile.
         """
-        self._traps.append(_Trap(pod, stream, count, action, times))
+        self._traps.append(_Trap(pod, stream, place, action, times))
+
+    def clear(self) -> None:
+        """Forgets the actions of ``at``."""
+        self._traps = []
 
     @property
     def has_unused_actions(self) -> bool:
-        """Whether some action of ``after`` has been called less often than it should."""
+        """Whether some action of ``at`` has been called less often than it should."""
         return any(trap.times for trap in self._traps)
 
     def accept(self, request: Request, pod: str) -> Response:
@@ -104,14 +120,14 @@ class PodExec:
         with suppress(EOFError):
             while data := source():
                 start, position = position, position + len(data)
+                self.carried[pod, stream] += len(data)
                 for trap in self._traps:
                     applies = trap.times and trap.stream == stream and trap.pod in (pod, None)
-                    if applies and start <= trap.position < position:
+                    if applies and (index := trap.find(data, start)) >= 0:
                         trap.times -= 1
-                        sink(data[: trap.position - start])
-                        data, start = data[trap.position - start :], trap.position
+                        sink(data[:index])
+                        data, start = data[index:], start + index
                         data = data if (changed := trap.action(data)) is None else changed
-                self.carried[pod, stream] += len(data)
                 sink(data)
 
 
@@ -156,6 +172,10 @@ class _Session:
         errors = threading.Thread(target=self._forward, args=[STDERR, process.stderr], daemon=True)
         errors.start()
         self._forward(STDOUT, process.stdout)
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(1)
+        if process.poll() is None:  # its output was truncated, which ends a real stream, too
+            self._disconnect()
         errors.join()
         code = process.wait()
         with suppress(OSError):
