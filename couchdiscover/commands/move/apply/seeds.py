@@ -14,7 +14,7 @@ If a run is killed, the next one finds one of these:
     what is left                     what the next run does
     staged files                     continues them, and ``discard_leftovers`` deletes the rest
     a file without checkpoints       recognizes it by its ``SEED_NOTE``, and writes them
-    a purge checkpoint on a source   deletes it, unless the seeded file still exists
+    a purge checkpoint on a source   uses or deletes it (``seed_purges.py``)
     a seed note on a source          nothing, because it names a file that does not exist
 """
 
@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import Reading, checkpoint_name, replicated_seq, term_hash
 from couchdiscover.commands.move import seeding
+from couchdiscover.commands.move.apply import seed_purges
 from couchdiscover.commands.move.apply.context import PORTION_PAUSE, MoveContext
 from couchdiscover.commands.move.apply.file_copy import (
     PIECE_BYTES,
@@ -42,7 +43,7 @@ from couchdiscover.commands.move.apply.outdated import write_fill_markers
 from couchdiscover.commands.move.apply.room import VolumeFull
 from couchdiscover.commands.move.journal import Digest, Seed, TransferState
 from couchdiscover.commands.move.old_files import SEED_NOTE, seed_note, unfinished_seed
-from couchdiscover.couch.answers import PURGES_CHECKPOINT, Document
+from couchdiscover.couch.answers import Document
 from couchdiscover.couch.file_format import Folders
 from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, FileInfo, Transfer
@@ -65,9 +66,6 @@ PORTION_SECONDS = 0.5
 ALMOST_COMPLETE = 0.99
 """The share of a fill that a seed completes. The rest is the push that tops it up."""
 
-OWN_CHECKPOINT = "couchdiscover"
-"""The field that marks a purge checkpoint as ours. CouchDB drops it with its first own write."""
-
 
 def seed(
     context: MoveContext, states: Mapping[Transfer, TransferState], new: Collection[Transfer]
@@ -76,11 +74,12 @@ def seed(
 
     ``states`` must have been read before, and have an entry for each of the fill's transfers.
     """
+    for transfer in new:  # this run can have seeded and then deleted an earlier file
+        context.journal.fills.purges_sent.pop(transfer, None)
+    seed_purges.adopt_or_delete(context, states)
     for transfer, state in states.items():
         if transfer not in new and not state.source.is_tiny:
             _finish_killed_seed(context, transfer)
-        if state.source.counts.purges:
-            _forget_abandoned_seeds(context, transfer)
     if context.start_shell is None:
         return
     shares = dict.fromkeys(states, 0.0)
@@ -113,21 +112,6 @@ def find_indexed(context: MoveContext, transfers: Collection[Transfer]) -> dict[
         if info.uuid == seeded.uuid and info.update_seq - seeded.update_seq <= FEW_CHANGES:
             indexed[transfer.target] = seeded.designs
     return indexed
-
-
-def release_purge_checkpoints(
-    context: MoveContext, states: Mapping[Transfer, TransferState]
-) -> None:
-    """Makes our purge checkpoints name their real targets, once these are in the shard maps.
-
-    Otherwise, nobody would delete such a checkpoint when its target leaves the shard map again.
-    """
-    for (source, target), state in states.items():
-        if state.source.counts.purges:
-            for name, document in _own_purge_checkpoints(context, source).items():
-                if name.endswith(_info(context, target).uuid):
-                    del document[OWN_CHECKPOINT]
-                    _put(context, source, name, {**document, "target": target.node})
 
 
 def discard_leftovers(context: MoveContext) -> None:
@@ -330,10 +314,7 @@ def _write_checkpoints(
     present = _info(context, source)
     if present.uuid != before.uuid or present.update_seq < before.update_seq:
         return  # the source was replaced, which the push notices
-    # A push fails for good if it has to begin at a purge that the source has forgotten.
-    purge_limit = context.readers.of_node(source.node).purge_limit(source.file.database)
-    if before.purge_seq and present.purge_seq - before.purge_seq < purge_limit:
-        _write_purge_checkpoint(context, source, before, copied)
+    seed_purges.begin(context, transfer, before, copied)
     _write(context, (source, before), (target, copied), before.update_seq)
     _write(context, (target, copied), (source, present), before.update_seq)
     owners = context.observation.maps[source.file.database].by_range[source.file.range]
@@ -364,26 +345,6 @@ def _write(
         _put(context, copy, checkpoint_name(sent, received), document)
 
 
-def _write_purge_checkpoint(
-    context: MoveContext, source: Copy, before: FileInfo, copied: FileInfo
-) -> None:
-    """Records on the source that the new file has its purges, without which a push may never end.
-
-    The checkpoint names the source's own node as its target, because CouchDB 3.5.2 deletes one that
-    names a node outside the shard map (``cleanup_purge_checkpoints`` in mem3_rep.erl).
-    """
-    document = {
-        "type": "internal_replication",
-        "updated_on": int(datetime.now(UTC).timestamp()),
-        "purge_seq": before.purge_seq,
-        "source": source.node,
-        "target": source.node,
-        "range": [int(bound, 16) for bound in source.file.range.split("-")],
-        OWN_CHECKPOINT: True,
-    }
-    _put(context, source, f"{PURGES_CHECKPOINT}{before.uuid}-{copied.uuid}", document)
-
-
 def _delete_inherited(context: MoveContext, target: Copy, info: FileInfo) -> None:
     """Deletes the checkpoints between other files that a copy has inherited, and then its note.
 
@@ -397,21 +358,3 @@ def _delete_inherited(context: MoveContext, target: Copy, info: FileInfo) -> Non
         if not any(part in name for part in own):
             _delete(context, target, name)
     _delete(context, target, SEED_NOTE)
-
-
-def _own_purge_checkpoints(context: MoveContext, source: Copy) -> dict[str, Document]:
-    documents = context.readers.of_node(source.node).purge_checkpoint_documents(source.file)
-    return {name: each for name, each in documents.items() if each.get(OWN_CHECKPOINT)}
-
-
-def _forget_abandoned_seeds(context: MoveContext, transfer: Transfer) -> None:
-    """Deletes the purge checkpoints that an earlier run's seeds have left, even without the option.
-
-    One on the source would keep it from ever forgetting a purge, once its seeded file is gone.
-    """
-    source, target = transfer
-    in_use = {each.uuid for each in context.journal.fills.seeds.values()}
-    for name in _own_purge_checkpoints(context, source):
-        existing = read_copy(context.readers.of_node(target.node), target.file).info
-        if name.rpartition("-")[2] not in in_use | ({existing.uuid} if existing else set()):
-            _delete(context, source, name)
