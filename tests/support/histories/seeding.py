@@ -1,0 +1,343 @@
+"""Clients and a referee for histories in which ``--copy-files`` seeds the copies of real nodes.
+
+A seed writes checkpoints, which CouchDB and ``check`` both trust. So the referee reads every
+revision of every copy, and compares each copy's view with one that it has just built.
+"""
+
+import itertools
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import requests
+
+from couchdiscover.couch.shards import has_hash
+from couchdiscover_sandbox.real import RealNode
+from tests.support.running.processes import Result, Running
+from tests.support.running.runs import form_cluster, start
+from tests.support.setups.nodes import ask, put, send_request
+from tests.support.setups.pod_exec import STDIN
+from tests.support.setups.sandbox import Sandbox
+from tests.support.waiting import wait_until
+
+FIRST = "couchdb-0"
+DATABASE = "/shop%2Forders$"
+MAP = "function (doc) { emit(doc._id, doc._rev) }"
+
+KEPT = 100
+"""How many documents no client ever changes, so that each read of the view must return them."""
+
+PURGED_EARLY = 550
+"""How many purges each range has at the start. CouchDB replicates 500 at once."""
+
+PURGED_LATER = 400
+"""How many documents the clients can purge. All copies have them from the start, because CouchDB
+itself often brings back a document that is purged right after a write."""
+
+BEFORE_SHARD_FILE = b"-shard-"
+"""A part of the line that a target gets when the state of the shard file to copy is settled."""
+
+SETTLING_SECONDS = 120
+"""How long CouchDB may take to make the copies equal, on a busy machine."""
+
+Leaves = dict[str, list[str]]
+
+
+class Clients:
+    """Write, update, delete, purge, read the view and follow the feed, and remember the results."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self._sandbox = sandbox
+        self.pods = [FIRST]
+        """The pods through which they send their requests."""
+        self.revisions: dict[str, str | None] = {}
+        """The last acknowledged revision of each document, or None after a purge."""
+        self.doubtful = set[str]()
+        """The documents with a write that was not acknowledged. They are not changed again."""
+        self.followed: dict[str, set[str]] = {}
+        """The revisions that the feed has shown."""
+        self.faults: list[str] = []
+        self._since = "0"
+        self._numbers = itertools.count()
+        self._live = set[str]()
+        self._writing = threading.RLock()
+
+    def new_names(self, kind: str, count: int) -> list[str]:
+        return [f"{kind}-{next(self._numbers)}" for _ in range(count)]
+
+    def live(self, kind: str) -> list[str]:
+        with self._writing:
+            return sorted(name for name in self._live - self.doubtful if name.startswith(kind))
+
+    def write(self, names: list[str], **fields: object) -> None:
+        """Creates or updates these documents in one request."""
+        with self._writing:
+            names = [name for name in names if name not in self.doubtful]
+            known = {name: {"_rev": self.revisions[name]} for name in self._live & {*names}}
+            documents = [{"_id": name, **known.get(name, {}), **fields} for name in names]
+            self.doubtful.update(names)
+            for row in self._send("/_bulk_docs", {"docs": documents}) or ():
+                if row.get("ok"):
+                    self.revisions[row["id"]] = row["rev"]
+                    self.doubtful.remove(row["id"])
+                    (self._live.discard if "_deleted" in fields else self._live.add)(row["id"])
+
+    def purge(self, count: int) -> None:
+        with self._writing:
+            for name in (names := self.live("purged")[:count]):
+                self.doubtful.add(name)
+            if names and self._send("/_purge", {name: [self.revisions[name]] for name in names}):
+                self.revisions |= dict.fromkeys(names)
+                self.doubtful.difference_update(names)
+                self._live.difference_update(names)
+
+    def delete_beyond_history(self, name: str) -> None:
+        """Deletes a document after so many updates that CouchDB forgets its present revision."""
+        with self._writing:
+            position, _, present = str(self.revisions[name]).partition("-")
+            history = [*(f"{random.getrandbits(128):032x}" for _ in range(1100)), present]
+            revisions = {"start": int(position) + len(history) - 1, "ids": history}
+            document = {"_id": name, "_deleted": True, "_revisions": revisions}
+            self.doubtful.add(name)
+            self._live.remove(name)
+            if self._send("/_bulk_docs", {"docs": [document], "new_edits": False}) is not None:
+                self.revisions[name] = f"{revisions['start']}-{history[0]}"
+                self.doubtful.remove(name)
+
+    def burst(self) -> None:
+        """Changes every range in every way, and lets the source count more updates than a copy."""
+        with self._writing:
+            self.write(self.new_names("new", 20))
+            for _ in range(10):
+                self.write(self.live("hot"))
+            self.write(self.live("new")[:5], _deleted=True)
+            self.purge(10)
+
+    def read_view(self) -> None:
+        view = self._send('/_design/by/_view/all?startkey="kept"&endkey="kept~"')
+        if view and "error" not in view and len(view["rows"]) != KEPT:
+            self.faults.append(f"the view had {len(view['rows'])} rows instead of {KEPT}")
+
+    def follow(self) -> None:
+        feed = self._send(f"/_changes?style=all_docs&since={self._since}")
+        if feed and "last_seq" in feed:
+            self._since = feed["last_seq"]
+            for row in feed["results"]:
+                self.followed.setdefault(row["id"], set()).update(c["rev"] for c in row["changes"])
+
+    @contextmanager
+    def working(self) -> Iterator[None]:
+        over = threading.Event()
+
+        def change() -> None:
+            with self._writing:
+                self.write([*self.new_names("new", 1), *self.live("hot")[:1]])
+                if random.random() < 0.2:
+                    self.write(self.live("new")[:1], _deleted=True)
+                if random.random() < 0.1:
+                    self.purge(1)
+
+        def repeat(action: Callable[[], None], pause: float) -> None:
+            while not over.wait(pause):
+                action()
+
+        work = [(change, 0.3), (self.read_view, 1), (self.follow, 1)]
+        threads = [threading.Thread(target=repeat, args=each) for each in work]
+        for thread in threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            over.set()
+            for thread in threads:
+                thread.join()
+
+    def _send(self, path: str, body: object = None) -> Any:
+        """Returns the body of a response, or None without one that a quorum has confirmed."""
+        method, pod = "GET" if body is None else "POST", random.choice(self.pods)
+        with suppress(requests.RequestException):
+            response = send_request(self._sandbox, pod, DATABASE + path, method, body, 60)
+            return response.json() if response.status_code in (200, 201) else None
+        return None
+
+
+class History:
+    """A cluster with one database, its clients, and what can happen to them."""
+
+    def __init__(self, sandbox: Sandbox, *, q: int, n: int = 3, patches: str = "") -> None:
+        self.sandbox, self.clients = form_cluster(sandbox), Clients(sandbox)
+        self._patches = f"seed_small_files expect_short_requests {patches}"
+        clients = self.clients
+        put(sandbox, FIRST, f"{DATABASE}?q={q}&n={min(n, len(sandbox.pods))}")
+        self._put_designs("by", MAP)
+        early = q * PURGED_EARLY
+        counts = {"kept": KEPT, "hot": 4 * q, "old": 100, "purged": early + PURGED_LATER}
+        for kind, count in counts.items():
+            clients.write(clients.new_names(kind, count))
+        self._wait_for_checkpoints()
+        for _ in range(early // 50):
+            clients.purge(50)
+        self._wait_for_checkpoints()
+        for pod in sandbox.pods:  # an index is otherwise saved only 5 s after an update
+            put(sandbox, pod, "/_node/_local/_config/query_server_config/commit_freq", "0")
+        self._read_views("by")
+
+    # --- events ---
+
+    def start(self, *words: str, patches: str = "") -> Running:
+        """Starts a command. During each seed, much changes, and all copies are compacted."""
+        self.sandbox.api.exec.clear()
+        self.sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, lambda _: self.disturb(), times=100)
+        return start(self.sandbox, *words, TEST_PATCHES=f"{self._patches} {patches}")
+
+    def move(self, *words: str) -> Result:
+        """Runs a command with ``--copy-files``, which must seed a copy and never fall back."""
+        ended = self.start(*words, "--copy-files").wait(900).expect(0)
+        assert "Cannot copy" not in ended.err
+        assert "Copied the files of " in ended.err, ended.err
+        return ended
+
+    def take_each_node_down(self) -> None:
+        """Lets each node miss some writes, which only internal replication can bring."""
+        clients, pods = self.clients, self.sandbox.pods
+        for pod in reversed(pods):
+            clients.pods = [other for other in pods if other != pod]
+            self.sandbox.stop(pod)
+            clients.write(clients.new_names("new", 10))
+            clients.purge(4)
+            self.sandbox.start(pod)
+            wait_until(self._is_connected)
+        clients.pods = [FIRST]
+
+    def delete_old_files(self) -> None:
+        """Deletes the files that have left the shard map, whose purged documents block a return."""
+        copies = self._copies()
+        for pod, path in itertools.product(self.sandbox.pods, {path for _, path in copies}):
+            if (pod, path) not in copies:
+                send_request(self.sandbox, pod, path, "DELETE")
+
+    def disturb(self) -> None:
+        """Changes much, and lets all copies index it, replicate it, and compact."""
+        self.clients.burst()
+        for name in self.clients.live("old")[:4]:
+            self.clients.delete_beyond_history(name)
+        with suppress(AssertionError):  # a node can be restarting
+            self._read_views("by")
+            ask(self.sandbox, FIRST, f"{DATABASE}/_sync_shards", "POST")
+            for pod, path in self._copies():
+                ask(self.sandbox, pod, f"{path}/_compact", "POST", {})
+        time.sleep(1)
+
+    # --- the referee ---
+
+    def find_faults(self) -> list[str]:
+        """Returns what is wrong, once CouchDB has had time to replicate. Stop the clients first."""
+        clients = self.clients
+        ask(self.sandbox, FIRST, f"{DATABASE}/_sync_shards", "POST")
+        with suppress(AssertionError):
+            wait_until(lambda: not self._wrong_revisions(), SETTLING_SECONDS, pause=2)
+        faults = [*self._wrong_revisions(), *clients.faults]
+        self._put_designs("again", f"{MAP} // another signature")
+        old, new = self._read_views("by"), self._read_views("again")
+        faults += [f"wrong view in {copy}" for copy in old if old[copy] != new[copy]]
+        clients.follow()
+        for name, revision in clients.revisions.items():
+            is_certain = revision and name not in clients.doubtful
+            if is_certain and revision not in clients.followed.get(name, ()):
+                faults.append(f"the feed has skipped {name}")
+        assert len(clients.doubtful) < len(clients.revisions) / 10, "too little was acknowledged"
+        return faults
+
+    def leftovers(self) -> list[str]:
+        """Returns the staged files, and the local documents of seeds in the mapped copies."""
+        nodes = [node for node in self.sandbox.nodes.values() if isinstance(node, RealNode)]
+        found = [str(path) for node in nodes for path in node.data.glob(".delete/couchdiscover*")]
+        for pod, path in self._copies():
+            rows = ask(self.sandbox, pod, f"{path}/_local_docs?include_docs=true")["rows"]
+            ours = (row for row in rows if "couchdiscover" in str([row["id"], *row["doc"]]))
+            found += (f"{row['id']} on {pod}" for row in ours)
+        return found
+
+    def _wrong_revisions(self) -> list[str]:
+        faults, by_path = list[str](), dict[str, Leaves]()
+        for (pod, path), range_ in self._copies().items():
+            rows = ask(self.sandbox, pod, f"{path}/_changes?style=all_docs")["results"]
+            leaves = {row["id"]: sorted(each["rev"] for each in row["changes"]) for row in rows}
+            if by_path.setdefault(path, leaves) != leaves:
+                faults.append(f"unequal revisions in {range_} on {pod}")
+            for name, revision in self.clients.revisions.items():
+                is_due = has_hash(range_, name, partitioned=False)
+                found, wanted = leaves.get(name, []), [revision] if revision else []
+                if is_due and found != wanted and name not in self.clients.doubtful:
+                    faults.append(f"wrong revisions of {name} on {pod}: {found}, not {wanted}")
+        return faults
+
+    # --- the copies ---
+
+    def owners(self) -> set[str]:
+        """Returns the pods with a mapped copy."""
+        return {pod for pod, _ in self._copies()}
+
+    def uuids_on(self, pod: str, *, only_mapped: bool = False) -> set[str]:
+        """Returns the UUIDs of a pod's files of the database."""
+        paths = {path for owner, path in self._copies() if owner == pod or not only_mapped}
+        answers = (send_request(self.sandbox, pod, path) for path in paths)
+        return {answer.json()["uuid"] for answer in answers if answer.ok}
+
+    def _copies(self) -> dict[tuple[str, str], str]:
+        """Returns the range of each mapped copy, by its pod and the path of its URL."""
+        shard_map = ask(self.sandbox, FIRST, f"/_node/_local/_dbs{DATABASE}")
+        name = DATABASE[1:] + bytes(shard_map["shard_suffix"]).decode()
+        return {
+            (pod, f"/_node/_local/shards%2F{range_}%2F{name}"): range_
+            for range_, owners in shard_map["by_range"].items()
+            for pod, node in self.sandbox.nodes.items()
+            if node.name in owners
+        }
+
+    def _put_designs(self, name: str, function: str) -> None:
+        """Defines a view in each range, because only then can a single copy be asked for it.
+
+        Design documents with equal views share one index.
+        """
+        names = {name, *(_design_in(range_, name) for range_ in self._copies().values())}
+        for each in names:
+            design = {"views": {"all": {"map": function}}}
+            put(self.sandbox, FIRST, f"{DATABASE}/_design/{each}", design)
+        self._wait_for_designs(name)
+
+    def _wait_for_designs(self, name: str) -> None:
+        for (pod, path), range_ in self._copies().items():
+            url = f"{path}/_design/{_design_in(range_, name)}"
+            wait_until(lambda: send_request(self.sandbox, pod, url).ok)  # noqa: B023
+
+    def _read_views(self, name: str) -> dict[tuple[str, str], object]:
+        return {
+            (pod, range_): ask(
+                self.sandbox, pod, f"{path}/_design/{_design_in(range_, name)}/_view/all"
+            )["rows"]
+            for (pod, path), range_ in self._copies().items()
+        }
+
+    def _wait_for_checkpoints(self) -> None:
+        """Waits until no replication is under way that could bring a purged document back."""
+        wait_until(lambda: not self._wrong_revisions(), pause=1)
+        ask(self.sandbox, FIRST, f"{DATABASE}/_sync_shards", "POST")
+
+        def backlog(pod: str) -> int:
+            return int(ask(self.sandbox, pod, "/_node/_local/_system")["internal_replication_jobs"])
+
+        time.sleep(1)
+        wait_until(lambda: not any(map(backlog, self.sandbox.pods)), pause=0.5)
+
+    def _is_connected(self) -> bool:
+        answers = (ask(self.sandbox, pod, "/_membership") for pod in self.sandbox.pods)
+        return all(each["all_nodes"] == each["cluster_nodes"] for each in answers)
+
+
+def _design_in(range_: str, name: str) -> str:
+    names = (f"{name}{number}" for number in itertools.count())
+    return next(each for each in names if has_hash(range_, f"_design/{each}", partitioned=False))
