@@ -87,6 +87,7 @@ def seed(
         info = _info(context, transfer.source)
         if context.journal.fills.is_shell_refused or not seeding.pays(transfer.file, info):
             continue
+        context.journal.fills.has_tried_seed = True
         try:
             designs = _require_suitable(context, transfer)
             copied = _Seeder(context, transfer, info, shares).copy()
@@ -115,9 +116,12 @@ def find_indexed(context: MoveContext, transfers: Collection[Transfer]) -> dict[
 
 
 def discard_leftovers(context: MoveContext) -> None:
-    """Deletes the staged files that this run or a killed one can have left in any pod."""
+    """Deletes the staged files that this run or a killed one can have left in any pod.
+
+    A run that repeats a killed one tries the same seed, so other runs need not pay for this.
+    """
     fills = context.journal.fills
-    if context.start_shell is not None and not fills.is_shell_refused:
+    if fills.has_tried_seed and not fills.is_shell_refused:
         for name in context.observation.available_names - fills.without_staged_files:
             context.run_due_checks()
             _discard(context, name)
