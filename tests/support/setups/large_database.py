@@ -76,4 +76,4 @@ def wait_until_calm(ask: Ask, pods: Sequence[str]) -> None:
 
 def seeded_pods(log: str, database: str) -> list[str]:
     """Returns the target pod of each of the database's files that a log reports as seeded."""
-    return re.findall(rf"Copied shards/\S+/{database}\.\d+ to (\S+):", log)
+    return re.findall(rf"Copied the files of shards/\S+/{database}\.\d+ \(.*?\) to ([\w-]+)\.", log)
