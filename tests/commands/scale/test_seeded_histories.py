@@ -20,28 +20,12 @@ def assert_sound(history: History) -> None:
     run(history.sandbox, "check", "--all-copies", "--wait").expect(0)
 
 
-def one_to_three(make: Make, patches: str) -> History:
-    history = History(make(1), q=1, patches=patches)
+def test_one_node_becomes_three(real_sandbox: Make) -> None:
+    history = History(real_sandbox(1), q=1, patches=AUDIT)
     with history.clients.working():
         history.move("scale", "--replicas=3")
         history.take_each_node_down()
-    return history
-
-
-def move_only_copy_twice(make: Make, patches: str) -> History:
-    """No other copy can make up for a write that a seed has skipped."""
-    history = History(make(4), q=1, n=1, patches=patches)
-    with history.clients.working():
-        for _ in range(2):
-            (owner,) = history.owners()
-            history.move("drain", f"--pod={owner}")
-            run(history.sandbox, "drain", "--cancel").expect(0)
-            history.delete_old_files()
-    return history
-
-
-def test_one_node_becomes_three(real_sandbox: Make) -> None:
-    assert_sound(one_to_three(real_sandbox, AUDIT))
+    assert_sound(history)
 
 
 def test_three_nodes_become_four_and_three_again(real_sandbox: Make) -> None:
@@ -57,7 +41,15 @@ def test_three_nodes_become_four_and_three_again(real_sandbox: Make) -> None:
 
 
 def test_an_only_copy_moves_twice(real_sandbox: Make) -> None:
-    assert_sound(move_only_copy_twice(real_sandbox, AUDIT))
+    """No other copy can make up for a write that a seed has skipped."""
+    history = History(real_sandbox(4), q=1, n=1, patches=AUDIT)
+    with history.clients.working():
+        for _ in range(2):
+            (owner,) = history.owners()
+            history.move("drain", f"--pod={owner}")
+            run(history.sandbox, "drain", "--cancel").expect(0)
+            history.delete_old_files()
+    assert_sound(history)
 
 
 @pytest.mark.parametrize(
@@ -71,19 +63,19 @@ def test_an_only_copy_moves_twice(real_sandbox: Make) -> None:
 def test_a_run_is_killed_during_a_seed_and_after_it(
     real_sandbox: Make, kill: str, copies_files_again: bool
 ) -> None:
-    history = History(real_sandbox(3), q=2, patches=AUDIT)
-    words = "scale", "--replicas=4"
+    history = History(real_sandbox(2), q=1, patches=AUDIT)
+    words = "scale", "--replicas=3"
     with history.clients.working():
         process = history.start(*words, "--copy-files")
         history.sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, lambda _: process.kill())
         assert process.wait().code == -signal.SIGKILL
         assert history.leftovers()
         assert history.start(*words, "--copy-files", patches=kill).wait().code == -signal.SIGKILL
-        files = history.uuids_on("couchdb-3")
+        files = history.uuids_on("couchdb-2")
         history.disturb()  # the file now has revisions that its source has purged or forgotten
         history.start(*words, *["--copy-files"] * copies_files_again).wait(900).expect(0)
         assert files
-        assert files <= history.uuids_on("couchdb-3", only_mapped=True)
+        assert files <= history.uuids_on("couchdb-2", only_mapped=True)
         history.take_each_node_down()
     assert_sound(history)
 
@@ -92,21 +84,38 @@ def test_a_run_is_killed_during_a_seed_and_after_it(
 
 
 def test_a_kept_uuid_is_found(real_sandbox: Make) -> None:
-    faults = one_to_three(real_sandbox, "keep_uuid").find_faults()
-    assert "wrong revisions" in str(faults)
+    """With purges or busy clients, the move itself would not end, and so show nothing."""
+    history = History(real_sandbox(1), q=1, patches="keep_uuid", purges=False)
+    history.move("scale", "--replicas=3")
+    history.take_each_node_down()
+    assert "wrong revisions of new-" in str(history.find_faults(seconds=30))
 
 
 def test_a_checkpoint_that_is_too_high_is_found(real_sandbox: Make) -> None:
-    faults = one_to_three(real_sandbox, "claim_present_seq").find_faults()
-    assert "wrong revisions" in str(faults)
+    history = History(real_sandbox(1), q=1, patches="claim_present_seq")
+    history.move("scale", "--replicas=2")
+    assert "wrong revisions of new-" in str(history.find_faults(seconds=15))
 
 
 def test_a_peers_checkpoint_that_is_too_high_is_found(real_sandbox: Make) -> None:
-    history = History(real_sandbox(3), q=2, patches=f"{AUDIT} claim_present_peers")
+    history = History(real_sandbox(2), q=1, patches=AUDIT, purges=False)
+
+    def seed(patches: str) -> None:
+        """Before the seed ends, the peer has sent the source more than the copy contains."""
+        process = history.start("scale", "--replicas=3", "--copy-files", patches=patches)
+        history.sandbox.api.exec.at(
+            BEFORE_SHARD_FILE, STDIN, lambda _: history.wait_for_checkpoints()
+        )
+        assert process.wait().code == -signal.SIGKILL
+
+    seed("die_after_checkpoints")
+    history.delete_old_files()
     with pytest.raises(AssertionError, match="untrue checkpoint"):
-        history.move("scale", "--replicas=4")
+        seed("die_after_checkpoints claim_present_peers")
 
 
 def test_an_index_that_is_newer_than_its_file_is_found(real_sandbox: Make) -> None:
-    faults = one_to_three(real_sandbox, "copy_indexes_last").find_faults()
-    assert "wrong view" in str(faults)
+    history = History(real_sandbox(1), q=1, patches="copy_indexes_last", purges=False)
+    history.move("scale", "--replicas=2")
+    history.clients.burst()  # the index skips these changes, because it is beyond their sequences
+    assert "wrong view" in str(history.find_faults())

@@ -167,20 +167,23 @@ class Clients:
 class History:
     """A cluster with one database, its clients, and what can happen to them."""
 
-    def __init__(self, sandbox: Sandbox, *, q: int, n: int = 3, patches: str = "") -> None:
+    def __init__(
+        self, sandbox: Sandbox, *, q: int, n: int = 3, patches: str = "", purges: bool = True
+    ) -> None:
         self.sandbox, self.clients = form_cluster(sandbox), Clients(sandbox)
         self._patches = f"seed_small_files expect_short_requests {patches}"
         clients = self.clients
         put(sandbox, FIRST, f"{DATABASE}?q={q}&n={min(n, len(sandbox.pods))}")
         self._put_designs("by", MAP)
-        early = q * PURGED_EARLY
-        counts = {"kept": KEPT, "hot": 4 * q, "old": 100, "purged": early + PURGED_LATER}
+        early = q * PURGED_EARLY if purges else 0
+        others = {"old": 100, "purged": early + PURGED_LATER} if purges else {"plain": q * 500}
+        counts = {"kept": KEPT, "hot": 4 * q, **others}
         for kind, count in counts.items():
             clients.write(clients.new_names(kind, count))
-        self._wait_for_checkpoints()
+        self.wait_for_checkpoints()
         for _ in range(early // 50):
             clients.purge(50)
-        self._wait_for_checkpoints()
+        self.wait_for_checkpoints()
         for pod in sandbox.pods:  # an index is otherwise saved only 5 s after an update
             put(sandbox, pod, "/_node/_local/_config/query_server_config/commit_freq", "0")
         self._read_views("by")
@@ -233,12 +236,12 @@ class History:
 
     # --- the referee ---
 
-    def find_faults(self) -> list[str]:
+    def find_faults(self, seconds: float = SETTLING_SECONDS) -> list[str]:
         """Returns what is wrong, once CouchDB has had time to replicate. Stop the clients first."""
         clients = self.clients
         ask(self.sandbox, FIRST, f"{DATABASE}/_sync_shards", "POST")
         with suppress(AssertionError):
-            wait_until(lambda: not self._wrong_revisions(), SETTLING_SECONDS, pause=2)
+            wait_until(lambda: not self._wrong_revisions(), seconds, pause=2)
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
@@ -322,7 +325,7 @@ class History:
             for (pod, path), range_ in self._copies().items()
         }
 
-    def _wait_for_checkpoints(self) -> None:
+    def wait_for_checkpoints(self) -> None:
         """Waits until no replication is under way that could bring a purged document back."""
         wait_until(lambda: not self._wrong_revisions(), pause=1)
         ask(self.sandbox, FIRST, f"{DATABASE}/_sync_shards", "POST")
