@@ -86,7 +86,7 @@ def test_a_run_is_killed_during_a_seed_and_after_it(
 def test_a_kept_uuid_is_found(real_sandbox: Make) -> None:
     """With purges or busy clients, the move itself would not end, and so show nothing."""
     history = History(real_sandbox(1), q=1, patches="keep_uuid", purges=False)
-    history.move("scale", "--replicas=3")
+    history.start("scale", "--replicas=3", "--copy-files").wait()  # its last check can fail, too
     history.take_each_node_down()
     assert "wrong revisions of new-" in str(history.find_faults(seconds=30))
 
