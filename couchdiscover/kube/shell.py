@@ -52,7 +52,7 @@ class Shell:
         server = access.server.rstrip("/").replace("http", "ws", 1)
         tls: dict[str, Any] = {"context": access.tls, "server_hostname": access.tls_name}
         try:
-            self._socket = websocket.create_connection(
+            self._socket: Any = websocket.create_connection(
                 f"{server}/api/v1/namespaces/{namespace}/pods/{pod}/exec?{query}",
                 SILENCE_SECONDS,
                 header=[f"Authorization: Bearer {access.token}"] if access.token else [],

@@ -237,7 +237,7 @@ def _running(sandbox: Sandbox, folder: Path, *words: str) -> Iterator["subproces
 
 def _rebalance(folder: Path, options: Sequence[str], seeds: bool, sandbox: Sandbox) -> Fill:
     """Runs the version in ``folder``. Raises RuntimeError if it fails, or seeds unlike expected."""
-    log, readings = "", []
+    log, readings = "", list[tuple[float, float]]()
     with _running(sandbox, folder, "rebalance", "--timeout=30m", *options) as process:
         for line in process.stderr or ():
             log += line

@@ -169,6 +169,7 @@ class _Session:
             pass
 
     def _report(self, process: subprocess.Popen[bytes]) -> None:
+        assert process.stdout is not None
         errors = threading.Thread(target=self._forward, args=[STDERR, process.stderr], daemon=True)
         errors.start()
         self._forward(STDOUT, process.stdout)
