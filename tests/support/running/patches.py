@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
 from couchdiscover.commands.move.apply import file_copy, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
@@ -101,8 +102,7 @@ def claim_present_seq() -> None:
 
 def claim_present_peers() -> None:
     """Takes what the peers have sent from their present checkpoints, instead of from the copy's."""
-    replicated_seq = PROGRAM.replicated_seq
-    PROGRAM.replicated_seq = lambda sender, _: replicated_seq(sender, sender)
+    PROGRAM.replicated_seq = lambda sender, _: pushed_seq(sender)
 
 
 def copy_indexes_last() -> None:
