@@ -245,7 +245,11 @@ class History:
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
-        faults += [f"wrong view in {copy}" for copy in old if old[copy] != new[copy]]
+        for copy in old:
+            if rows := [
+                [*a - b][:5] for a, b in itertools.permutations([old[copy], new[copy]]) if a != b
+            ]:
+                faults.append(f"wrong view in {copy}, extra and missing rows: {rows}")
         clients.follow()
         for name, revision in clients.revisions.items():
             is_certain = revision and name not in clients.doubtful
@@ -317,13 +321,12 @@ class History:
             url = f"{path}/_design/{_design_in(range_, name)}"
             wait_until(lambda: send_request(self.sandbox, pod, url).ok)  # noqa: B023
 
-    def _read_views(self, name: str) -> dict[tuple[str, str], object]:
-        return {
-            (pod, range_): ask(
-                self.sandbox, pod, f"{path}/_design/{_design_in(range_, name)}/_view/all"
-            )["rows"]
-            for (pod, path), range_ in self._copies().items()
-        }
+    def _read_views(self, name: str) -> dict[tuple[str, str], set[str]]:
+        views = {}
+        for (pod, path), range_ in self._copies().items():
+            view = ask(self.sandbox, pod, f"{path}/_design/{_design_in(range_, name)}/_view/all")
+            views[pod, range_] = {f"{row['key']} {row['value']}" for row in view["rows"]}
+        return views
 
     def wait_for_checkpoints(self) -> None:
         """Waits until no replication is under way that could bring a purged document back."""
