@@ -245,11 +245,9 @@ class History:
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
-        for copy in old:
-            if rows := [
-                [*a - b][:5] for a, b in itertools.permutations([old[copy], new[copy]]) if a != b
-            ]:
-                faults.append(f"wrong view in {copy}, extra and missing rows: {rows}")
+        for copy in (each for each in old if old[each] != new[each]):
+            extra, missing = [*old[copy] - new[copy]][:5], [*new[copy] - old[copy]][:5]
+            faults.append(f"wrong view in {copy}: {extra=}, {missing=}")
         clients.follow()
         for name, revision in clients.revisions.items():
             is_certain = revision and name not in clients.doubtful
