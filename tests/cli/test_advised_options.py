@@ -53,6 +53,7 @@ COMMANDS_BY_PLACE = {
     "commands/adopt/": "adopt",
     "commands/check/": "check rebalance drain scale",
     "commands/move/": "rebalance drain scale",
+    "commands/move/apply/file_copy.py:_TARGET": "",  # a shell script
     "commands/move/goals.py:chosen_pods": "drain",  # the other commands choose only existing pods
     "commands/run/empty_nodes.py": "run plan",
     "commands/run/readiness.py": "run plan",

@@ -11,8 +11,8 @@ import pytest
 from couchdiscover.commands.move.apply import file_copy
 from couchdiscover.commands.move.apply.file_copy import (
     CannotCopy,
-    Copied,
     Side,
+    Staging,
     copy_files,
     discard_staged,
 )
@@ -60,7 +60,7 @@ class Pods:
         write(self.source.shard, BODY + header())
         write(self.source.index, INDEX)
 
-    def begin(self) -> Generator[Copied, None, None]:
+    def begin(self) -> Generator[Staging, None, None]:
         return copy_files(self.source.side, self.target.side, FILE, len(BODY), (UUID, NEW_UUID))
 
     def copy(self) -> int:

@@ -104,7 +104,7 @@ class Side(NamedTuple):
         return closing(self.start(["sh", "-c", script, "couchdiscover", *arguments]))
 
 
-class Copied(NamedTuple):
+class Staging(NamedTuple):
     """How far ``copy_files`` has got."""
 
     done: int
@@ -123,7 +123,7 @@ def discard_staged(target: Side) -> None:
 
 def copy_files(
     source: Side, target: Side, file: ShardFile, size: int, uuids: tuple[str, str]
-) -> Generator[Copied, None, None]:
+) -> Generator[Staging, None, None]:
     """Copies a shard file of about ``size`` bytes with its indexes, and yields often.
 
     ``uuids`` are the file's UUID and the one for its copy. Whatever an earlier attempt has staged
@@ -139,7 +139,7 @@ def copy_files(
         listed = (line.partition(" ") for line in iter(reading.line, ""))
         sizes = {index: size for size, _, index in listed if file_format.is_index(index)}
         indexes = {index: _number(size) for index, size in sizes.items()}
-        yield Copied(0, total := size + sum(indexes.values()))
+        yield Staging(0, total := size + sum(indexes.values()))
         with target.run(_TARGET, *paths) as writing:
             stream = _Stream(reading, writing, total)
             for index in indexes:
@@ -148,7 +148,7 @@ def copy_files(
             length = stream.open_source(source.folders.shard(file))
             end, header = yield from stream.find_header(length, uuids)
             yield from stream.stage(staged_shard, end, header)
-            yield Copied(total, total, is_staged=True)
+            yield Staging(total, total, is_staged=True)
             _tell(writing, "place", "-", *indexes)
             writing.line()
 
@@ -167,7 +167,7 @@ class _Stream:
 
     def find_header(
         self, length: int, uuids: tuple[str, str]
-    ) -> Generator[Copied, None, tuple[int, bytes]]:
+    ) -> Generator[Staging, None, tuple[int, bytes]]:
         """Returns the position of the source's last header, and that header with the new UUID."""
         try:
             for start in reversed(range(0, length, SEARCH_BYTES)):
@@ -177,12 +177,12 @@ class _Stream:
                     raise ShellFailure("two readings of the header differ")
                 if found := file_format.last_header(blocks):
                     return start + found[0], file_format.with_uuid(found[1], *uuids)
-                yield Copied(self._done, self._total)  # a large write is in progress
+                yield Staging(self._done, self._total)  # a large write is in progress
             raise UnknownHeader  # noqa: TRY301
         except UnknownHeader:
             raise CannotCopy("its header has an unknown format") from None
 
-    def stage(self, path: str, length: int, ending: bytes = b"") -> Iterator[Copied]:
+    def stage(self, path: str, length: int, ending: bytes = b"") -> Iterator[Staging]:
         """Makes a staged file equal to the source's first ``length`` bytes, plus ``ending``."""
         _tell(self._writing, "open", length, path)
         present, blocks, block_size = (_number(self._writing.line()) for _ in range(3))
@@ -193,7 +193,7 @@ class _Stream:
             if start + count > present or not self._are_equal(start, count):
                 yield from self._send(start, count)
             self._done += count
-            yield Copied(self._done, self._total)
+            yield Staging(self._done, self._total)
         if ending:
             _tell(self._writing, "write", length, len(ending))
             self._writing.send(ending)
@@ -203,14 +203,14 @@ class _Stream:
         if not is_whole or _fetch(self._writing, length, len(ending)) != ending:
             raise ShellFailure("the copy has another length or header than we have sent")
 
-    def _send(self, start: int, count: int) -> Iterator[Copied]:
+    def _send(self, start: int, count: int) -> Iterator[Staging]:
         _tell(self._reading, "read", start, count)
         _tell(self._writing, "write", start, count)
         sent = 0
         for data in self._reading.read(count):
             self._writing.send(data)
             sent += len(data)
-            yield Copied(self._done + sent, self._total)
+            yield Staging(self._done + sent, self._total)
         if not self._are_equal(start, count):
             raise ShellFailure("the checksums differ")
 

@@ -33,8 +33,8 @@ from couchdiscover.commands.move.apply.context import PORTION_PAUSE, MoveContext
 from couchdiscover.commands.move.apply.file_copy import (
     PIECE_BYTES,
     CannotCopy,
-    Copied,
     Side,
+    Staging,
     copy_files,
     discard_staged,
 )
@@ -48,6 +48,7 @@ from couchdiscover.couch.file_format import Folders
 from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, FileInfo, Transfer
 from couchdiscover.engine.verdicts import Wait
+from couchdiscover.engine.waiting import RETRY_SECONDS
 from couchdiscover.kube.shell import ShellFailure, ShellRefused
 from couchdiscover.observe.copies.comparison import read_copy
 from couchdiscover.observe.copies.indexes import FEW_CHANGES, copy_of, is_long
@@ -58,12 +59,10 @@ from couchdiscover.output.progress import Progress, Work
 ATTEMPTS = 3
 """How many attempts in a row may fail without gaining a piece, before a seed is given up."""
 
-RETRY_SECONDS = 2.0
-
 PORTION_SECONDS = 0.5
 """How long we copy between two reports of progress, which also renew the lease."""
 
-ALMOST_COMPLETE = 0.99
+SEED_SHARE = 0.99
 """The share of a fill that a seed completes. The rest is the push that tops it up."""
 
 
@@ -235,7 +234,7 @@ class _Seeder:
             raise CannotCopy("CouchDB does not find the documents in the copy")
         return copied
 
-    def _copy_portion(self, work: Iterator[Copied]) -> Wait | None:
+    def _copy_portion(self, work: Iterator[Staging]) -> Wait | None:
         context = self._context
         until = context.clock.now() + PORTION_SECONDS
         for copied in work:
@@ -246,12 +245,12 @@ class _Seeder:
                     raise CannotCopy("the target has got a file meanwhile")
                 self._is_ours = True
             elif context.clock.now() >= until:
-                self._shares[self._transfer] = min(copied.done / copied.total, ALMOST_COMPLETE)
+                self._shares[self._transfer] = min(copied.done / copied.total, SEED_SHARE)
                 context.note_fill_progress(self._shares)
                 pod = context.observation.pod_by_name[self._transfer.target.node]
                 progress = Progress.reached(Work.WAITING_IN_STEP, copied.done)
                 return Wait({pod: "to get the files"}, progress=progress, pause=PORTION_PAUSE)
-        self._shares[self._transfer] = ALMOST_COMPLETE
+        self._shares[self._transfer] = SEED_SHARE
         return None
 
     def _has_file(self) -> bool:
