@@ -76,6 +76,7 @@ def destroying(make: Make) -> Case:
 
 Setup = Callable[[Make], Case]
 SETUPS = [replacing, undoing_replace, restoring, undoing_restore, renaming, pruning, destroying]
+LONG = [pytest.mark.slow, pytest.mark.release]
 each_case = pytest.mark.parametrize("setup", SETUPS)
 
 
@@ -120,14 +121,18 @@ def is_change(request: Request) -> bool:
     return request.path.startswith("/api") and request.is_write and not is_rehearsal
 
 
+def can_matter(request: Request) -> bool:
+    """Whether anything can differ after a request. Reading from CouchDB changes nothing, whereas
+    each request to Kubernetes lets its controllers act."""
+    return request.path.startswith("/api") or request.is_write
+
+
 @each_case
 @pytest.mark.parametrize(
     ("counts", "waits"),
     [
         pytest.param(is_change, True, id="writes, repeated later"),
-        pytest.param(
-            lambda _: True, False, id="requests, repeated at once", marks=pytest.mark.slow
-        ),
+        pytest.param(can_matter, False, id="requests, repeated at once", marks=LONG),
     ],
 )
 def test_a_killed_command_ends_the_same_way_when_it_is_repeated(
