@@ -57,7 +57,7 @@ def name(text: str) -> str:
 def names(values: Sequence[str] | None) -> list[str]:
     """Validates the names of Kubernetes objects. Their order matters, so none may be repeated."""
     given = [name(value) for value in values or ()]
-    if repeated := [each for each in given if given.count(each) > 1]:
+    if repeated := [value for value in given if given.count(value) > 1]:
         raise typer.BadParameter(f"{repeated[0]} is repeated.")
     return given
 

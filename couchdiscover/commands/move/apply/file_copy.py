@@ -108,7 +108,7 @@ class Staging(NamedTuple):
     """How far ``copy_files`` has got."""
 
     done: int
-    """The bytes that are staged, including those that an earlier attempt has left."""
+    """How many bytes this attempt and earlier ones have staged."""
     total: int
     """An estimate of all bytes, because the files can still grow."""
     is_staged: bool = False

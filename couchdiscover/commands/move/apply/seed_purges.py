@@ -46,7 +46,7 @@ def renew(context: MoveContext, transfers: Iterable[Transfer]) -> None:
 def release(context: MoveContext, transfers: Iterable[Transfer]) -> None:
     """Makes our checkpoints name their real targets, once these are in the shard maps.
 
-    Otherwise, nobody would delete such a checkpoint when its target leaves the shard map again.
+    Otherwise, such a checkpoint would stay for ever if its target left the shard map again.
     """
     sent = context.journal.fills.purges_sent
     for transfer in sent.keys() & transfers:
@@ -57,13 +57,13 @@ def release(context: MoveContext, transfers: Iterable[Transfer]) -> None:
 
 
 def adopt_or_delete(context: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
-    """Takes over the checkpoints that a killed run has left, or deletes those of other files.
+    """Takes over a killed run's checkpoints, or deletes them if they are for other files.
 
     A checkpoint for a file that is gone would keep its source from ever forgetting a purge.
     """
     sent = context.journal.fills.purges_sent
     for transfer in (each for each, state in states.items() if state.source.counts.purges):
-        (source, target), in_use = transfer, {each.name for each in sent.values()}
+        (source, target), in_use = transfer, {record.name for record in sent.values()}
         for name, document in _checkpoints(context, source).items():
             if document.get(OWN_CHECKPOINT) and name not in in_use:
                 existing = read_counts(context.readers.of_node(target.node), target.file).info

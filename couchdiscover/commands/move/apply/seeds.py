@@ -82,7 +82,8 @@ def seed(
     if context.start_shell is None:
         return
     shares = dict.fromkeys(states, 0.0)
-    for transfer in (each for each in new if not states[each].source.is_tiny):
+    candidates = [transfer for transfer in new if not states[transfer].source.is_tiny]
+    for transfer in candidates:
         info = _info(context, transfer.source)
         if context.journal.fills.is_shell_refused or not seeding.pays(transfer.file, info):
             continue
@@ -101,7 +102,7 @@ def seed(
 
 
 def find_indexed(context: MoveContext, transfers: Collection[Transfer]) -> dict[Copy, Digest]:
-    """Returns the seeded targets whose indexes lack only what CouchDB indexes at once.
+    """Returns the seeded targets whose indexes are at most ``FEW_CHANGES`` behind.
 
     Each comes with the digest of the design documents that were current before its seed.
     """
