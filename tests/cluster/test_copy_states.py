@@ -13,6 +13,7 @@ from couchdiscover.cluster.copy_states import (
     knows_later_state,
     pushed_seq,
     replicated_seq,
+    seems_to_lack_purges,
 )
 from couchdiscover.couch.shards import Checkpoint, FileInfo
 
@@ -54,9 +55,6 @@ def test_how_far_a_copy_was_pushed(copy: Reading, seq: int) -> None:
     assert pushed_seq(copy) == seq
 
 
-PURGES_REPLICATED = {f"_local/purge-mem3-{SOURCE.uuid}-{TARGET.uuid}": Checkpoint(SOURCE.purge_seq)}
-
-
 @pytest.mark.parametrize(
     ("peer", "copy", "is_older"),
     [
@@ -66,24 +64,6 @@ PURGES_REPLICATED = {f"_local/purge-mem3-{SOURCE.uuid}-{TARGET.uuid}": Checkpoin
         ),
         pytest.param(MISSING, TARGET, False, id="the peer is missing"),
         pytest.param(
-            Reading(SOURCE, PURGES_REPLICATED),
-            replace(TARGET, purge_seq=0, documents=6),
-            True,
-            id="it has a document again whose purge it had received",
-        ),
-        pytest.param(
-            Reading(SOURCE),
-            replace(TARGET, purge_seq=0, documents=6),
-            False,
-            id="it has not received a purge yet",
-        ),
-        pytest.param(
-            Reading(SOURCE, PURGES_REPLICATED),
-            replace(TARGET, purge_seq=0),
-            False,
-            id="it was filled after the purge was forgotten",
-        ),
-        pytest.param(
             Reading(SOURCE), replace(TARGET, documents=4), False, id="it only lacks a document"
         ),
     ],
@@ -92,3 +72,34 @@ def test_whether_a_copy_is_older_than_its_peer_remembers(
     peer: Reading, copy: FileInfo, is_older: bool
 ) -> None:
     assert knows_later_state(peer, copy) is is_older
+
+
+PURGES_SENT = {f"_local/purge-mem3-{SOURCE.uuid}-{TARGET.uuid}": Checkpoint(SOURCE.purge_seq)}
+SENDER = Reading(SOURCE, PURGES_SENT)
+UNPURGED = replace(TARGET, purge_seq=0, documents=6)
+
+
+@pytest.mark.parametrize(
+    ("peer", "copy", "seems_so"),
+    [
+        pytest.param(SENDER, UNPURGED, True, id="it has a purged document again"),
+        pytest.param(SENDER, replace(UNPURGED, documents=5, deleted=1), True, id="a deleted one"),
+        pytest.param(MISSING, UNPURGED, False, id="the peer is missing"),
+        pytest.param(Reading(SOURCE), UNPURGED, False, id="it has not received a purge yet"),
+        pytest.param(
+            Reading(replace(SOURCE, purge_seq=2), PURGES_SENT),
+            UNPURGED,
+            False,
+            id="it has not received the last purge yet",
+        ),
+        pytest.param(SENDER, replace(UNPURGED, purge_seq=1), False, id="it has a new document"),
+        pytest.param(
+            SENDER, replace(UNPURGED, documents=5), False, id="it was filled after the purge"
+        ),
+        pytest.param(
+            SENDER, replace(UNPURGED, documents=4), False, id="that, and it lacks a document"
+        ),
+    ],
+)
+def test_whether_a_copy_seems_to_lack_purges(peer: Reading, copy: FileInfo, seems_so: bool) -> None:
+    assert seems_to_lack_purges(peer, copy) is seems_so

@@ -1,7 +1,9 @@
-"""Waits for a condition."""
+"""Waits for a condition, or repeats actions in the background."""
 
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 
 from couchdiscover.net.deadline import TimeSource
 from tests.support.running.processes import MAX_SECONDS
@@ -22,3 +24,24 @@ def wait_until(
     while not holds():
         assert clock.monotonic() < deadline, "timed out"
         clock.sleep(pause)
+
+
+@contextmanager
+def repeating(pauses: Mapping[Callable[[], object], float]) -> Iterator[None]:
+    """Repeats each action in a thread until the block ends, with its pause in seconds between."""
+    over = threading.Event()
+
+    def repeat(action: Callable[[], object], pause: float) -> None:
+        action()
+        while not over.wait(pause):
+            action()
+
+    threads = [threading.Thread(target=repeat, args=each) for each in pauses.items()]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        for thread in threads:
+            thread.join()

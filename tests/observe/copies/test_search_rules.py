@@ -96,13 +96,21 @@ def test_whether_a_copy_is_behind(
     assert bool(search.lagging) is is_lagging
 
 
-def purge_on_peer(nodes: FakeNodes) -> None:
-    """couchdb-2 has a purged document, although couchdb-0 has replicated the purge to it."""
+def count_purge_on_peer(nodes: FakeNodes) -> None:
+    """couchdb-0 has replicated a purge to couchdb-2, which does not count it."""
     peer, own = nodes[0].file("shop"), nodes[2].file("shop")
     peer.purges = 1
     checkpoint = {"_rev": "0-1", "purge_seq": 1}
     peer.local_documents[f"_local/purge-mem3-{peer.uuid}-{own.uuid}"] = checkpoint
+
+
+def purge_on_peer(nodes: FakeNodes) -> None:
+    """couchdb-2 has a purged document, although couchdb-0 has replicated the purge to it."""
+    count_purge_on_peer(nodes)
+    peer, own = nodes[0].file("shop"), nodes[2].file("shop")
     own.documents.append("purged")
+    own.push_to(peer)
+    peer.documents.remove("purged")
 
 
 def after_first_reading(action: Change) -> Change:
@@ -139,6 +147,28 @@ def test_whether_a_copy_is_older_than_its_peers_remember(change: Change, older: 
     purge_on_peer(nodes)
     change(nodes)
     assert read(begin(nodes), nodes)[0].older == older
+
+
+def write_in_flight(nodes: FakeNodes) -> None:
+    peer, own = nodes[0].file("shop"), nodes[2].file("shop")
+    own.documents.append("new")
+    nodes[0].after_request = lambda path: own.push_to(peer) if "_local_docs" in path else None
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param(write(0), id="the copy lacks a write"),
+        pytest.param(write(2), id="its peer lacks a write"),
+        pytest.param(write_in_flight, id="its peer gets a write after we have read it"),
+    ],
+)
+def test_a_copy_that_counts_fewer_purges_is_not_older_while_clients_write(change: Change) -> None:
+    """It was filled after CouchDB had forgotten a purge, or its peer has counted one twice."""
+    nodes = three([SHOP])
+    count_purge_on_peer(nodes)
+    change(nodes)
+    assert read(begin(nodes), nodes)[0].older == set()
 
 
 def test_the_counts_of_different_ranges_are_not_compared() -> None:

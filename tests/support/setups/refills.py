@@ -7,11 +7,11 @@ run clients that record failed requests and views that lack acknowledged documen
 
 import math
 import random
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from urllib.parse import quote
 
@@ -21,7 +21,7 @@ from couchdiscover_sandbox.real import RealNode
 from tests.support.setups.documents import of_copies, paths_by_pod
 from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
-from tests.support.waiting import wait_until
+from tests.support.waiting import repeating, wait_until
 
 VIEWED = ("app", "orders", "zones")
 """Databases with a view. CouchDB refills in name order, so it reaches them at different times."""
@@ -185,29 +185,12 @@ def using_views(sandbox: Sandbox, pods: Sequence[str], *, writes: bool) -> Itera
         if send_request(sandbox, pod, f"/{name}/_local/cursor", "PUT", cursor).ok:
             clients.cursors[name] = number
 
-    with _repeating([read, write] if writes else [read], clients.failed):
+    def attempt(action: Callable[[int], None], numbers: Iterator[int]) -> None:
+        try:
+            action(next(numbers))
+        except (requests.RequestException, AssertionError):
+            clients.failed.append(time.monotonic())
+
+    actions = [read, write] if writes else [read]
+    with repeating({partial(attempt, action, count()): CLIENT_PAUSE for action in actions}):
         yield clients
-
-
-@contextmanager
-def _repeating(actions: Sequence[Callable[[int], None]], failed: list[float]) -> Iterator[None]:
-    over = threading.Event()
-
-    def repeat(action: Callable[[int], None]) -> None:
-        for number in count():
-            try:
-                action(number)
-            except (requests.RequestException, AssertionError):
-                failed.append(time.monotonic())
-            if over.wait(CLIENT_PAUSE):
-                return
-
-    threads = [threading.Thread(target=repeat, args=[action]) for action in actions]
-    for thread in threads:
-        thread.start()
-    try:
-        yield
-    finally:
-        over.set()
-        for thread in threads:
-            thread.join()
