@@ -1,10 +1,11 @@
 """Histories on real nodes with ``--copy-files``, and faults that they must reveal."""
 
 import signal
+from functools import partial
 
 import pytest
 
-from tests.support.histories.seeding import BEFORE_SHARD_FILE, History
+from tests.support.histories.seeding import BEFORE_SHARD_FILE, WITHOUT_VIEW_COMPACTION, History
 from tests.support.running.runs import run
 from tests.support.setups.nodes import Make
 from tests.support.setups.pod_exec import STDIN
@@ -14,22 +15,27 @@ pytestmark = [pytest.mark.slow, pytest.mark.moves]
 AUDIT = "audit_checkpoints"
 
 
+@pytest.fixture
+def make_nodes(real_sandbox: Make) -> Make:
+    return partial(real_sandbox, ini=WITHOUT_VIEW_COMPACTION)
+
+
 def assert_sound(history: History) -> None:
     assert history.find_faults() == []
     assert history.leftovers() == []
     run(history.sandbox, "check", "--all-copies", "--wait").expect(0)
 
 
-def test_one_node_becomes_three(real_sandbox: Make) -> None:
-    history = History(real_sandbox(1), q=1, patches=AUDIT)
+def test_one_node_becomes_three(make_nodes: Make) -> None:
+    history = History(make_nodes(1), q=1, patches=AUDIT)
     with history.clients.working():
         history.move("scale", "--replicas=3")
         history.take_each_node_down()
     assert_sound(history)
 
 
-def test_three_nodes_become_four_and_three_again(real_sandbox: Make) -> None:
-    history = History(real_sandbox(3), q=2, patches=AUDIT)
+def test_three_nodes_become_four_and_three_again(make_nodes: Make) -> None:
+    history = History(make_nodes(3), q=2, patches=AUDIT)
     with history.clients.working():
         ended = history.move("scale", "--replicas=4")
         assert "to build indexes" not in ended.err
@@ -40,9 +46,9 @@ def test_three_nodes_become_four_and_three_again(real_sandbox: Make) -> None:
     assert_sound(history)
 
 
-def test_an_only_copy_moves_twice(real_sandbox: Make) -> None:
+def test_an_only_copy_moves_twice(make_nodes: Make) -> None:
     """No other copy can make up for a write that a seed has skipped."""
-    history = History(real_sandbox(4), q=1, n=1, patches=AUDIT)
+    history = History(make_nodes(4), q=1, n=1, patches=AUDIT)
     with history.clients.working():
         for _ in range(2):
             (owner,) = history.owners()
@@ -61,9 +67,9 @@ def test_an_only_copy_moves_twice(real_sandbox: Make) -> None:
     ],
 )
 def test_a_run_is_killed_during_a_seed_and_after_it(
-    real_sandbox: Make, kill: str, copies_files_again: bool
+    make_nodes: Make, kill: str, copies_files_again: bool
 ) -> None:
-    history = History(real_sandbox(2), q=1, patches=AUDIT)
+    history = History(make_nodes(2), q=1, patches=AUDIT)
     words = "scale", "--replicas=3"
     with history.clients.working():
         process = history.start(*words, "--copy-files")
@@ -83,22 +89,22 @@ def test_a_run_is_killed_during_a_seed_and_after_it(
 # --- planted faults ---
 
 
-def test_a_kept_uuid_is_found(real_sandbox: Make) -> None:
+def test_a_kept_uuid_is_found(make_nodes: Make) -> None:
     """With purges or busy clients, the move itself would not end, and so show nothing."""
-    history = History(real_sandbox(1), q=1, patches="keep_uuid", purges=False)
+    history = History(make_nodes(1), q=1, patches="keep_uuid", purges=False)
     history.start("scale", "--replicas=3", "--copy-files").wait()  # its last check can fail, too
     history.take_each_node_down()
     assert "wrong revisions of new-" in str(history.find_faults(seconds=30))
 
 
-def test_a_checkpoint_that_is_too_high_is_found(real_sandbox: Make) -> None:
-    history = History(real_sandbox(1), q=1, patches="claim_present_seq")
+def test_a_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
+    history = History(make_nodes(1), q=1, patches="claim_present_seq")
     history.move("scale", "--replicas=2")
     assert "wrong revisions of new-" in str(history.find_faults(seconds=15))
 
 
-def test_a_peers_checkpoint_that_is_too_high_is_found(real_sandbox: Make) -> None:
-    history = History(real_sandbox(2), q=1, patches=AUDIT, purges=False)
+def test_a_peers_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
+    history = History(make_nodes(2), q=1, patches=AUDIT, purges=False)
 
     def seed(patches: str) -> None:
         """Before the seed ends, the peer has sent the source more than the copy contains."""
@@ -114,8 +120,8 @@ def test_a_peers_checkpoint_that_is_too_high_is_found(real_sandbox: Make) -> Non
         seed("die_after_checkpoints claim_present_peers")
 
 
-def test_an_index_that_is_newer_than_its_file_is_found(real_sandbox: Make) -> None:
-    history = History(real_sandbox(1), q=1, patches="copy_indexes_last", purges=False)
+def test_an_index_that_is_newer_than_its_file_is_found(make_nodes: Make) -> None:
+    history = History(make_nodes(1), q=1, patches="copy_indexes_last", purges=False)
     history.move("scale", "--replicas=2")
     history.clients.burst()  # the index skips these changes, because it is beyond their sequences
     assert "wrong view" in str(history.find_faults())

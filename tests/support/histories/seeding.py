@@ -8,8 +8,7 @@ import itertools
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from typing import Any
 
 import requests
@@ -21,7 +20,7 @@ from tests.support.running.runs import form_cluster, start
 from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.pod_exec import STDIN
 from tests.support.setups.sandbox import Sandbox
-from tests.support.waiting import wait_until
+from tests.support.waiting import repeating, wait_until
 
 FIRST = "couchdb-0"
 DATABASE = "/shop%2Forders$"
@@ -42,6 +41,10 @@ BEFORE_SHARD_FILE = b"-shard-"
 
 SETTLING_SECONDS = 120
 """How long CouchDB may take to make the copies equal, on a busy machine."""
+
+WITHOUT_VIEW_COMPACTION = {"smoosh.ratio_views": {"min_size": str(2**40)}}
+"""Settings for the nodes. After 5 minutes, CouchDB would compact the view, which can skip a purge
+even without a move (findings/couchdb-view-compaction-skips-purges.sh)."""
 
 Leaves = dict[str, list[str]]
 
@@ -128,32 +131,17 @@ class Clients:
             for row in feed["results"]:
                 self.followed.setdefault(row["id"], set()).update(c["rev"] for c in row["changes"])
 
-    @contextmanager
-    def working(self) -> Iterator[None]:
-        over = threading.Event()
+    def change(self) -> None:
+        """Makes one round of the everyday changes."""
+        with self._writing:
+            self.write([*self.new_names("new", 1), *self.live("hot")[:1]])
+            if random.random() < 0.2:
+                self.write(self.live("new")[:1], _deleted=True)
+            if random.random() < 0.1:
+                self.purge(1)
 
-        def change() -> None:
-            with self._writing:
-                self.write([*self.new_names("new", 1), *self.live("hot")[:1]])
-                if random.random() < 0.2:
-                    self.write(self.live("new")[:1], _deleted=True)
-                if random.random() < 0.1:
-                    self.purge(1)
-
-        def repeat(action: Callable[[], None], pause: float) -> None:
-            while not over.wait(pause):
-                action()
-
-        work = [(change, 0.3), (self.read_view, 1), (self.follow, 1)]
-        threads = [threading.Thread(target=repeat, args=each) for each in work]
-        for thread in threads:
-            thread.start()
-        try:
-            yield
-        finally:
-            over.set()
-            for thread in threads:
-                thread.join()
+    def working(self) -> AbstractContextManager[None]:
+        return repeating({self.change: 0.3, self.read_view: 1, self.follow: 1})
 
     def _send(self, path: str, body: object = None) -> Any:
         """Returns the body of a response, or None without one that a quorum has confirmed."""
