@@ -9,7 +9,7 @@ import math
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -103,14 +103,15 @@ def writing_to(sandbox: Sandbox, names: Sequence[str]) -> Iterator[None]:
     Fails if no write has succeeded, because the caller would then have tested an idle cluster.
     Single failures are normal while a pod is replaced.
     """
-    written = list[str]()
+    written, numbers = list[str](), count()
 
-    def write(number: int) -> None:
-        name = names[-1] if number % 2 else random.choice(names)
-        ask(sandbox, sandbox.pods[0], f"/{name}", "POST", {})
-        written.append(name)
+    def write() -> None:
+        name = names[-1] if next(numbers) % 2 else random.choice(names)
+        with suppress(requests.RequestException, AssertionError):
+            ask(sandbox, sandbox.pods[0], f"/{name}", "POST", {})
+            written.append(name)
 
-    with _repeating([write] if names else [], []):
+    with repeating({write: CLIENT_PAUSE} if names else {}):
         yield
     assert written or not names, "no write has succeeded"
 
