@@ -92,6 +92,12 @@ UNPURGED = replace(TARGET, purge_seq=0, documents=6)
             False,
             id="it has not received the last purge yet",
         ),
+        pytest.param(
+            Reading(replace(SOURCE, purge_seq=2), PURGES_SENT),
+            replace(UNPURGED, documents=7),
+            True,
+            id="that, and it has lost an earlier one",
+        ),
         pytest.param(SENDER, replace(UNPURGED, purge_seq=1), False, id="it has a new document"),
         pytest.param(
             SENDER, replace(UNPURGED, documents=5), False, id="it was filled after the purge"

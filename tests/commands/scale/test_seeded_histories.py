@@ -34,8 +34,10 @@ def test_one_node_becomes_three(make_nodes: Make) -> None:
     assert_sound(history)
 
 
-def test_three_nodes_become_four_and_three_again(make_nodes: Make) -> None:
-    history = History(make_nodes(3), q=2, patches=AUDIT)
+@pytest.mark.parametrize("purges", [True, False], ids=["purges", "no purges"])
+def test_three_nodes_become_four_and_three_again(make_nodes: Make, purges: bool) -> None:
+    """Only without purges does a seed write checkpoints with the peers."""
+    history = History(make_nodes(3), q=2, patches=AUDIT, purges=purges)
     with history.clients.working():
         ended = history.move("scale", "--replicas=4")
         assert "to build indexes" not in ended.err

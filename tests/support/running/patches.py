@@ -70,6 +70,18 @@ def die_after_rename() -> None:
     PROGRAM._finish = _die
 
 
+def die_after_two_seeds() -> None:
+    """Kills the run when the second seeded file has its checkpoints."""
+    finish = seeds._finish
+
+    def finish_or_die(context: MoveContext, *rest: Any) -> None:
+        finish(context, *rest)
+        if context.journal.fills.seeds:
+            _die()
+
+    PROGRAM._finish = finish_or_die
+
+
 def die_after_checkpoints() -> None:
     """Kills the run when the first seeded file still has the checkpoints that it has inherited."""
     PROGRAM._delete_inherited = _die

@@ -1,9 +1,16 @@
-"""Keeps a source's record of which purges a seeded file has, until the shard map lists that file.
+"""Records which purges a seeded file shares with the other copies, so that none is sent again.
 
-A push first replicates purges, 500 at a time, and notes its progress in a *purge checkpoint* on the
-source. Before each batch, CouchDB 3.5.2 deletes every such checkpoint whose ``target`` is outside
-the shard map (``cleanup_purge_checkpoints`` in src/mem3/src/mem3_rep.erl). So if a source remembers
-more than 500 purges, a push to an unmapped file can repeat its first batch for ever.
+A push first replicates purges, 500 at a time, and notes its progress in a *purge checkpoint* in the
+file that has sent them. A seed needs such checkpoints on both sides.
+
+**In the seeded file** (``inherit``), they protect documents. Without them, it would send all of its
+purges to the other copies, which can have forgotten them during the seed, and would repeat them. A
+document that a client has created again since, with the same revision, would then be lost.
+
+**In the source**, they let the push end. Before each batch, CouchDB 3.5.2 deletes every checkpoint
+whose ``target`` is outside the shard map (``cleanup_purge_checkpoints`` in
+src/mem3/src/mem3_rep.erl). So if a source remembers more than 500 purges, the push repeats its
+first batch until the target has changed and pushes back, which a seeded file may never do.
 
 We therefore write the checkpoint with the source's own node as its ``target``. CouchDB replaces it
 with each new purge, and then deletes it, so ``renew`` writes it again while we wait for a push. Its
@@ -13,21 +20,46 @@ number is always one that the copied file contained, or that CouchDB itself has 
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 
+from msgspec.structs import replace
+
+from couchdiscover.cluster.copy_states import Reading, purge_checkpoint_names, replicated_purges
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.journal import PurgesSent, TransferState
-from couchdiscover.couch.answers import PURGES_CHECKPOINT, Document
+from couchdiscover.commands.move.old_files import unfinished_seed
+from couchdiscover.couch.answers import Document
 from couchdiscover.couch.reader import path_of
-from couchdiscover.couch.shards import Copy, FileInfo, Transfer
-from couchdiscover.observe.copies.comparison import read_counts
+from couchdiscover.couch.shards import Copy, FileInfo, ShardFile, Transfer
+from couchdiscover.observe.copies.comparison import read_copy, read_counts
 
 OWN_CHECKPOINT = "couchdiscover"
 """The field that marks a purge checkpoint as ours."""
 
 
+def inherit(context: MoveContext, target: Copy) -> None:
+    """Records in a newly seeded file which of its purges each mapped copy has.
+
+    Call this before the file changes, because CouchDB then pushes it to these copies. It does
+    nothing for any other file.
+    """
+    reader = context.readers.of_node(target.node)
+    note = unfinished_seed(reader, target.file)
+    if note is None or (copied := read_copy(reader, target.file)).info is None:
+        return
+    original = Reading(replace(copied.info, uuid=note["source"]), copied.checkpoints)
+    owners = context.observation.maps[target.file.database].by_range[target.file.range]
+    for node, other in _files_on(context, owners, target.file).items():
+        # The source has all purges of its copy, and a peer those that the source had sent to it.
+        is_source = other.uuid == note["source"]
+        seq = copied.info.purge_seq if is_source else replicated_purges(original, other)
+        for name in purge_checkpoint_names(copied.info, other):
+            if seq and name not in copied.checkpoints:
+                _write(context, target, PurgesSent(name, seq), node)
+
+
 def begin(context: MoveContext, transfer: Transfer, before: FileInfo, copied: FileInfo) -> None:
     """Records that a seeded file has the purges that its source had ``before`` the seed."""
     if before.purge_seq:
-        name = f"{PURGES_CHECKPOINT}{before.uuid}-{copied.uuid}"
+        name, _ = purge_checkpoint_names(before, copied)
         context.journal.fills.purges_sent[transfer] = PurgesSent(name, before.purge_seq)
         renew(context, [transfer])
 
@@ -57,21 +89,30 @@ def release(context: MoveContext, transfers: Iterable[Transfer]) -> None:
 
 
 def adopt_or_delete(context: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
-    """Takes over a killed run's checkpoints, or deletes them if they are for other files.
+    """Takes over a killed run's checkpoints, or deletes them if their seeded files are gone.
 
     A checkpoint for a file that is gone would keep its source from ever forgetting a purge.
     """
-    sent = context.journal.fills.purges_sent
+    sent, nodes = context.journal.fills.purges_sent, context.observation.available_names
     for transfer in (each for each, state in states.items() if state.source.counts.purges):
         (source, target), in_use = transfer, {record.name for record in sent.values()}
         for name, document in _checkpoints(context, source).items():
             if document.get(OWN_CHECKPOINT) and name not in in_use:
-                existing = read_counts(context.readers.of_node(target.node), target.file).info
-                if existing and name.endswith(existing.uuid):
+                # One source can have seeded several targets, which need not be filled together.
+                files = _files_on(context, nodes, source.file)
+                holders = [node for node, info in files.items() if name.endswith(info.uuid)]
+                if target.node in holders:
                     sent[transfer] = PurgesSent(name, document["purge_seq"])
-                else:
+                elif not holders:
                     path = f"{path_of(source.file)}/{name}"
                     context.writer(source.node).delete_local_document(path)
+
+
+def _files_on(context: MoveContext, nodes: Iterable[str], file: ShardFile) -> dict[str, FileInfo]:
+    """Returns the existing copies of a file, by the names of those nodes that are available."""
+    available = sorted(context.observation.available_names.intersection(nodes))
+    infos = {node: read_counts(context.readers.of_node(node), file).info for node in available}
+    return {node: info for node, info in infos.items() if info}
 
 
 def _checkpoints(context: MoveContext, source: Copy) -> dict[str, Document]:

@@ -273,6 +273,7 @@ def _finish(context: MoveContext, transfer: Transfer, before: FileInfo, copied: 
 
     ``before`` is the source before the seed, and ``copied`` the new file before any push.
     """
+    seed_purges.inherit(context, transfer.target)
     single_source = context.journal.fills.single_source
     # After a kill, the seed note has stood in for the marker, but it is about to be deleted.
     single_source[transfer.target] = replace(single_source[transfer.target], has_marker=False)
@@ -310,6 +311,10 @@ def _write_checkpoints(
         target   peer     what the source had sent to the peer, by the checkpoint in the copy
 
     The source's present checkpoints would be too high, because it has gone on since the copy.
+
+    A range with purges gets no checkpoints with the peers. A peer can send the new file a purge
+    that it has forgotten, which then removes a document that was created again. Only a comparison
+    from the beginning brings that back, as it does without a seed.
     """
     source, target = transfer
     inherited = Reading(before, context.readers.of_node(target.node).checkpoints(target.file))
@@ -325,7 +330,7 @@ def _write_checkpoints(
     for name in context.observation.available_names.intersection(owners) - {source.node}:
         peer = Copy(name, source.file)
         other = read_copy(context.readers.of_node(name), peer.file)
-        if other.info is not None and name != target.node:
+        if other.info and name != target.node and not (present.purge_seq or other.info.purge_seq):
             _write(context, (peer, other.info), (target, copied), replicated_seq(other, inherited))
             _write(context, (target, copied), (peer, other.info), replicated_seq(inherited, other))
 
