@@ -1,4 +1,4 @@
-"""Guards against seeds that make real nodes repeat a purge which they have forgotten.
+"""Guards against seeds that make real nodes miss a purge, repeat one, or replicate for ever.
 
 A document that is created again with the same content gets the same revision as before its purge,
 so a repeated purge removes it.
@@ -22,6 +22,7 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 FIRST = "couchdb-0"
+KEPT = 600
 RETURNING = [f"returning-{number}" for number in range(20)]
 """The documents that are purged first, and later created again."""
 
@@ -39,15 +40,19 @@ def synchronize(sandbox: Sandbox) -> None:
     sandbox.network.sleep(8)
 
 
+def purge(sandbox: Sandbox, documents: Iterable[tuple[str, list[str]]]) -> None:
+    for batch in batches(documents, len(RETURNING)):
+        ask(sandbox, FIRST, "/orders/_purge", "POST", dict(batch))
+
+
 def with_old_purges(sandbox: Sandbox, limit: int = 100, count: int = 300) -> Sandbox:
     """Forms a cluster whose copies will forget the purges of ``RETURNING`` when they compact."""
-    put(form_cluster(sandbox), FIRST, f"/orders?q=1&n={len(sandbox.pods)}")
+    put(form_cluster(sandbox), FIRST, f"/orders?q=1&n={min(3, len(sandbox.pods))}")
     put(sandbox, FIRST, "/orders/_purged_infos_limit", limit)
-    create(sandbox, (f"kept-{number}" for number in range(600)))
+    create(sandbox, (f"kept-{number}" for number in range(KEPT)))
     purged = create(sandbox, [*RETURNING, *(f"purged-{number}" for number in range(count))])
     synchronize(sandbox)
-    for batch in batches(purged, len(RETURNING)):
-        ask(sandbox, FIRST, "/orders/_purge", "POST", dict(batch))
+    purge(sandbox, purged)
     synchronize(sandbox)
     return sandbox
 
@@ -61,9 +66,18 @@ def return_and_forget(sandbox: Sandbox, pods: Iterable[str]) -> None:
     synchronize(sandbox)
 
 
+def move(sandbox: Sandbox, *words: str, patches: str = "") -> Running:
+    patches = f"seed_small_files expect_short_requests {patches}"
+    return start(sandbox, *words, "--timeout=60s", TEST_PATCHES=patches)
+
+
 def scale(sandbox: Sandbox, replicas: int, patches: str = "") -> Running:
-    words = "scale", f"--replicas={replicas}", "--copy-files", "--timeout=60s"
-    return start(sandbox, *words, TEST_PATCHES=f"seed_small_files expect_short_requests {patches}")
+    return move(sandbox, "scale", f"--replicas={replicas}", "--copy-files", patches=patches)
+
+
+def count_documents(sandbox: Sandbox) -> list[int]:
+    """Returns the number of documents in each mapped copy."""
+    return [ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, "orders")]
 
 
 def assert_returned(sandbox: Sandbox) -> None:
@@ -110,3 +124,46 @@ def test_a_run_is_killed_after_two_seeds_from_one_source(real_sandbox: Make) -> 
     assert scale(sandbox, 3, "die_after_two_seeds").wait(300).code == -signal.SIGKILL
     scale(sandbox, 3).wait(300).expect(0)
     assert_returned(sandbox)
+
+
+def test_the_source_forgets_purges_that_the_seed_has_missed(real_sandbox: Make) -> None:
+    sandbox = with_old_purges(real_sandbox(1), count=0)
+    later = create(sandbox, (f"later-{number}" for number in range(150)))
+
+    def purge_and_forget(_: object) -> None:
+        purge(sandbox, later)
+        return_and_forget(sandbox, [FIRST])
+
+    sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, purge_and_forget)
+    assert "Copied the files of " in scale(sandbox, 2).wait(300).expect(0).err
+    assert_returned(sandbox)
+    assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 2
+
+
+def test_many_purges_follow_a_killed_seed(real_sandbox: Make) -> None:
+    sandbox = with_old_purges(real_sandbox(1), limit=1000, count=700)
+    assert scale(sandbox, 2, "die_after_rename").wait(300).code == -signal.SIGKILL
+    purge(sandbox, create(sandbox, (f"later-{number}" for number in range(1100))))
+    scale(sandbox, 2).wait(300).expect(0)
+    assert count_documents(sandbox) == [KEPT] * 2
+
+
+def test_a_killed_seed_is_continued_from_another_source(real_sandbox: Make) -> None:
+    sandbox = with_old_purges(real_sandbox(4), limit=1000, count=700)
+    first, second, _ = (pod for pod, _ in paths_by_pod(sandbox, "orders"))
+    killed = move(sandbox, "drain", f"--pod={first}", "--copy-files", patches="die_after_seed")
+    assert killed.wait(300).code == -signal.SIGKILL
+    run(sandbox, "drain", "--cancel").expect(0)
+    move(sandbox, "drain", f"--pod={second}").wait(300).expect(0)
+    assert count_documents(sandbox) == [KEPT] * 3
+
+
+def test_a_range_with_many_purges_returns_to_its_old_file(real_sandbox: Make) -> None:
+    """Like a seeded file, an old one already has the purges, so a push does not change it."""
+    sandbox = with_old_purges(real_sandbox(4), limit=1000, count=700)
+    owners = [pod for pod, _ in paths_by_pod(sandbox, "orders")]
+    (other,) = {*sandbox.pods} - {*owners}
+    for pod in (owners[0], other):
+        move(sandbox, "drain", f"--pod={pod}").wait(300).expect(0)
+        run(sandbox, "drain", "--cancel").expect(0)
+    assert count_documents(sandbox) == [KEPT] * 3

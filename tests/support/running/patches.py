@@ -70,6 +70,17 @@ def die_after_rename() -> None:
     PROGRAM._finish = _die
 
 
+def die_after_seed() -> None:
+    """Kills the run when the first seeded file has its checkpoints."""
+    finish = seeds._finish
+
+    def finish_and_die(*arguments: Any) -> None:
+        finish(*arguments)
+        _die()
+
+    PROGRAM._finish = finish_and_die
+
+
 def die_after_two_seeds() -> None:
     """Kills the run when the second seeded file has its checkpoints."""
     finish = seeds._finish

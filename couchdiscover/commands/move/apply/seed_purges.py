@@ -34,6 +34,12 @@ from couchdiscover.observe.copies.comparison import read_copy, read_counts
 OWN_CHECKPOINT = "couchdiscover"
 """The field that marks a purge checkpoint as ours."""
 
+MANY_PURGES = 100
+"""How many purges can fill a push's batch of 500 revisions, given that few name more than five."""
+
+NOTHING = {"_design/couchdiscover-nothing": [f"1-{'0' * 32}"]}
+"""A revision that does not exist. A design document's ID is also valid with partitions."""
+
 
 def inherit(context: MoveContext, target: Copy) -> None:
     """Records in a newly seeded file which of its purges each mapped copy has.
@@ -106,6 +112,21 @@ def adopt_or_delete(context: MoveContext, states: Mapping[Transfer, TransferStat
                 elif not holders:
                     path = f"{path_of(source.file)}/{name}"
                     context.writer(source.node).delete_local_document(path)
+
+
+def provoke_checkpoint(context: MoveContext, transfer: Transfer, state: TransferState) -> None:
+    """Lets CouchDB write the source's checkpoint for an existing target, if it needs one.
+
+    We know no true number if the file has come from another source, or from an earlier move. So we
+    change it with a purge that removes nothing. It then pushes back, and fetches all purges.
+    """
+    source, target = transfer
+    if state.source.counts.purges < MANY_PURGES:
+        return
+    infos = (context.readers.of_node(copy.node).file_info(copy.file) for copy in transfer)
+    name, _ = purge_checkpoint_names(*infos)
+    if _checkpoints(context, source).get(name, {}).get("target") != source.node:
+        context.writer(target.node).purge(target.file, NOTHING)
 
 
 def _files_on(context: MoveContext, nodes: Iterable[str], file: ShardFile) -> dict[str, FileInfo]:

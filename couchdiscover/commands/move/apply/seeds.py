@@ -79,6 +79,7 @@ def seed(
     for transfer, state in states.items():
         if transfer not in new and not state.source.is_tiny:
             _finish_killed_seed(context, transfer)
+            seed_purges.provoke_checkpoint(context, transfer, state)
     if context.start_shell is None:
         return
     shares = dict.fromkeys(states, 0.0)
