@@ -158,12 +158,17 @@ def test_a_killed_seed_is_continued_from_another_source(real_sandbox: Make) -> N
     assert count_documents(sandbox) == [KEPT] * 3
 
 
-def test_a_range_with_many_purges_returns_to_its_old_file(real_sandbox: Make) -> None:
+@pytest.mark.parametrize("is_synchronized", [False, True])
+def test_a_range_with_many_purges_returns_to_its_old_file(
+    real_sandbox: Make, is_synchronized: bool
+) -> None:
     """Like a seeded file, an old one already has the purges, so a push does not change it."""
     sandbox = with_old_purges(real_sandbox(4), limit=1000, count=700)
     owners = [pod for pod, _ in paths_by_pod(sandbox, "orders")]
     (other,) = {*sandbox.pods} - {*owners}
-    for pod in (owners[0], other):
-        move(sandbox, "drain", f"--pod={pod}").wait(300).expect(0)
-        run(sandbox, "drain", "--cancel").expect(0)
+    move(sandbox, "drain", f"--pod={owners[0]}", "--copy-files").wait(300).expect(0)
+    run(sandbox, "drain", "--cancel").expect(0)
+    if is_synchronized:
+        synchronize(sandbox)  # CouchDB deletes the checkpoints for the old file
+    move(sandbox, "drain", f"--pod={other}").wait(300).expect(0)
     assert count_documents(sandbox) == [KEPT] * 3

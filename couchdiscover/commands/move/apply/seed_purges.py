@@ -29,6 +29,7 @@ from couchdiscover.commands.move.old_files import unfinished_seed
 from couchdiscover.couch.answers import Document
 from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, FileInfo, ShardFile, Transfer
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.copies.comparison import read_copy, read_counts
 
 OWN_CHECKPOINT = "couchdiscover"
@@ -36,6 +37,9 @@ OWN_CHECKPOINT = "couchdiscover"
 
 MANY_PURGES = 100
 """How many purges can fill a push's batch of 500 revisions, given that few name more than five."""
+
+PUSH_BACK_SECONDS = 30.0
+"""How long we wait for a changed file to push back, which it normally does after 5 s."""
 
 NOTHING = {"_design/couchdiscover-nothing": [f"1-{'0' * 32}"]}
 """A revision that does not exist. A design document's ID is also valid with partitions."""
@@ -114,19 +118,48 @@ def adopt_or_delete(context: MoveContext, states: Mapping[Transfer, TransferStat
                     context.writer(source.node).delete_local_document(path)
 
 
-def provoke_checkpoint(context: MoveContext, transfer: Transfer, state: TransferState) -> None:
-    """Lets CouchDB write the source's checkpoint for an existing target, if it needs one.
+def ensure_checkpoints(context: MoveContext, states: Mapping[Transfer, TransferState]) -> None:
+    """Gives the sources of these existing targets a checkpoint that lasts, if they need one.
 
-    We know no true number if the file has come from another source, or from an earlier move. So we
-    change it with a purge that removes nothing. It then pushes back, and fetches all purges.
+    If a file has come from another source, or from an earlier move, we have no number of our own.
+    We keep CouchDB's checkpoint if it is still there. Otherwise we change the file with a purge
+    that removes nothing, so that it pushes back, fetches all purges, and leaves such a checkpoint.
     """
-    source, target = transfer
-    if state.source.counts.purges < MANY_PURGES:
-        return
-    infos = (context.readers.of_node(copy.node).file_info(copy.file) for copy in transfer)
-    name, _ = purge_checkpoint_names(*infos)
-    if _checkpoints(context, source).get(name, {}).get("target") != source.node:
-        context.writer(target.node).purge(target.file, NOTHING)
+    goals = dict[Transfer, int]()
+    for transfer, state in states.items():
+        if state.source.counts.purges < MANY_PURGES or _lasting_seq(context, transfer):
+            continue
+        context.run_due_checks()
+        name, _ = _names(context, transfer)
+        if found := _checkpoints(context, transfer.source).get(name):
+            context.journal.fills.purges_sent[transfer] = PurgesSent(name, found["purge_seq"])
+            renew(context, [transfer])
+        else:
+            context.writer(transfer.target.node).purge(transfer.file, NOTHING)
+            goals[transfer] = state.source.counts.purges
+    until = context.clock.now() + PUSH_BACK_SECONDS
+
+    def poll() -> Wait | None:
+        for transfer in [each for each in goals if _lasting_seq(context, each) >= goals[each]]:
+            del goals[transfer]
+        targets = (target.node for _, target in goals if context.clock.now() < until)
+        return context.still_waiting_for(targets, "to fetch the purges", len(goals))
+
+    if goals:
+        context.wait(poll)  # or our own push could overwrite the checkpoint
+
+
+def _lasting_seq(context: MoveContext, transfer: Transfer) -> int:
+    """Returns the number in the transfer's checkpoint, or 0 without one that CouchDB will keep."""
+    found = _checkpoints(context, transfer.source)
+    documents = (found[name] for name in _names(context, transfer) if name in found)
+    lasting = (each for each in documents if each.get("target") == transfer.source.node)
+    return max((int(each["purge_seq"]) for each in lasting), default=0)
+
+
+def _names(context: MoveContext, transfer: Transfer) -> tuple[str, str]:
+    source, target = (context.readers.of_node(copy.node).file_info(copy.file) for copy in transfer)
+    return purge_checkpoint_names(source, target)
 
 
 def _files_on(context: MoveContext, nodes: Iterable[str], file: ShardFile) -> dict[str, FileInfo]:

@@ -76,10 +76,11 @@ def seed(
     for transfer in new:  # this run can have seeded and then deleted an earlier file
         context.journal.fills.purges_sent.pop(transfer, None)
     seed_purges.adopt_or_delete(context, states)
-    for transfer, state in states.items():
-        if transfer not in new and not state.source.is_tiny:
+    existing = {transfer: state for transfer, state in states.items() if transfer not in new}
+    for transfer, state in existing.items():
+        if not state.source.is_tiny:
             _finish_killed_seed(context, transfer)
-            seed_purges.provoke_checkpoint(context, transfer, state)
+    seed_purges.ensure_checkpoints(context, existing)
     if context.start_shell is None:
         return
     shares = dict.fromkeys(states, 0.0)
