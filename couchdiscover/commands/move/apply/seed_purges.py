@@ -58,7 +58,7 @@ def inherit(context: MoveContext, target: Copy) -> None:
     original = Reading(replace(copied.info, uuid=note["source"]), copied.checkpoints)
     owners = context.observation.maps[target.file.database].by_range[target.file.range]
     for node, other in _files_on(context, owners, target.file).items():
-        # The source has all purges of its copy, and a peer those that the source had sent to it.
+        # The source has all of the file's purges. A peer has as many as the source had sent.
         is_source = other.uuid == note["source"]
         seq = copied.info.purge_seq if is_source else replicated_purges(original, other)
         for name in purge_checkpoint_names(copied.info, other):
@@ -140,8 +140,9 @@ def ensure_checkpoints(context: MoveContext, states: Mapping[Transfer, TransferS
     until = context.clock.now() + PUSH_BACK_SECONDS
 
     def poll() -> Wait | None:
-        for transfer in [each for each in goals if _lasting_seq(context, each) >= goals[each]]:
-            del goals[transfer]
+        for transfer, goal in [*goals.items()]:
+            if _lasting_seq(context, transfer) >= goal:
+                del goals[transfer]
         targets = (target.node for _, target in goals if context.clock.now() < until)
         return context.still_waiting_for(targets, "to fetch the purges", len(goals))
 
@@ -152,9 +153,9 @@ def ensure_checkpoints(context: MoveContext, states: Mapping[Transfer, TransferS
 def _lasting_seq(context: MoveContext, transfer: Transfer) -> int:
     """Returns the number in the transfer's checkpoint, or 0 without one that CouchDB will keep."""
     found = _checkpoints(context, transfer.source)
-    documents = (found[name] for name in _names(context, transfer) if name in found)
-    lasting = (each for each in documents if each.get("target") == transfer.source.node)
-    return max((int(each["purge_seq"]) for each in lasting), default=0)
+    records = (found[name] for name in _names(context, transfer) if name in found)
+    lasting = (record for record in records if record.get("target") == transfer.source.node)
+    return max((int(record["purge_seq"]) for record in lasting), default=0)
 
 
 def _names(context: MoveContext, transfer: Transfer) -> tuple[str, str]:
