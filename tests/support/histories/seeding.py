@@ -233,7 +233,7 @@ class History:
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
-        for copy in (each for each in old if old[each] != new[each]):
+        for copy in (copy for copy in old if old[copy] != new[copy]):
             extra, missing = [*old[copy] - new[copy]][:5], [*new[copy] - old[copy]][:5]
             faults.append(f"wrong view in {copy}: {extra=}, {missing=}")
         clients.follow()
@@ -258,7 +258,7 @@ class History:
         faults, by_path = list[str](), dict[str, Leaves]()
         for (pod, path), range_ in self._copies().items():
             rows = ask(self.sandbox, pod, f"{path}/_changes?style=all_docs")["results"]
-            leaves = {row["id"]: sorted(each["rev"] for each in row["changes"]) for row in rows}
+            leaves = {row["id"]: sorted(leaf["rev"] for leaf in row["changes"]) for row in rows}
             if by_path.setdefault(path, leaves) != leaves:
                 faults.append(f"unequal revisions in {range_} on {pod}")
             for name, revision in self.clients.revisions.items():
@@ -297,9 +297,9 @@ class History:
         Design documents with equal views share one index.
         """
         names = {name, *(_design_in(range_, name) for range_ in self._copies().values())}
-        for each in names:
+        for design_name in names:
             design = {"views": {"all": {"map": function}}}
-            put(self.sandbox, FIRST, f"{DATABASE}/_design/{each}", design)
+            put(self.sandbox, FIRST, f"{DATABASE}/_design/{design_name}", design)
         self._wait_for_designs(name)
 
     def _wait_for_designs(self, name: str) -> None:
@@ -327,9 +327,9 @@ class History:
 
     def _is_connected(self) -> bool:
         answers = (ask(self.sandbox, pod, "/_membership") for pod in self.sandbox.pods)
-        return all(each["all_nodes"] == each["cluster_nodes"] for each in answers)
+        return all(answer["all_nodes"] == answer["cluster_nodes"] for answer in answers)
 
 
-def _design_in(range_: str, name: str) -> str:
-    names = (f"{name}{number}" for number in itertools.count())
-    return next(each for each in names if has_hash(range_, f"_design/{each}", partitioned=False))
+def _design_in(range_: str, prefix: str) -> str:
+    names = (f"{prefix}{number}" for number in itertools.count())
+    return next(name for name in names if has_hash(range_, f"_design/{name}", partitioned=False))
