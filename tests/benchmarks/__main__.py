@@ -136,6 +136,7 @@ def long_parts(
         "copy-files": lambda: nodes().documents(size or 240_000),
         "copy-files-off": lambda: nodes().without_option(size or 20_000),
         "copy-files-attachments": lambda: nodes().attachments(size or 400),
+        "purges": lambda: nodes().purges(size or 240_000),
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
         "idle-hook": lambda: databases.idle_hook(turns, size or 10_000),

@@ -61,11 +61,12 @@ class Data:
     designs: Sequence[Any] = ()
     attachment_bytes: int = 0
     """The size of an attachment that each document has."""
+    has_purges: bool = False
 
     @property
     def title(self) -> str:
         kind = "attachments" if self.attachment_bytes else "documents"
-        return f"{self.size} {kind}, {len(self.designs)} indexes"
+        return f"{self.size} {kind}, {len(self.designs)} indexes" + ", purges" * self.has_purges
 
     def create(self, ask: Ask, pods: Sequence[str]) -> None:
         """Writes and indexes the database, and waits until the nodes are idle."""
@@ -74,6 +75,9 @@ class Data:
         documents = map(self._document, range(self.size))
         at_once = 5 if self.attachment_bytes else 4000
         large_database.store(ask, pods[0], DATABASE, documents, at_once)
+        if self.has_purges:  # enough for each range to get one
+            missing = {f"gone-{number}": [f"1-{'0' * 32}"] for number in range(20)}
+            ask(pods[0], f"/{DATABASE}/_purge", "POST", missing)
         large_database.build_indexes(ask, pods[0], DATABASE, self.designs)
         wait_until_calm(ask, pods)
         sys.stderr.write(f"  created {self.title}: {time.monotonic() - began:.0f} s\n")
@@ -161,6 +165,13 @@ class Nodes:
         """Shows that ``--copy-files`` does not slow down the files that it leaves to CouchDB."""
         data = Data(size, attachment_bytes=1_000_000)
         return self._not_slower("`--copy-files`", data, ["--copy-files"])
+
+    def purges(self, size: int) -> list[Row]:
+        """Shows what it costs to compare all revisions of the ranges that have had purges."""
+        data = Data(size, has_purges=True)
+        if not (results := self._measure(data, [], seeds=False)):
+            return []
+        return _rows(data.title, TIME, results, lambda fill: fill.seconds, {})
 
     def _not_slower(self, title: str, data: Data, options: Sequence[str]) -> list[Row]:
         """The data has no index, because a wait of 65 s for the indexer would hide a difference."""

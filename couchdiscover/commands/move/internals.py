@@ -184,12 +184,17 @@ def checkpoints_to_itself(copy: Copy, info: FileInfo) -> dict[str, Document]:
     """
     return {
         checkpoint_name(info, info): {"seq": UNREACHABLE_SEQ, "history": {}},
-        f"{PURGES_CHECKPOINT}{info.uuid}-{info.uuid}": {
-            "type": "internal_replication",
-            "updated_on": 0,
-            "purge_seq": UNREACHABLE_SEQ,
-            "source": copy.node,
-            "target": copy.node,
-            "range": [int(bound, 16) for bound in copy.file.range.split("-")],
-        },
+        f"{PURGES_CHECKPOINT}{info.uuid}-{info.uuid}": purge_checkpoint(copy, UNREACHABLE_SEQ),
+    }
+
+
+def purge_checkpoint(copy: Copy, seq: int) -> Document:
+    """Returns a purge checkpoint that CouchDB respects while the shard map lists ``copy``."""
+    return {
+        "type": "internal_replication",
+        "updated_on": 0,
+        "purge_seq": seq,
+        "source": copy.node,
+        "target": copy.node,
+        "range": [int(bound, 16) for bound in copy.file.range.split("-")],
     }

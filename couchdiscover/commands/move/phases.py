@@ -38,7 +38,13 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.move.internals import MapChange
-from couchdiscover.commands.move.steps import FinishMoves, Move, MoveStep, RestartNode
+from couchdiscover.commands.move.steps import (
+    ClearFailedFills,
+    FinishMoves,
+    Move,
+    MoveStep,
+    RestartNode,
+)
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.shards import Copy, NewCopy, NodeNames, ShardFile, ShardMap
 from couchdiscover.engine.verdicts import Stage, Wait
@@ -168,8 +174,9 @@ def continue_moves(
     with_dead = maps.where(lambda layout: _has_dead_names(observation, layout))
     if databases := tuple(sorted({*moving, *with_dead})):
         pod = observation.first_node.pod
-        step = FinishMoves(pod, databases, has_moves=bool(moving), has_dead_nodes=bool(with_dead))
-        yield Stage([step])
+        has_only_fills = not with_dead and all(move.phase is Phase.FILLING for move in moves)
+        kind = ClearFailedFills if has_only_fills else FinishMoves
+        yield Stage([kind(pod, databases, has_moves=bool(moving), has_dead_nodes=bool(with_dead))])
 
 
 def rounds_of(moves: Iterable[Move], cordoned: NodeNames) -> list[list[Move]]:

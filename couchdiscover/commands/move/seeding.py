@@ -18,6 +18,10 @@ FEWEST_DOCUMENTS = 2000
 MOST_BYTES_PER_DOCUMENT = 20_000
 """With more bytes of file for each document, replication is as fast as ``pods/exec``."""
 
+HAS_PURGES = "its range has had purges"
+"""Why such a file is never seeded. A copied file would bring its purges along, without checkpoints
+for them, and repeat them in the other copies (docs/design/moves-design.md#the-rules-of-a-seed)."""
+
 
 def pays(file: ShardFile, info: FileInfo) -> bool:
     """Whether a file is copied faster than it is replicated.

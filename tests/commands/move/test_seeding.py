@@ -1,6 +1,6 @@
 """Which copies are seeded with files, and how a move goes on if that is impossible.
 
-Simulated nodes have no files, so no seed succeeds here (``scale/test_seeded_histories.py``).
+Simulated nodes have no files, so no seed succeeds here (``scale/test_real_histories.py``).
 """
 
 import subprocess
@@ -172,3 +172,18 @@ def test_a_dry_run_suggests_the_option_for_many_documents(
     run(sandbox).expect(0)
     assert suggests(run(sandbox, "rebalance", "--dry-run"))
     assert not sandbox.api.exec.commands
+
+
+def test_the_log_and_a_dry_run_name_the_ranges_with_purges(
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(seeding_hint, "SMALLEST_TO_COUNT", 0)
+    monkeypatch.setattr(seeding_hint, "WORTH_SUGGESTING", 10)
+    missing = {f"gone-{number}": [f"1-{'0' * 32}"] for number in range(20)}
+    sandbox.ask("couchdb-0", "POST", "/orders/_purge", missing)
+    assert not suggests(run(sandbox, *SCALE, "--dry-run"))
+    plan = run(sandbox, *SCALE, "--dry-run", "--copy-files")
+    assert "have had purges, not copy them: orders." in plan.out + plan.err
+    lines = [line for line in fall_back(sandbox) if "/orders." in line]
+    assert lines
+    assert all(line.endswith("its range has had purges.") for line in lines)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
-from couchdiscover.commands.move.apply import file_copy, seeds
+from couchdiscover.commands.move.apply import copies, file_copy, finish, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.couch.shards import Copy, FileInfo
 from couchdiscover.kube import shell
@@ -58,6 +58,18 @@ def audit_checkpoints() -> None:
     PROGRAM._write = audited
 
 
+def add_a_view_late() -> None:
+    """Lets a client add a view to ``orders`` when its new copies are filled and indexed."""
+    add_to_maps = copies._add_to_maps
+
+    def add_view_first(context: MoveContext, *rest: Any) -> Any:
+        design = {"views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
+        context.first_writer._write("PUT", "/orders/_design/late", design, ignore=409)
+        return add_to_maps(context, *rest)
+
+    setattr(copies, "_add_to_maps", add_view_first)  # noqa: B010
+
+
 # --- kills ---
 
 
@@ -70,27 +82,19 @@ def die_after_rename() -> None:
     PROGRAM._finish = _die
 
 
-def die_after_seed() -> None:
-    """Kills the run when the first seeded file has its checkpoints."""
-    finish = seeds._finish
-
-    def finish_and_die(*arguments: Any) -> None:
-        finish(*arguments)
-        _die()
-
-    PROGRAM._finish = finish_and_die
+def die_when_filled() -> None:
+    """Kills the run when the first new copies are filled and indexed."""
+    setattr(copies, "_add_to_maps", _die)  # noqa: B010
 
 
-def die_after_two_seeds() -> None:
-    """Kills the run when the second seeded file has its checkpoints."""
-    finish = seeds._finish
+def die_before_the_edit() -> None:
+    """Kills the run when the first new copies are about to enter the shard map."""
+    setattr(copies, "edit_maps", _die)  # noqa: B010
 
-    def finish_or_die(context: MoveContext, *rest: Any) -> None:
-        finish(context, *rest)
-        if context.journal.fills.seeds:
-            _die()
 
-    PROGRAM._finish = finish_or_die
+def die_before_comparing() -> None:
+    """Kills the run when the shard map lists new copies that were not compared yet."""
+    setattr(finish, "compare_from_start", _die)  # noqa: B010
 
 
 def die_after_checkpoints() -> None:

@@ -28,6 +28,8 @@ from couchdiscover.couch.answers import shard_map_of
 from couchdiscover.couch.reader import NodeReader, path_of
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
+from couchdiscover.observe.copies.comparison import read_counts
+from couchdiscover.observe.readers import Readers
 
 
 def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> None:
@@ -42,10 +44,10 @@ def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> Non
     for document in context.first_writer.map_documents(databases).values():
         shard_map = shard_map_of(document)
         redirects |= internals.redirects_of(shard_map, context.observation.available_names)
-    _set_redirects(context, redirects)
+    _set_redirects(context.readers, redirects)
 
 
-def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
+def stop_fills(readers: Readers, transfers: Iterable[Transfer]) -> None:
     """Stops these fills, by redirecting each source to itself instead of to its target.
 
     Deleting the redirect would make the replication fail, and older releases would keep retrying
@@ -59,10 +61,10 @@ def stop_fills(context: MoveContext, transfers: Iterable[Transfer]) -> None:
     for source, target in transfers:
         name = internals.fill_placeholder(source.node, target.node)
         redirects[source] = internals.Redirect(node=source.node, placeholder=name, to=source.node)
-    _set_redirects(context, redirects)
+    _set_redirects(readers, redirects)
 
 
-def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redirect]) -> None:
+def _set_redirects(readers: Readers, redirects: Mapping[Copy, internals.Redirect]) -> None:
     """Sets these redirects in the nodes' memory.
 
     A copy that is redirected to itself first gets checkpoints that say "nothing left to replicate",
@@ -70,8 +72,8 @@ def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redi
     """
 
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:
-        checkpoints = internals.checkpoints_to_itself(copy, reader.file_info(copy.file))
-        for name, document in checkpoints.items():
+        info = read_counts(reader, copy.file).info  # None if its database has been deleted
+        for name, document in internals.checkpoints_to_itself(copy, info).items() if info else ():
             NodeWriter(reader).put_local_document(f"{path_of(copy.file)}/{name}", document)
 
     def put_redirect(reader: NodeReader, redirect: internals.Redirect) -> None:
@@ -80,6 +82,6 @@ def _set_redirects(context: MoveContext, redirects: Mapping[Copy, internals.Redi
         )
 
     to_itself = [copy for copy, redirect in redirects.items() if redirect.to == redirect.node]
-    context.readers.ask(to_itself, lambda copy: copy.node, put_checkpoints).or_raise()
+    readers.ask(to_itself, lambda copy: copy.node, put_checkpoints).or_raise()
     distinct = dict.fromkeys(redirects.values())
-    context.readers.ask(distinct, lambda redirect: redirect.node, put_redirect).or_raise()
+    readers.ask(distinct, lambda redirect: redirect.node, put_redirect).or_raise()

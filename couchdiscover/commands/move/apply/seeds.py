@@ -13,8 +13,7 @@ If a run is killed, the next one finds one of these:
 
     what is left                     what the next run does
     staged files                     continues them, and ``discard_leftovers`` deletes the rest
-    a file without checkpoints       recognizes it by its ``SEED_NOTE``, and writes them
-    a purge checkpoint on a source   uses or deletes it (``seed_purges.py``)
+    a file without checkpoints       recognizes it by its ``SEED_NOTE``, and deletes it
     a seed note on a source          nothing, because it names a file that does not exist
 """
 
@@ -24,11 +23,8 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 
-from msgspec.structs import replace
-
 from couchdiscover.cluster.copy_states import Reading, checkpoint_name, replicated_seq, term_hash
 from couchdiscover.commands.move import seeding
-from couchdiscover.commands.move.apply import seed_purges
 from couchdiscover.commands.move.apply.context import PORTION_PAUSE, MoveContext
 from couchdiscover.commands.move.apply.file_copy import (
     PIECE_BYTES,
@@ -40,10 +36,10 @@ from couchdiscover.commands.move.apply.file_copy import (
 )
 from couchdiscover.commands.move.apply.indexes import digest_of, try_reading_designs
 from couchdiscover.commands.move.apply.outdated import write_fill_markers
-from couchdiscover.commands.move.apply.room import VolumeFull
 from couchdiscover.commands.move.journal import Digest, Seed, TransferState
-from couchdiscover.commands.move.old_files import SEED_NOTE, seed_note, unfinished_seed
-from couchdiscover.couch.answers import Document
+from couchdiscover.commands.move.old_files import SEED_NOTE
+from couchdiscover.commands.run.repair.apply.room import VolumeFull
+from couchdiscover.couch.answers import CouchFailure, Document
 from couchdiscover.couch.file_format import Folders
 from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, FileInfo, Transfer
@@ -73,14 +69,6 @@ def seed(
 
     ``states`` must have been read before, and have an entry for each of the fill's transfers.
     """
-    for transfer in new:  # this run can have seeded and then deleted an earlier file
-        context.journal.fills.purges_sent.pop(transfer, None)
-    seed_purges.adopt_or_delete(context, states)
-    existing = {transfer: state for transfer, state in states.items() if transfer not in new}
-    for transfer, state in existing.items():
-        if not state.source.is_tiny:
-            _finish_killed_seed(context, transfer)
-    seed_purges.ensure_checkpoints(context, existing)
     if context.start_shell is None:
         return
     shares = dict.fromkeys(states, 0.0)
@@ -89,9 +77,9 @@ def seed(
         info = _info(context, transfer.source)
         if context.journal.fills.is_shell_refused or not seeding.pays(transfer.file, info):
             continue
-        context.journal.fills.has_tried_seed = True
         try:
             designs = _require_suitable(context, transfer)
+            context.journal.fills.has_tried_seed = True
             copied = _Seeder(context, transfer, info, shares).copy()
         except (CannotCopy, ShellFailure) as error:
             _fall_back(context, transfer, error)
@@ -132,6 +120,8 @@ def discard_leftovers(context: MoveContext) -> None:
 def _require_suitable(context: MoveContext, transfer: Transfer) -> Digest:
     """Returns the digest of the database's design documents. Raises CannotCopy."""
     database = transfer.file.database
+    if transfer.target in context.journal.fills.held:
+        raise CannotCopy(seeding.HAS_PURGES)
     if (designs := try_reading_designs(context, [database])) is None:
         raise CannotCopy("we cannot read its design documents")
     if reason := seeding.obstacle(context.observation, transfer, designs[database]):
@@ -203,8 +193,7 @@ class _Seeder:
         """
         context, before, (source, target) = self._context, self._before, self._transfer
         context.journal.fills.without_staged_files.discard(target.node)
-        seqs = {"update_seq": before.update_seq, "purge_seq": before.purge_seq}
-        _put(context, source, SEED_NOTE, {"source": before.uuid, "target": self._uuid, **seqs})
+        _put(context, source, SEED_NOTE, {"source": before.uuid, "target": self._uuid})
         failures = 0
         try:
             while True:
@@ -220,8 +209,10 @@ class _Seeder:
         except (CannotCopy, ShellFailure, VolumeFull):
             _discard(context, target.node)
             self._delete_own_file()  # a slow pod can have renamed it after its attempt had failed
-            _delete(context, source, SEED_NOTE)
             raise
+        finally:
+            with suppress(CouchFailure):
+                _delete(context, source, SEED_NOTE)
 
     def _attempt(self) -> FileInfo:
         context, before, (source, target) = self._context, self._before, self._transfer
@@ -235,6 +226,8 @@ class _Seeder:
         copied = read_copy(context.readers.of_node(target.node), target.file).info
         if copied is None or copied.uuid != uuid or copied.update_seq < before.update_seq:
             raise CannotCopy("CouchDB does not find the documents in the copy")
+        if read_copy(context.readers.of_node(source.node), source.file).has_had_purges:
+            raise CannotCopy(seeding.HAS_PURGES)  # the first has come during the seed
         return copied
 
     def _copy_portion(self, work: Iterator[Staging]) -> Wait | None:
@@ -271,34 +264,13 @@ class _Seeder:
 
 
 def _finish(context: MoveContext, transfer: Transfer, before: FileInfo, copied: FileInfo) -> None:
-    """Gives a new file its fill marker and checkpoints. After a kill, this can be repeated.
+    """Gives a new file its fill marker and checkpoints.
 
     ``before`` is the source before the seed, and ``copied`` the new file before any push.
     """
-    seed_purges.inherit(context, transfer.target)
-    single_source = context.journal.fills.single_source
-    # After a kill, the seed note has stood in for the marker, but it is about to be deleted.
-    single_source[transfer.target] = replace(single_source[transfer.target], has_marker=False)
     write_fill_markers(context, [transfer])
     _write_checkpoints(context, transfer, before, copied)
     _delete_inherited(context, transfer.target, copied)
-    _delete(context, transfer.source, SEED_NOTE)
-
-
-def _finish_killed_seed(context: MoveContext, transfer: Transfer) -> None:
-    """Finishes the seed of an existing target, if a killed run has left it unfinished."""
-    source, target = transfer
-    if (note := unfinished_seed(context.readers.of_node(target.node), target.file)) is None:
-        return
-    copied = _info(context, target)
-    # The note's numbers are only true of a source that still has it. Another source does not, and
-    # neither does one that was restored from a snapshot.
-    if seed_note(context.readers.of_node(source.node), source.file) == note:
-        seqs = {name: note[name] for name in ("update_seq", "purge_seq")}
-        before = replace(_info(context, source), uuid=note["source"], **seqs)
-        _finish(context, transfer, before, copied)
-    else:
-        _delete_inherited(context, target, copied)
 
 
 def _write_checkpoints(
@@ -313,10 +285,6 @@ def _write_checkpoints(
         target   peer     what the source had sent to the peer, by the checkpoint in the copy
 
     The source's present checkpoints would be too high, because it has gone on since the copy.
-
-    A range with purges gets no checkpoints with the peers. A peer can send the new file a purge
-    that it has forgotten, which then removes a document that was created again. Only a comparison
-    from the beginning brings that back, as it does without a seed.
     """
     source, target = transfer
     inherited = Reading(before, context.readers.of_node(target.node).checkpoints(target.file))
@@ -325,14 +293,13 @@ def _write_checkpoints(
     present = _info(context, source)
     if present.uuid != before.uuid or present.update_seq < before.update_seq:
         return  # the source was replaced, which the push notices
-    seed_purges.begin(context, transfer, before, copied)
     _write(context, (source, before), (target, copied), before.update_seq)
     _write(context, (target, copied), (source, present), before.update_seq)
     owners = context.observation.maps[source.file.database].by_range[source.file.range]
     for name in context.observation.available_names.intersection(owners) - {source.node}:
         peer = Copy(name, source.file)
         other = read_copy(context.readers.of_node(name), peer.file)
-        if other.info and name != target.node and not (present.purge_seq or other.info.purge_seq):
+        if other.info and name != target.node:
             _write(context, (peer, other.info), (target, copied), replicated_seq(other, inherited))
             _write(context, (target, copied), (peer, other.info), replicated_seq(inherited, other))
 
@@ -359,9 +326,8 @@ def _write(
 def _delete_inherited(context: MoveContext, target: Copy, info: FileInfo) -> None:
     """Deletes the checkpoints between other files that a copy has inherited, and then its note.
 
-    Those for purges would keep the copy from ever forgetting a purge. Those for changes would stay
-    as they are when a peer is restored from a snapshot, and ``replicated_seq`` would take them as
-    proof that the copy has the peer's next changes.
+    They would stay as they are when a peer is restored from a snapshot, and ``replicated_seq``
+    would take them as proof that the copy has the peer's next changes.
     """
     # A checkpoint's name contains the UUIDs of both files, or for changes their hashes.
     own = info.uuid, term_hash(info.uuid)

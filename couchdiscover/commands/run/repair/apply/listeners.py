@@ -59,9 +59,16 @@ def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
     """Makes the nodes start the replications in these copies. Ignores non-replicator databases.
 
     A node reads a new copy only after a write to it (docs/design/moves-design.md#the-replicator).
-    So we make the least visible write there is, a deleted design document, with an ID that hashes
-    into the copy's range. We do not purge this tombstone, so it stays in the database and appears
-    in its ``_changes``.
+    """
+    wake_copies(readers, (copy for copy in copies if is_replicator(copy.file.database)))
+
+
+def wake_copies(readers: Readers, copies: Iterable[Copy]) -> None:
+    """Changes these copies, so that CouchDB's replicator and its indexer look at them.
+
+    We make the least visible write there is, a deleted design document, with an ID that hashes into
+    the copy's range. We do not purge this tombstone, so it stays in the database and appears in its
+    ``_changes``.
     """
     # The revision is stored as given (new_edits=false), and CouchDB ignores one that the file
     # already has. A random revision is a real write even if we have woken this copy before.
@@ -73,5 +80,4 @@ def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
             doc_id = next(each for each in doc_ids if has_hash(file.range, each, partitioned=False))
             NodeWriter(reader).put_deletion(file, doc_id, revision)
 
-    replicator_copies = (copy for copy in copies if is_replicator(copy.file.database))
-    readers.ask_copies(replicator_copies, wake).or_raise()
+    readers.ask_copies(copies, wake).or_raise()

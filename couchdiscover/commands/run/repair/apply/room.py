@@ -1,19 +1,26 @@
-"""Detects that a node's volume has filled up during a move, which CouchDB rarely reports.
+"""Detects that a node's disk is full, which CouchDB rarely reports.
 
 Internal replication runs in the background, and only logs its failures. With a full volume, CouchDB
 3.5.2 never responds to a node-local write of a document, and responds to a clustered write with
 just ``internal_server_error``. Only a write of a setting returns the real cause. So our *probe*
 sets ``_revs_limit`` to its current value, which changes nothing but needs one block on the disk.
+
+A move probes its targets while it fills them (``probe_volumes``). ``run`` and ``check
+--write-test`` probe all nodes before they give up (``naming_full_disks``).
 """
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
+from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.errors import Incomplete
+from couchdiscover.diagnose.problems import sentence
+from couchdiscover.engine.session import Session
+from couchdiscover.errors import Incomplete, TimedOut
+from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.listing import join_names
 
@@ -23,6 +30,11 @@ FULL_VOLUME_CODES = ("enospc", "edquot")
 DISK_MONITOR_ERROR = "insufficient_storage"
 """The error with which CouchDB's disk monitor, if enabled, rejects writes of documents once a
 volume is fuller than a threshold. Internal replication is exempt (src/couch/src/couch_db.erl)."""
+
+DISKS_FULL = (
+    "The disks of these pods are full: {}. CouchDB cannot write there, so their shard copies fall "
+    "behind. Make room as in docs/how-to/volumes.md#a-disk-is-full."
+)
 
 Probes = Mapping[str, ShardFile | None]
 """For each node name, the shard file to probe, or None to probe the node's ``_dbs`` instead.
@@ -58,18 +70,54 @@ def noticing_full_volume(node: str) -> Iterator[None]:
 
 def probe_volumes(readers: Readers, probes: Probes) -> None:
     """Raises VolumeFull if one of these nodes reports a full volume. Ignores other failures."""
+    for error in _find_full(readers, probes):
+        raise error
 
-    def probe(reader: NodeReader, node: str) -> None:
+
+@contextlib.contextmanager
+def naming_full_disks(
+    session: Session, is_suspect: Callable[[Observation], bool]
+) -> Iterator[None]:
+    """Probes all nodes after a command, if its last observation ``is_suspect``.
+
+    A full disk then replaces the message of a failure, whose advice would not help, or becomes a
+    warning after a success.
+    """
+
+    def describe() -> str:
+        observation = session.history.observation
+        if observation is None or not is_suspect(observation):
+            return ""
+        # The command may have used up --timeout, so each request gets its normal time again.
+        pool = session.observer.pool.with_deadline(Deadline(0, session.runtime.clock))
+        full = _find_full(Readers(observation, pool), dict.fromkeys(observation.available_names))
+        pods = {observation.pod_by_name[error.node]: error.code for error in full}
+        return sentence(DISKS_FULL, pods) if pods else ""
+
+    try:
+        yield
+    except (Incomplete, TimedOut) as error:
+        if not (text := describe()):
+            raise
+        session.history.problems = ()
+        raise type(error)(text) from None
+    if session.history.warnings and (text := describe()):
+        session.warn([text])
+
+
+def _find_full(readers: Readers, probes: Probes) -> list[VolumeFull]:
+    def probe(reader: NodeReader, node: str) -> VolumeFull | None:
         # Fall back to `_dbs`, because there may have been no room to even create the file.
-        files: list[ShardFile | None] = [None] if probes[node] is None else [probes[node], None]
-        for file in files:
-            # `touch` rewrites `_revs_limit`. After any failure but VolumeFull, try the next file.
-            with contextlib.suppress(CouchFailure), noticing_full_volume(node):
-                return NodeWriter(reader).touch(file)
+        for file in dict.fromkeys([probes[node], None]):
+            try:
+                with contextlib.suppress(CouchFailure), noticing_full_volume(node):
+                    NodeWriter(reader).touch(file)
+                    break
+            except VolumeFull as error:
+                return error
         return None
 
-    # `ask` runs `probe` for each node. It collects each CouchFailure, but lets VolumeFull through.
-    readers.ask(probes, lambda node: node, probe)
+    return [*filter(None, readers.ask(probes, lambda node: node, probe).values.values())]
 
 
 def explain_disk_monitor(readers: Readers, failure: CouchFailure) -> Exception:

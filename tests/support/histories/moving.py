@@ -1,14 +1,17 @@
-"""Clients and a referee for histories in which ``--copy-files`` seeds the copies of real nodes.
+"""Clients and a referee for histories in which copies move between real nodes.
 
-A seed writes checkpoints, which CouchDB and ``check`` both trust. So the referee reads every
-revision of every copy, and compares each copy's view with one that it has just built.
+A seed writes checkpoints, and a repeated purge removes documents behind them, but CouchDB and
+``check`` both trust checkpoints. So the referee reads every revision of every copy, and compares
+each copy's view with one that it has just built.
 """
 
 import itertools
 import random
 import threading
 import time
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from enum import Enum
 from typing import Any
 
 import requests
@@ -29,8 +32,11 @@ MAP = "function (doc) { emit(doc._id, doc._rev) }"
 KEPT = 100
 """How many documents no client ever changes, so that each read of the view must return them."""
 
-PURGED_EARLY = 550
-"""How many purges each range has at the start. CouchDB replicates 500 at once."""
+PURGED_EARLY = 1240
+"""How many purges each range has at the start. CouchDB remembers 1,000, and sends 500 at once."""
+
+CONFLICT = f"1-{'0' * 32}"
+"""The losing revision of each document ``merged-…``, until a client purges it."""
 
 PURGED_LATER = 400
 """How many documents the clients can purge. All copies have them from the start, because CouchDB
@@ -49,6 +55,13 @@ even without a move (findings/couchdb-view-compaction-skips-purges.sh)."""
 Leaves = dict[str, list[str]]
 
 
+class ViewExcuse(Enum):
+    """Why a view may lack a document. Each value is a quote from scaling-reference.md."""
+
+    OLD_PURGE = "Views can then lack a document that was once purged and created again"
+    BUSY = "The views of the other copies then lack that document until its next update."
+
+
 class Clients:
     """Write, update, delete, purge, read the view and follow the feed, and remember the results."""
 
@@ -62,10 +75,14 @@ class Clients:
         """The documents with a write that was not acknowledged. They are not changed again."""
         self.followed: dict[str, set[str]] = {}
         """The revisions that the feed has shown."""
+        self.conflicts = set[str]()
+        """The documents that also have the revision ``CONFLICT``."""
+        self.excuses: dict[str, ViewExcuse] = {}
+        """The documents that views may lack."""
         self.faults: list[str] = []
         self._since = "0"
         self._numbers = itertools.count()
-        self._live = set[str]()
+        self._live, self._purged = set[str](), set[str]()
         self._writing = threading.RLock()
 
     def new_names(self, kind: str, count: int) -> list[str]:
@@ -88,24 +105,56 @@ class Clients:
                     self.doubtful.remove(row["id"])
                     (self._live.discard if "_deleted" in fields else self._live.add)(row["id"])
 
-    def purge(self, count: int) -> None:
+    def purge(self, count: int) -> list[str]:
+        """Purges documents that were never purged before, and returns their names."""
         with self._writing:
-            for name in (names := self.live("purged")[:count]):
-                self.doubtful.add(name)
-            if names and self._send("/_purge", {name: [self.revisions[name]] for name in names}):
-                self.revisions |= dict.fromkeys(names)
-                self.doubtful.difference_update(names)
-                self._live.difference_update(names)
+            names = [name for name in self.live("purged") if name not in self._purged][:count]
+            self._purged.update(names)
+            if not self._purge({name: [self.revisions[name]] for name in names}):
+                return []
+            self.revisions |= dict.fromkeys(names)
+            self._live.difference_update(names)
+            return names
 
-    def delete_beyond_history(self, name: str) -> None:
-        """Deletes a document after so many updates that CouchDB forgets its present revision."""
+    def create_again(self, names: list[str]) -> None:
+        """Creates a third of these purged documents as they were, and a third with other content.
+
+        The former get the purged revisions again, so that a repeated purge removes them.
+        """
+        for remainder, fields in enumerate([{}, {"again": True}]):
+            chosen = (name for name in names if int(name.partition("-")[2]) % 3 == remainder)
+            self.write([*chosen], **fields)
+
+    def add_conflicts(self, names: list[str]) -> None:
+        documents = [{"_id": name, "_rev": CONFLICT} for name in names]
+        assert self._send("/_bulk_docs", {"docs": documents, "new_edits": False}) == []
+        self.conflicts.update(names)
+
+    def purge_conflicts(self, count: int) -> list[str]:
+        """Purges the losing revisions of some documents, updates these, and returns their names."""
+        with self._writing:
+            names = sorted(self.conflicts - self.doubtful)[:count]
+            if self._purge({name: [CONFLICT] for name in names}):
+                self.conflicts.difference_update(names)
+                self.write(names, merged=True)
+            return names
+
+    def _purge(self, revisions: Mapping[str, list[str | None]]) -> bool:
+        self.doubtful.update(revisions)
+        if is_acknowledged := bool(revisions and self._send("/_purge", revisions)):
+            self.doubtful.difference_update(revisions)
+        return is_acknowledged
+
+    def change_beyond_history(self, name: str, *, deletes: bool) -> None:
+        """Updates a document so often that CouchDB forgets its present revision."""
         with self._writing:
             position, _, present = str(self.revisions[name]).partition("-")
             history = [*(f"{random.getrandbits(128):032x}" for _ in range(1100)), present]
             revisions = {"start": int(position) + len(history) - 1, "ids": history}
-            document = {"_id": name, "_deleted": True, "_revisions": revisions}
+            document = {"_id": name, "_deleted": deletes, "_revisions": revisions}
             self.doubtful.add(name)
-            self._live.remove(name)
+            self._live.remove(name)  # also if it still exists, so that it is not chosen again
+            self.excuses[name] = ViewExcuse.BUSY
             if self._send("/_bulk_docs", {"docs": [document], "new_edits": False}) is not None:
                 self.revisions[name] = f"{revisions['start']}-{history[0]}"
                 self.doubtful.remove(name)
@@ -117,7 +166,7 @@ class Clients:
             for _ in range(10):
                 self.write(self.live("hot"))
             self.write(self.live("new")[:5], _deleted=True)
-            self.purge(10)
+            self.create_again(self.purge(10))
 
     def read_view(self) -> None:
         view = self._send('/_design/by/_view/all?startkey="kept"&endkey="kept~"')
@@ -138,10 +187,9 @@ class Clients:
             if random.random() < 0.2:
                 self.write(self.live("new")[:1], _deleted=True)
             if random.random() < 0.1:
-                self.purge(1)
-
-    def working(self) -> AbstractContextManager[None]:
-        return repeating({self.change: 0.3, self.read_view: 1, self.follow: 1})
+                self.create_again(self.purge(1))
+            if random.random() < 0.03:
+                self.purge_conflicts(1)
 
     def _send(self, path: str, body: object = None) -> Any:
         """Returns the body of a response, or None without one that a quorum has confirmed."""
@@ -156,22 +204,29 @@ class History:
     """A cluster with one database, its clients, and what can happen to them."""
 
     def __init__(
-        self, sandbox: Sandbox, *, q: int, n: int = 3, patches: str = "", purges: bool = True
+        self, sandbox: Sandbox, *, q: int, purges: bool, n: int = 3, patches: str = ""
     ) -> None:
+        """Without ``purges``, no client ever purges, so that the copies can be seeded."""
         self.sandbox, self.clients = form_cluster(sandbox), Clients(sandbox)
         self._patches = f"seed_small_files expect_short_requests {patches}"
         clients = self.clients
         put(sandbox, FIRST, f"{DATABASE}?q={q}&n={min(n, len(sandbox.pods))}")
         self._put_designs("by", MAP)
         early = q * PURGED_EARLY if purges else 0
-        others = {"old": 100, "purged": early + PURGED_LATER} if purges else {"plain": q * 500}
+        others = {"merged": 100, "purged": early + PURGED_LATER} if purges else {"plain": q * 500}
         counts = {"kept": KEPT, "hot": 4 * q, **others}
         for kind, count in counts.items():
             clients.write(clients.new_names(kind, count))
+        clients.add_conflicts(clients.live("merged"))
         self.wait_for_checkpoints()
-        for _ in range(early // 50):
-            clients.purge(50)
+        merged = clients.purge_conflicts(20)
+        purged = [name for _ in range(early // 40) for name in clients.purge(40)]
         self.wait_for_checkpoints()
+        clients.create_again(purged)
+        # Later purges are too recent to be forgotten, so they must leave all views intact.
+        clients.excuses |= dict.fromkeys([*purged, *merged], ViewExcuse.OLD_PURGE)
+        self.wait_for_checkpoints()
+        self._has_purges, self._is_compacting = purges, False
         for pod in sandbox.pods:  # an index is otherwise saved only 5 s after an update
             put(sandbox, pod, "/_node/_local/_config/query_server_config/commit_freq", "0")
         self._read_views("by")
@@ -185,11 +240,35 @@ class History:
         return start(self.sandbox, *words, TEST_PATCHES=f"{self._patches} {patches}")
 
     def move(self, *words: str) -> Result:
-        """Runs a command with ``--copy-files``, which must seed a copy and never fall back."""
-        ended = self.start(*words, "--copy-files").wait(900).expect(0)
-        assert "Cannot copy" not in ended.err
-        assert "Copied the files of " in ended.err, ended.err
+        """Runs a command. With ``--copy-files``, it must seed exactly if no client purges."""
+        ended = self.start(*words).wait(900).expect(0)
+        if "--copy-files" in words:
+            refusals = [line for line in ended.err.splitlines() if "Cannot copy" in line]
+            assert all("has had purges" in line for line in refusals)
+            assert refusals or not self._has_purges, ended.err  # our own purge can cause one, too
+            assert ("Copied the files of " in ended.err) is not self._has_purges, ended.err
+        assert ("Rebuild the views" in ended.err) is self._has_purges, ended.err
         return ended
+
+    @contextmanager
+    def busy(self) -> Iterator[None]:
+        """Lets the clients work, and compacts any copy at any moment."""
+        clients = self.clients
+        every_second = clients.read_view, clients.follow, self._compact_some
+        with repeating({clients.change: 0.3, **dict.fromkeys(every_second, 1)}):
+            yield
+
+    def _compact_some(self) -> None:
+        """Begins when the first new file exists, which then has purges that are about to be
+        forgotten."""
+        with suppress(AssertionError, KeyError, requests.RequestException):  # a node can be down
+            mapped = self._copies()
+            files = [*itertools.product(self.sandbox.existing, {path for _, path in mapped})]
+            files = [file for file in files if send_request(self.sandbox, *file).ok]
+            self._is_compacting |= len(files) > len(mapped)
+            for pod, path in files:
+                if self._is_compacting and random.random() < 0.2:
+                    send_request(self.sandbox, pod, f"{path}/_compact", "POST", {})
 
     def take_each_node_down(self) -> None:
         """Lets each node miss some writes, which only internal replication can bring."""
@@ -203,6 +282,11 @@ class History:
             wait_until(self._is_connected)
         clients.pods = [FIRST]
 
+    def add_old_documents(self) -> None:
+        """Adds documents that ``disturb`` changes so often that the move has to purge."""
+        self.clients.write(self.clients.new_names("old", 100))
+        self.wait_for_checkpoints()
+
     def delete_old_files(self) -> None:
         """Deletes the files that have left the shard map, whose purged documents block a return."""
         copies = self._copies()
@@ -213,8 +297,8 @@ class History:
     def disturb(self) -> None:
         """Changes much, and lets all copies index it, replicate it, and compact."""
         self.clients.burst()
-        for name in self.clients.live("old")[:4]:
-            self.clients.delete_beyond_history(name)
+        for number, name in enumerate(self.clients.live("old")[:4]):
+            self.clients.change_beyond_history(name, deletes=number > 0)
         with suppress(AssertionError):  # a node can be restarting
             self._read_views("by")
             ask(self.sandbox, FIRST, f"{DATABASE}/_sync_shards", "POST")
@@ -233,9 +317,12 @@ class History:
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
-        for copy in (copy for copy in old if old[copy] != new[copy]):
-            extra, missing = [*old[copy] - new[copy]][:5], [*new[copy] - old[copy]][:5]
-            faults.append(f"wrong view in {copy}: {extra=}, {missing=}")
+        may_lack = clients.excuses
+        for copy in old:
+            extra = [*old[copy] - new[copy]][:5]
+            missing = [row for row in new[copy] - old[copy] if row.split()[0] not in may_lack][:5]
+            if extra or missing:
+                faults.append(f"wrong view in {copy}: {extra=}, {missing=}")
         clients.follow()
         for name, revision in clients.revisions.items():
             is_certain = revision and name not in clients.doubtful
@@ -245,7 +332,7 @@ class History:
         return faults
 
     def leftovers(self) -> list[str]:
-        """Returns the staged files, and the local documents of seeds in the mapped copies."""
+        """Returns the staged files, and the local documents of moves in the mapped copies."""
         nodes = [node for node in self.sandbox.nodes.values() if isinstance(node, RealNode)]
         found = [str(path) for node in nodes for path in node.data.glob(".delete/couchdiscover*")]
         for pod, path in self._copies():
@@ -264,6 +351,7 @@ class History:
             for name, revision in self.clients.revisions.items():
                 is_due = has_hash(range_, name, partitioned=False)
                 found, wanted = leaves.get(name, []), [revision] if revision else []
+                wanted = [CONFLICT] * (name in self.clients.conflicts) + wanted
                 if is_due and found != wanted and name not in self.clients.doubtful:
                     faults.append(f"wrong revisions of {name} on {pod}: {found}, not {wanted}")
         return faults
@@ -274,9 +362,9 @@ class History:
         """Returns the pods with a mapped copy."""
         return {pod for pod, _ in self._copies()}
 
-    def uuids_on(self, pod: str, *, only_mapped: bool = False) -> set[str]:
+    def uuids_on(self, pod: str) -> set[str]:
         """Returns the UUIDs of a pod's files of the database."""
-        paths = {path for owner, path in self._copies() if owner == pod or not only_mapped}
+        paths = {path for _, path in self._copies()}
         answers = (send_request(self.sandbox, pod, path) for path in paths)
         return {answer.json()["uuid"] for answer in answers if answer.ok}
 

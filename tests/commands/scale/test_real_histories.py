@@ -1,11 +1,14 @@
-"""Histories on real nodes with ``--copy-files``, and faults that they must reveal."""
+"""Histories of moves on real nodes, and faults that they must reveal.
+
+Clients write, delete and purge, and create purged documents again, while any copy can be compacted.
+"""
 
 import signal
 from functools import partial
 
 import pytest
 
-from tests.support.histories.seeding import BEFORE_SHARD_FILE, WITHOUT_VIEW_COMPACTION, History
+from tests.support.histories.moving import BEFORE_SHARD_FILE, WITHOUT_VIEW_COMPACTION, History
 from tests.support.running.runs import run
 from tests.support.setups.nodes import Make
 from tests.support.setups.pod_exec import STDIN
@@ -13,6 +16,7 @@ from tests.support.setups.pod_exec import STDIN
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 AUDIT = "audit_checkpoints"
+KILLED = -signal.SIGKILL
 
 
 @pytest.fixture
@@ -26,37 +30,68 @@ def assert_sound(history: History) -> None:
     run(history.sandbox, "check", "--all-copies", "--wait").expect(0)
 
 
-def test_one_node_becomes_three(make_nodes: Make) -> None:
-    history = History(make_nodes(1), q=1, patches=AUDIT)
-    with history.clients.working():
-        history.move("scale", "--replicas=3")
+each_way = pytest.mark.parametrize(
+    ("purges", "option"),
+    [
+        pytest.param(True, (), id="purges"),
+        pytest.param(True, ("--copy-files",), id="purges, copy files"),
+        pytest.param(False, ("--copy-files",), id="copy files"),
+    ],
+)
+
+
+@each_way
+def test_one_node_becomes_three(make_nodes: Make, purges: bool, option: tuple[str, ...]) -> None:
+    history = History(make_nodes(1), q=1, purges=purges, patches=AUDIT)
+    history.add_old_documents()
+    with history.busy():
+        history.move("scale", "--replicas=3", *option)
         history.take_each_node_down()
     assert_sound(history)
 
 
-@pytest.mark.parametrize("purges", [True, False], ids=["purges", "no purges"])
-def test_three_nodes_become_four_and_three_again(make_nodes: Make, purges: bool) -> None:
-    """Only without purges does a seed write checkpoints with the peers."""
-    history = History(make_nodes(3), q=2, patches=AUDIT, purges=purges)
-    with history.clients.working():
-        ended = history.move("scale", "--replicas=4")
-        assert "to build indexes" not in ended.err
+@each_way
+def test_three_nodes_become_four_and_three_again(
+    make_nodes: Make, purges: bool, option: tuple[str, ...]
+) -> None:
+    history = History(make_nodes(3), q=2, purges=purges, patches=AUDIT)
+    with history.busy():
+        ended = history.move("scale", "--replicas=4", *option)
+        assert ("to build indexes" in ended.err) is purges
         history.take_each_node_down()
         history.delete_old_files()
-        history.move("scale", "--replicas=3")
+        history.move("scale", "--replicas=3", *option)
         history.take_each_node_down()
     assert_sound(history)
 
 
-def test_an_only_copy_moves_twice(make_nodes: Make) -> None:
-    """No other copy can make up for a write that a seed has skipped."""
-    history = History(make_nodes(4), q=1, n=1, patches=AUDIT)
-    with history.clients.working():
+@each_way
+def test_an_only_copy_moves_twice(make_nodes: Make, purges: bool, option: tuple[str, ...]) -> None:
+    """No other copy can make up for a document that a move has lost."""
+    history = History(make_nodes(4), q=1, purges=purges, n=1, patches=AUDIT)
+    with history.busy():
         for _ in range(2):
             (owner,) = history.owners()
-            history.move("drain", f"--pod={owner}")
+            history.move("drain", f"--pod={owner}", *option)
             run(history.sandbox, "drain", "--cancel").expect(0)
             history.delete_old_files()
+    assert_sound(history)
+
+
+@pytest.mark.parametrize("n", [1, 3])
+def test_a_run_with_purges_is_killed_around_the_edit_of_the_shard_map(
+    make_nodes: Make, n: int
+) -> None:
+    history = History(make_nodes(4), q=1, purges=True, n=n)
+    history.add_old_documents()
+    words = "drain", f"--pod={min(history.owners())}"
+    with history.busy():
+        assert history.start(*words, patches="die_when_filled").wait(600).code == KILLED
+        history.disturb()
+        for kill in ("die_before_the_edit", "die_before_comparing"):
+            assert history.start(*words, patches=kill).wait(600).code == KILLED
+            history.clients.purge(5)
+        history.start(*words).wait(900).expect(0)
     assert_sound(history)
 
 
@@ -71,19 +106,20 @@ def test_an_only_copy_moves_twice(make_nodes: Make) -> None:
 def test_a_run_is_killed_during_a_seed_and_after_it(
     make_nodes: Make, kill: str, copies_files_again: bool
 ) -> None:
-    history = History(make_nodes(2), q=1, patches=AUDIT)
+    history = History(make_nodes(2), q=1, purges=False, patches=AUDIT)
+    history.add_old_documents()
     words = "scale", "--replicas=3"
-    with history.clients.working():
+    with history.busy():
         process = history.start(*words, "--copy-files")
         history.sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, lambda _: process.kill())
-        assert process.wait().code == -signal.SIGKILL
+        assert process.wait().code == KILLED
         assert history.leftovers()
-        assert history.start(*words, "--copy-files", patches=kill).wait().code == -signal.SIGKILL
+        assert history.start(*words, "--copy-files", patches=kill).wait().code == KILLED
         files = history.uuids_on("couchdb-2")
-        history.disturb()  # the file now has revisions that its source has purged or forgotten
+        history.disturb()  # the file now has revisions that its source has forgotten
         history.start(*words, *["--copy-files"] * copies_files_again).wait(900).expect(0)
         assert files
-        assert files <= history.uuids_on("couchdb-2", only_mapped=True)
+        assert not files & history.uuids_on("couchdb-2"), "a killed seed starts over"
         history.take_each_node_down()
     assert_sound(history)
 
@@ -92,7 +128,7 @@ def test_a_run_is_killed_during_a_seed_and_after_it(
 
 
 def test_a_kept_uuid_is_found(make_nodes: Make) -> None:
-    """With purges or busy clients, the move itself would not end, and so show nothing."""
+    """With busy clients, the move itself would not end, and so show nothing."""
     history = History(make_nodes(1), q=1, patches="keep_uuid", purges=False)
     history.start("scale", "--replicas=3", "--copy-files").wait()  # its last check can fail, too
     history.take_each_node_down()
@@ -100,8 +136,8 @@ def test_a_kept_uuid_is_found(make_nodes: Make) -> None:
 
 
 def test_a_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
-    history = History(make_nodes(1), q=1, patches="claim_present_seq")
-    history.move("scale", "--replicas=2")
+    history = History(make_nodes(1), q=1, patches="claim_present_seq", purges=False)
+    history.move("scale", "--replicas=2", "--copy-files")
     assert "wrong revisions of new-" in str(history.find_faults(seconds=15))
 
 
@@ -114,7 +150,7 @@ def test_a_peers_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
         history.sandbox.api.exec.at(
             BEFORE_SHARD_FILE, STDIN, lambda _: history.wait_for_checkpoints()
         )
-        assert process.wait().code == -signal.SIGKILL
+        assert process.wait().code == KILLED
 
     seed("die_after_checkpoints")
     history.delete_old_files()
@@ -124,6 +160,6 @@ def test_a_peers_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
 
 def test_an_index_that_is_newer_than_its_file_is_found(make_nodes: Make) -> None:
     history = History(make_nodes(1), q=1, patches="copy_indexes_last", purges=False)
-    history.move("scale", "--replicas=2")
+    history.move("scale", "--replicas=2", "--copy-files")
     history.clients.burst()  # the index skips these changes, because it is beyond their sequences
     assert "wrong view" in str(history.find_faults())
